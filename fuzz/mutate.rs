@@ -11,7 +11,7 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 const INPUT_BYTES_MAX: usize = 40_000;
 const EDITS_MAX: usize = 8;
 
-/// Byte strings at which parsers branch: the edges of binary and decimal numbers, and the syntax of RESP.
+/// Byte strings at which parsers branch: boundary values of binary and decimal numbers, and the syntax of RESP.
 const TOKENS: [&[u8]; 16] = [
     &[0; 4],
     &[0; 8],
@@ -104,7 +104,8 @@ fn apply(edit: &Edit, at: Index, input: &mut Vec<u8>, corpus: &[Vec<u8>]) {
     input.truncate(INPUT_BYTES_MAX);
 }
 
-/// Reads the committed inputs. `make fuzz` adds files with other names, which would change the inputs of a seed.
+/// Reads only the `seed-` files, which are in the repository. `make fuzz` adds other files, and reading those would change the inputs that
+/// a given `FUZZ_SEED` produces.
 #[expect(clippy::disallowed_methods, reason = "the corpus lies beside the sources")]
 fn read_corpus(name: &str) -> Vec<Vec<u8>> {
     let files = std::fs::read_dir(corpus_dir(name)).expect("the target has a corpus");
@@ -120,7 +121,7 @@ fn read_corpus(name: &str) -> Vec<Vec<u8>> {
 /// Runs the target `name` on its corpus, and then on `cases` edited inputs. `FUZZ_SEED` selects other inputs.
 ///
 /// # Panics
-/// If the target finds a fault. The message has the input with the fewest edits that fails.
+/// Panics if the target finds a fault. The message shows the failing input with the fewest edits.
 pub fn mutate_corpus(targets: &[Target], name: &str, cases: u32) {
     let corpus = read_corpus(name);
     corpus.iter().for_each(|input| run(targets, name, input));

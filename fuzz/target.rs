@@ -1,6 +1,6 @@
-//! Defines a fuzz target, and the checks of it that every test run makes.
+//! Defines the type of a fuzz target, and the checks that every ordinary test run makes on the targets.
 //!
-//! Each crate with targets includes this file by `#[path]`, so that no crate has to depend on another for it.
+//! Each crate with targets includes this file by `#[path]`, so that no crate needs an extra dependency for it.
 
 /// A fuzz target and its seed inputs.
 pub struct Target {

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 /// The objects and bases of an archive at the time of the last listing.
 #[derive(Clone, Debug)]
 pub struct Contents {
-    /// The names of the stream's objects.
+    /// The names of the objects that hold the stream. An object's name is the offset at which the archive ended when the object was
+    /// written.
     pub(crate) spans: BTreeSet<Offset>,
     /// The start of the oldest object.
     pub beginning: Place,
@@ -88,7 +89,7 @@ impl Contents {
     }
 }
 
-/// Returns the bases from which the archived stream continues. Does not read the manifests in `had` again.
+/// Returns the bases from which the archived stream continues. `had` holds manifests that were read earlier, and are not read again.
 async fn bases(
     shelf: &Shelf,
     beginning: &Place,

@@ -1,4 +1,4 @@
-//! Converts between the archive's types and the protobuf messages in object headers.
+//! Converts between the archive's types and the protobuf messages in the headers of its objects.
 
 use crate::span::{Gap, Piece, Place, Span};
 use redoubt_client::Session;

@@ -1,7 +1,8 @@
 //! Encodes and decodes archive objects. docs/archive.md has the byte table.
 //!
-//! Damage to any byte is detected, and a header can be read without the rest of its object. A span's entries are stored as the API's own
-//! messages, so a reader of the archive gets them without conversion.
+//! A *span* is a part of the stream that is normally stored as one object. If it is too large for that, its entries go into further
+//! objects, called *pieces*. Damage to any byte is detected, and a header can be read without the rest of its object. A span's entries are
+//! stored as the API's own messages, so a reader of the archive gets them without conversion.
 //!
 //! This module is pure.
 
@@ -14,7 +15,7 @@ use redoubt_types::{Base, BaseChecksum, Offset, payload_crc};
 
 /// The format's version.
 const VERSION: u32 = 1;
-/// The version of a span whose entries are in separate objects. A reader of version 1 would mistake such a span for an empty one.
+/// The version of a span that is stored in pieces. A program that knows only version 1 would mistake such a span for an empty one.
 const VERSION_IN_PIECES: u32 = 2;
 /// Bytes before the header's message: magic, version and length.
 const FIXED_BYTES: usize = 16;
@@ -95,7 +96,7 @@ impl From<prost::DecodeError> for FormatError {
 #[derive(Clone, Debug)]
 pub(crate) struct Stretch {
     pub(crate) span: Span,
-    /// The entries in order, never empty. If the span is in pieces, these are the entries of one piece, or none until a piece is read.
+    /// The entries in order. If the span is in pieces, these are the entries of one piece, and the list is empty until a piece is read.
     pub(crate) entries: Vec<v1::TailEntry>,
 }
 

@@ -1,7 +1,8 @@
-//! Gathers entries from the journal into the next object.
+//! Gathers entries from the journal into the archive's next object.
 //!
-//! It computes each entry's txid, database and transaction count from the bytes, starting at a known place. The journal's values would not
-//! do, because the first entry may lack its beginning (a base can lie inside an entry). The computed chain must equal the journal's.
+//! It computes each entry's txid, database and transaction count from the bytes, starting at a known position. It can't use the journal's
+//! values, because they describe whole entries, and the first entry may lack its beginning (a base can lie inside an entry). The computed
+//! chain must equal the journal's.
 //!
 //! This module is pure.
 
@@ -96,7 +97,8 @@ impl Gathering {
         self.bytes > 0 && self.scanner.at_boundary()
     }
 
-    /// Whether the held entries have reached `bytes_max` in the middle of a transaction. They must then be written out as a piece.
+    /// Whether the held entries have reached `bytes_max` in the middle of a transaction. The caller must then write them as a *piece*, a
+    /// separate object.
     pub(crate) fn overflows(&self, bytes_max: usize) -> bool {
         self.entries.len() >= bytes_max && !self.scanner.at_boundary()
     }

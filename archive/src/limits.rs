@@ -5,9 +5,10 @@ use std::time::Duration;
 /// The size at which an object of the stream is written. It is large enough to make requests rare, and small enough to hold a few objects
 /// in memory.
 pub const SPAN_BYTES: usize = 16 * 1024 * 1024;
-/// The age of its first entry at which a smaller object is written. This much history is lost if all journal nodes are lost at once.
+/// A smaller object is written once its first entry is this old. This much history is lost if all journal nodes are lost at once.
 pub const SPAN_AGE_MAX: Duration = Duration::from_secs(60);
-/// The size of a piece, in objects of the stream. A larger transaction is written in pieces, so that it is never in memory as a whole.
+/// The size of a piece, as a multiple of an object's size. A larger transaction is written in pieces (separate objects), so that it is
+/// never in memory as a whole.
 pub(crate) const PIECE_SPANS: usize = 2;
 /// The bytes requested to read a header. Nearly all headers are smaller, so one request is enough.
 pub(crate) const HEADER_BYTES: u64 = 16 * 1024;
@@ -27,15 +28,15 @@ pub(crate) const SENDING_MAX: Duration = Duration::from_secs(60);
 pub(crate) const LINE_BYTES_MIN: usize = 32 * 1024;
 /// How long a failed request is retried. It is signed only once, and the signature is valid for 15 minutes.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(600);
-/// The interval between checks for another replay, on a store that allows only one writer at a time. It is longer than the journal's nodes
-/// remember a report.
+/// The interval between checks for another replay, on a store that allows only one writer at a time. It is longer than the time for which
+/// the journal's nodes remember a replay's report.
 pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(15);
 /// How long to try the journal's nodes for the next chunk of a base.
 pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
 /// The pause after a failure of the store or the journal.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// How long to wait for silent nodes before leaving a gap, when only they could still have the next bytes. It is short compared with a
-/// journal's retention (a day), because trimming continues meanwhile.
+/// How long to wait for silent nodes when all other nodes have trimmed the next bytes. After that, the archive gets a gap. The wait is
+/// short compared with a journal's retention (a day), because trimming continues meanwhile.
 pub(crate) const GAP_PATIENCE: Duration = Duration::from_secs(600);
 /// How long a quorum may take to confirm the journal's position.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
@@ -48,7 +49,7 @@ pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// The number of fetched objects that stay cached: the current one, the next one and a spare. A restore has two readers at almost the same
 /// offset.
 pub(crate) const RECENT_OBJECTS: usize = 3;
-/// The most objects that all tails together keep open. If more tails read at different places, they take turns and fetch objects again.
+/// The most objects that all readers together keep in memory. If more readers are at different offsets, they have to fetch objects again.
 pub(crate) const OPEN_OBJECTS: usize = 4;
 /// The highest read rate of a scheduled verification. It reads a terabyte in nine hours, and does not disturb other work.
 pub const VERIFY_BYTES_PER_SECOND: u64 = 32 * 1024 * 1024;

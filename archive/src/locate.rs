@@ -88,7 +88,7 @@ pub(crate) fn store_at(
     variables: Vec<(String, String)>,
     patient: Patient,
 ) -> Result<Arc<dyn ObjectStore>, String> {
-    // This fails if the process already has a provider. That provider is then used.
+    // Installing fails if the process already has a TLS crypto provider. That provider is then used.
     let _had = rustls::crypto::ring::default_provider().install_default();
     let store = match scheme {
         ObjectStoreScheme::AmazonS3 => store!(AmazonS3Builder, url, variables, patient),

@@ -1,7 +1,7 @@
 //! Gives requests to a store as much time as a slow connection needs.
 //!
-//! A single timeout would limit the size and demand a minimum speed: many connections can't carry 16 MiB in 30 s. So a download may take
-//! any time while bytes keep arriving, and an upload's timeout depends on its size.
+//! One fixed timeout would limit the size of objects and demand a minimum speed: many connections can't carry 16 MiB in 30 s. A download
+//! may therefore take any time while bytes keep arriving, and an upload's timeout depends on its size.
 
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -29,7 +29,8 @@ pub(crate) struct Patient {
 impl HttpConnector for Patient {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let connector = ReqwestConnector::default();
-        // The client's read timeout also runs while a request is being sent. So it applies only to requests with a small body.
+        // The HTTP client's read timeout also runs while a request is being sent, so it would abort a long upload. Use it only for requests
+        // with a small body.
         let mut asking = options.clone();
         if asking.get_config_value(&ClientConfigKey::ReadTimeout).is_none() {
             asking = asking.with_read_timeout(self.answer_max);

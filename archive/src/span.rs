@@ -1,4 +1,4 @@
-//! The headers of archive objects, which describe the part of the stream that each object holds.
+//! The headers of archive objects. A header describes a *span*: the part of the stream that its object holds.
 
 use redoubt_client::Session;
 use redoubt_types::{Base, Chain, ClusterId, Db, JournalName, Lineage, Offset, WallTime};
@@ -67,7 +67,7 @@ pub struct Span {
     pub captured: WallTime,
     /// The lineage at the end.
     pub lineage: Lineage,
-    /// The newest session record, which names the server that the stream is for.
+    /// The newest session record. It names the server version that wrote the stream.
     pub session: Option<Session>,
     /// All gaps before the start, oldest first.
     pub gaps: Vec<Gap>,

@@ -1,8 +1,9 @@
 //! Names, lists, reads and writes the objects of an archive.
 //!
-//! An object of the stream is named by the offset at which the archive ended when the object was written. So the next object has only one
-//! possible name, and only one of several concurrent writers can create it. The objects therefore form one sequence, whichever writers
-//! wrote them. A base's manifest is written after its RDB, so a partial base is never visible.
+//! An object of the stream is called a *span*. Its name is the offset at which the archive ended when the object was written. The next
+//! object therefore has only one possible name, and only one of several concurrent writers can create it. As a result, the objects form one
+//! sequence even if different writers wrote them. A span that is too large for one object keeps its entries in further objects, called
+//! *pieces*. A base's manifest is written after its RDB, so a partial base is never visible.
 //!
 //! This module knows nothing about the journal.
 
@@ -95,7 +96,8 @@ impl Archive {
             url: redact(url),
             why: redact(&why),
         })?;
-        // Redact only if there is a secret: the URL also identifies the archive, and an Azure URL names the container before an `@`.
+        // Redact only if there is a secret. The URL also identifies the archive, and redacting would remove an Azure URL's container name,
+        // which stands before an `@`.
         let has_secret =
             url::Url::parse(url).is_ok_and(|url| url.password().is_some() || url.query().is_some());
         Ok(Archive {
@@ -361,7 +363,7 @@ impl Shelf {
         }
     }
 
-    /// Lists the complete bases, and the RDBs that have no manifest. The latter belong to uploads that are running or have failed.
+    /// Returns two sets: the complete bases, and the RDBs that have no manifest because their upload is running or has failed.
     pub(crate) async fn base_names(&self) -> Result<(BTreeSet<BaseName>, BTreeSet<BaseName>), ArchiveError> {
         let listed: Vec<_> = self
             .store

@@ -385,7 +385,7 @@ async fn what_the_journal_trimmed_meanwhile_is_a_gap_that_is_told() {
     };
     let (copied_to, copy) = empty();
     let base = base_at(&third.0.start);
-    // First the journal before archiving stops, then the trimmed journal when archiving resumes.
+    // The first round archives the journal's first object. In the second round archiving resumes, but the second object has been trimmed.
     for (object, base) in [(first, None), (third, Some(base))] {
         let (_dir, shelf) = empty();
         let sealed = format::seal_span(&object.0, object.1.clone());

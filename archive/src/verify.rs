@@ -3,7 +3,7 @@
 //! It reads the whole archive and checks that:
 //! - each object's checksum matches;
 //! - the stream continues from object to object without missing a byte, and its counts are right;
-//! - each base agrees with the stream about its place;
+//! - each base has the same chain, transaction count and database as the stream at that offset;
 //! - each RDB matches its manifest.
 
 use crate::format::Stretch;
@@ -72,7 +72,7 @@ struct Check<F> {
 }
 
 impl<F: FnMut(u64) + Send> Check<F> {
-    /// Records `error` if it means damage, and returns it if the store failed.
+    /// Records `error` if it means damage. Otherwise the store has failed, and the error is returned.
     fn damaged(&mut self, error: ArchiveError) -> Result<(), ArchiveError> {
         if !error.is_damage() {
             return Err(error);

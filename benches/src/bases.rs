@@ -1,7 +1,7 @@
-//! Measures bases and their uses with a dataset of one gigabyte.
+//! Measures how bases are made and used, with a dataset of one gigabyte:
 //!
 //! - The duration of a compaction, and its effect on clients.
-//! - The sync of a new replica and of a returning one, compared with Redis' own replication.
+//! - The sync of a new replica and of a returning replica, compared with Redis' own replication.
 //! - The outage after the master is killed.
 
 use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const KEYS: u64 = 1_000_000;
 const BYTES: usize = 1000;
-/// The number of keys that are rewritten while a replica is away. They make about 200 MB of stream.
+/// The number of keys that are rewritten while a replica is disconnected. These writes add about 200 MB to the stream.
 const AWAY_KEYS: u64 = 200_000;
 /// Operations per second during the compaction. At this rate a machine with two cores has CPU time left to compact.
 const RATE: u32 = 1_000;
@@ -118,7 +118,7 @@ pub(crate) async fn run() -> Result<(), String> {
     Ok(())
 }
 
-/// A future of the offset that a replica must reach.
+/// A future that returns the offset that a replica must reach.
 type Ahead<'a> = std::pin::Pin<Box<dyn Future<Output = u64> + 'a>>;
 
 /// Runs the same load before and during a compaction. Returns both runs, the compaction's seconds and the replay's peak memory.

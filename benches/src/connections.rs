@@ -72,7 +72,7 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
 
 /// Returns the run, and the memory of proxy and master at three moments: without clients, with idle clients, and at the end of the load.
 async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
-    // The server's default of 10,000 is too low for 10,000 dedicated connections plus the proxy's own.
+    // The server's default `maxclients` of 10,000 is too low for 10,000 dedicated connections plus the proxy's own connections.
     let maxclients = clients + OTHER_FILES;
     let options = Options::default()
         .replicas(0)

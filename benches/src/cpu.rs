@@ -18,8 +18,8 @@ pub(crate) fn of_ended_children() -> f64 {
     time(std::process::id(), 16).expect("this process runs")
 }
 
-/// Returns user plus system time in seconds. `first` is the documented number of the stat field with the user time. The system time follows
-/// it.
+/// Returns user plus system time in seconds. `first` is the number of the user time's field in `/proc/PID/stat`, as the man page counts the
+/// fields. The system time is the next field.
 fn time(pid: u32, first: usize) -> Option<f64> {
     let ticks = rustix::param::clock_ticks_per_second() as f64;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const WARM_UP: Duration = Duration::from_secs(1);
-/// The load of a neighbour that writes as fast as it can.
+/// The load of a neighbour (another journal on the same nodes) that writes as fast as it can.
 const FLOOD: Load = Load {
     test: Test::Set,
     clients: 8,
@@ -96,7 +96,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
     );
     for count in wanted.journals {
         for layout in [Layout::Shared, Layout::Separate] {
-            // The rig outlives a panic, so that its programs do not all print their logs.
+            // The rig is created outside `attempt`, so a panic does not drop it. Otherwise all its programs would print their logs.
             let mut rig = Rig::new(layout);
             let (part, until) = (
                 format!("{count} journals, {layout}"),

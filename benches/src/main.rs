@@ -122,7 +122,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Drops a benchmark at SIGINT or SIGTERM, which ends its processes and removes its files.
+/// Drops a benchmark at SIGINT or SIGTERM. Dropping it ends its processes and removes its files.
 async fn until_interrupted(benchmark: impl Future<Output = Result<(), String>>) -> Result<(), String> {
     let [mut interrupt, mut terminate] = [SignalKind::interrupt(), SignalKind::terminate()]
         .map(|kind| signal(kind).expect("a signal handler"));

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// The longest lease allowed. Every append renews it, so the benchmark measures nothing but appends.
+/// The longest lease allowed. Every append renews the lease, so no separate renewals disturb the measurement.
 const LEASE: Duration = Duration::from_secs(600);
 const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -115,9 +115,9 @@ fn combinations(
 
 impl Wanted {
     fn spell(&self, load: Load) -> Spell {
-        // With 16,000 requests in flight, replies come in waves that can be a second apart. A round must span several.
+        // With 16,000 requests in flight, replies come in bursts that can be a second apart. A round must span several bursts.
         let stretch = match (load.clients * load.pipeline, load.bytes) {
-            // One pause of a few milliseconds must not decide the p99.
+            // A round at a fixed rate is longer, so that one pause of a few milliseconds does not decide the p99.
             _ if load.rate.is_some() => 5,
             (..=1000, _) => 1,
             (_, SMALL_BYTES) => 2,

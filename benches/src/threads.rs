@@ -51,7 +51,7 @@ pub(crate) fn sum(threads: &[ThreadUse], prefix: &str, figure: fn(&ThreadUse) ->
         .sum()
 }
 
-/// Lists the threads that used at least a fiftieth of the busiest one's CPU time.
+/// Lists the threads that used at least 2% as much CPU time as the busiest thread.
 pub(crate) fn shown(threads: &[ThreadUse]) -> String {
     let busy = threads.iter().filter(|t| t.cpu_us >= threads[0].cpu_us / 50.0);
     let each: Vec<_> = busy

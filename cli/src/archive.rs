@@ -37,7 +37,7 @@ fn failure(error: &ArchiveError) -> Failure {
 /// The range that can be restored. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
 struct Listed {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     cluster: String,
@@ -165,7 +165,7 @@ fn print(journal: &JournalName, listed: &Listed) {
 /// The result of a verification. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
 struct Checked {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     whole: bool,

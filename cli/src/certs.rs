@@ -25,7 +25,7 @@ const KEY: &str = "key.pem";
 /// When the existing CA can't be used, or a file can't be written.
 pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
     if !asked.revoke.is_empty() {
-        // A mistyped directory must not get a new CA.
+        // Check that the CA exists, so that a mistyped directory name does not create a new CA.
         read(env, &asked.dir.join(CA))?;
     }
     let (authority, is_new) = authority(env, &asked.dir)?;
@@ -157,7 +157,8 @@ fn sign(
     write(&own.join(CERT), &signed.cert)
 }
 
-/// A certificate goes into the directory of its name. It may replace only a certificate of the same role, as a renewal does.
+/// Checks that the certificate may be written to the directory that has the subject's name. It may replace only a certificate of the same
+/// role, as a renewal does.
 fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failure> {
     let Subject { name, role, .. } = subject;
     if Path::new(name).file_name() != Some(name.as_ref()) {

@@ -45,7 +45,7 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         }
         let Some(fold) = fold else { continue };
         if fold.state == "idle" {
-            // A new leader does not know the request. If this request fails too, the next poll repeats it.
+            // The state is idle if a new leader has not seen the request, so send it again. If that fails, the next poll repeats it.
             drop(client.compact(LOOK_EVERY).await);
         }
         has_begun |= fold.state == "folding";

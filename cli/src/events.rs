@@ -18,7 +18,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 /// An event in the form of `--output json`, which prints one object per line.
 #[derive(Serialize)]
 struct Told {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     number: u64,
@@ -92,11 +92,12 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
     }
 }
 
-/// Prints the last events and admin actions in order of time, and with `follow` those to come. JSON has the actions only with `admin`,
-/// because their objects lack fields that scripts expect.
+/// Prints the latest events and admin actions in order of time. With `follow`, it then prints new ones as they happen. JSON output includes
+/// the actions only with `admin`, because their objects lack fields that scripts expect.
 ///
 /// # Errors
-/// When no node can tell; with `follow` only until one did. With `admin`, also when the certificate is not an admin's.
+/// When no node answers. With `follow`, that is an error only before the first event. With `admin`, also when the certificate lacks the
+/// admin role.
 pub(crate) async fn run(
     env: &Env,
     tls: &ClusterTls,
@@ -125,7 +126,8 @@ pub(crate) async fn run(
     printed
 }
 
-/// Returns `false` if the certificate lacks the role admin. Each node would log a warning if it were asked for the actions.
+/// Returns `false` if the certificate lacks the admin role. The command then does not request the actions, because each node would log a
+/// warning.
 fn may_be_admin(env: &Env, tls: &ClusterTls, client: &Client) -> bool {
     tls.cluster_cert.as_ref().is_none_or(|path| {
         let caller = plain_files::read(env.files().as_ref(), path).and_then(|pem| Caller::of_pem(&pem));

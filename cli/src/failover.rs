@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The time limit for finding the leader.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// The time limit for the handover. A handover completes or expires well before it.
+/// How long the command waits for the handover. A handover completes or expires well before this limit.
 const DONE_WAIT: Duration = Duration::from_secs(25);
 /// How long the leader may take to learn of a cell, if the cell has just started or the leader was just elected.
 const KNOWN_WAIT: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
             Ok(next) => break next,
             Err(WriterError::Refused { .. }) if env.now() < refused_from => env.sleep(AGAIN).await,
             Err(WriterError::Refused { message, .. }) => {
-                // The leader hands over only to another cell. If the named one serves, there is nothing to do.
+                // The leader refuses a handover to the cell that already serves. In that case there is nothing to do.
                 return match serving_cell(client).await {
                     Some(name) if to == Some(name.as_str()) => {
                         output::line_about(client.journal(), &format!("{name} serves"));

@@ -10,7 +10,7 @@ pub(crate) enum Code {
     Failed,
     /// 2: a check could not be made, so the result is unknown.
     Unchecked,
-    /// 3: there was no answer in time (no quorum, nothing listens, not healthy in time). A retry may help.
+    /// 3: there was no response in time (no quorum, nothing listens, not healthy in time). A retry may help.
     Unavailable,
     /// 130: Ctrl-C aborted the command.
     Killed,
@@ -50,7 +50,7 @@ impl Failure {
         }
     }
 
-    /// Creates a failure for a request that got no answer in time.
+    /// Creates a failure for a request that got no response in time.
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Failure {
             code: Code::Unavailable,

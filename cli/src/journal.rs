@@ -16,8 +16,8 @@ use std::time::Duration;
 
 /// The time limit for one request to the nodes.
 const ASK_WAIT: Duration = Duration::from_secs(10);
-/// The maximum number of journals that are created at once. Each holds an election, and many elections at once slow the journals that
-/// serve.
+/// The maximum number of journals that are created at once. Each new journal holds an election, and many elections at once slow down the
+/// journals that already serve.
 pub(crate) const CREATIONS_MAX: usize = 8;
 
 /// Runs the subcommand.
@@ -45,7 +45,8 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
 
 /// Returns the journal `default` on the nodes of `journal`, for commands that act on the nodes as a whole.
 ///
-/// A cell's configuration file may name its own journal and that journal's cluster id. The id still guards against the wrong nodes.
+/// A cell's configuration file may name the cell's journal and that journal's cluster id. This function checks that id, so it still
+/// prevents a command from reaching the wrong nodes.
 ///
 /// # Errors
 /// When the nodes carry no journal with that cluster id.
@@ -161,7 +162,7 @@ async fn create_all(
 async fn set_quota(nodes: &Client, name: &JournalName, limits: Limits) -> Result<(), Failure> {
     let journal = find(nodes, name).await?;
     let quota = limits.applied_to(journal.quota);
-    // The first change of the catalog locks older node versions out, so a needless one is not sent.
+    // Send only a real change, because after the first change of the catalog, older node versions can no longer run.
     if quota != journal.quota {
         let set = nodes.set_quota(name, quota, ASK_WAIT).await;
         set.map_err(|e| unchanged(&format!("change the quota of journal {name}"), &e))?;

@@ -24,7 +24,7 @@ const STEP_EVERY: Duration = Duration::from_millis(300);
 /// # Errors
 /// When the change is refused or not complete in time. After a timeout, the same command continues it.
 pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Failure> {
-    // The members of all journals follow those of `default`.
+    // Membership is changed in `default`, and all named journals then adopt the same members.
     let journal = command.journal_mut();
     *journal = crate::journal::default_of(env, journal.clone()).await?;
     match command {

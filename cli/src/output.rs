@@ -1,4 +1,4 @@
-//! Writes to stdout and stderr, as text or JSON. The only control character that gets through is the line feed.
+//! Writes to stdout and stderr, as text or JSON. The line feed is the only control character that is printed as it is.
 
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;

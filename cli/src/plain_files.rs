@@ -1,6 +1,6 @@
-//! Reads and writes whole small files through the file interface: the CLI's own state, and files in /proc.
+//! Reads and writes whole small files: the CLI's own state, and files in /proc.
 //!
-//! The calls block, like all of [`Files`]. The CLI needs no storage thread, because a few microseconds don't matter here.
+//! The calls block, like all methods of [`Files`]. The CLI needs no storage thread, because a few microseconds don't matter here.
 
 use redoubt_env::files::{Files, Mode};
 use std::io::{self, IoSlice};

@@ -1,7 +1,7 @@
-//! `redoubt rebuild`: makes an empty server equal to the journal's tail.
+//! `redoubt rebuild`: loads the journal, up to its tail, into an empty server.
 //!
-//! The replay crate does the work. This module handles Ctrl-C: the server follows a master inside this process, so it must be detached
-//! before the process exits.
+//! The replay crate does the work. This module handles Ctrl-C: the server replicates from this process, so it must be detached before the
+//! process exits.
 
 use crate::failure::Failure;
 use crate::restore::no_moment;
@@ -66,7 +66,7 @@ async fn role(env: &Env, server: &str) -> Option<Role> {
 
 /// Makes the server a master again if it was one. Returns a sentence about its state.
 async fn let_go(env: &Env, into: &str, was_master: bool) -> String {
-    // A server that was already a replica was refused, and must stay unchanged.
+    // If the server was already a replica, the rebuild has refused it, so it must stay unchanged.
     if !was_master || role(env, into).await == Some(Role::Master) {
         return format!("interrupted; {into} may hold a part of the journal, and is NOT equal to it");
     }

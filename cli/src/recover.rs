@@ -1,4 +1,5 @@
-//! `redoubt recover`: inspects the surviving nodes of a cluster that has lost its majority for good, and makes a new cluster from one.
+//! `redoubt recover`: inspects the surviving nodes of a cluster that has permanently lost its majority, and makes a new cluster from one of
+//! those nodes.
 
 mod named;
 
@@ -26,7 +27,7 @@ const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Serialize)]
 struct View {
     directories: Vec<Directory>,
-    /// The directory that lost least. It is null if the first directory is already a new cluster, and so can't be compared.
+    /// The directory with the most complete log. It is null if the first directory is already a new cluster, and so can't be compared.
     furthest: Option<String>,
     /// The new cluster's id, or null if none was made.
     new_cluster: Option<String>,
@@ -44,7 +45,7 @@ struct Directory {
     /// Raft's term and index of the log's last record.
     last_term: u64,
     last_index: u64,
-    /// The index after the last record that the node knew to be committed, and the journal's tail there.
+    /// The index after the last record that the node knew to be committed, and the journal's tail at that index.
     committed_end: u64,
     committed_tail: u64,
     /// The journal's tail if the whole log is applied.
@@ -117,11 +118,11 @@ pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
     let is_done = asked.force_new_cluster && survivors[0].is_alone();
     let best = match furthest(&survivors) {
         Ok(best) => Some(best),
-        // The command is being repeated after it succeeded.
+        // An earlier run of this command has already succeeded, so there is nothing to compare.
         Err(_) if is_done => None,
         Err(why) => return Err(Failure::failed(why)),
     };
-    // The furthest directory may know of journals that the first never heard of.
+    // The most complete directory may list journals that the first directory does not know.
     let catalog = [0, best.unwrap_or_default()]
         .into_iter()
         .flat_map(|at| survivors[at].catalog.journals());
@@ -176,7 +177,7 @@ async fn force(
             survivor.name
         ))
     })?;
-    // `default` comes last: a repeated command needs its old members for the checks above.
+    // Convert `default` last. If this run is interrupted, the next run needs the old members of `default` for the checks above.
     view.journals
         .iter_mut()
         .try_for_each(|journal| journal.renew(address))?;
@@ -270,11 +271,11 @@ fn refused(dir: &Path, error: &SurvivorError) -> Failure {
     })
 }
 
-/// Fails if any member answers, because that member is not lost and may have more data. Returns a sentence for each member that can't be
-/// shown to be lost.
+/// Fails if any member answers, because that member is not lost and may have more data. Otherwise returns a sentence for each member that
+/// may still be running.
 ///
-/// A member counts as lost only if nothing accepts a connection at its address. A process that accepts one may be the member even if it
-/// does not answer: it may be repairing its log, or require a certificate.
+/// A member counts as lost only if nothing accepts a connection at its address. A process that accepts the connection may be the member,
+/// even if it does not answer: it may be repairing its log, or require a certificate.
 async fn refuse_needless(
     env: &Env,
     survivor: &Survivor,

@@ -26,7 +26,7 @@ pub struct AdminAction {
     pub address: String,
     /// The journal that the request concerned.
     pub journal: String,
-    /// The request, for people.
+    /// A readable description of the request.
     pub action: String,
     /// `done`, `started`, `refused: REASON` or `unknown: REASON`.
     pub outcome: String,
@@ -44,15 +44,15 @@ pub struct AuditBatch {
     pub is_forbidden: bool,
 }
 
-/// Reads each action once.
+/// Reads the administrators' actions, and returns each action only once.
 pub struct AuditReader {
     client: Client,
-    /// The last action number of each run of a node.
+    /// The number of the last action that was read, for each run (process lifetime) of a node.
     seen: BTreeMap<u64, u64>,
 }
 
 impl Client {
-    /// A reader of the administrators' actions on this journal.
+    /// Returns a reader of the administrators' actions on this journal.
     pub fn audit(&self) -> AuditReader {
         AuditReader {
             client: self.clone(),
@@ -86,7 +86,7 @@ impl AuditReader {
         batch
     }
 
-    /// `None` means that the certificate's role does not cover the request.
+    /// Asks one node for its new actions. `None` means that the certificate's role does not permit the request.
     async fn ask(&self, node: usize) -> (usize, Result<Option<v1::ListActionsResponse>, ClientError>) {
         let inner = &self.client.inner;
         let request = v1::ListActionsRequest {

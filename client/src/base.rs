@@ -21,8 +21,8 @@ use tonic::Streaming;
 /// The number of chunks that an upload queues for sending.
 const CHUNKS_AHEAD: usize = 8;
 
-/// The chunks of an RDB from a given byte, each at most [`redoubt_types::limits::BASE_CHUNK_BYTES`] long. The caller produces them, and so
-/// sets the upload rate.
+/// The chunks of an RDB, starting at a given byte. Each is at most [`redoubt_types::limits::BASE_CHUNK_BYTES`] long. The caller produces
+/// the chunks, and therefore sets the upload rate.
 pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
 
 /// Downloads a base's RDB in order and verifies each chunk's checksum. If a node fails, it continues from another node at the same byte.

@@ -19,7 +19,7 @@ use redoubt_types::limits::{ROUND_PAUSE_MAX, RPC_DEADLINE};
 use redoubt_types::{BootTime, ClusterId, NodeId, ReplId};
 use std::time::Duration;
 
-/// The initial state of a cluster. Every first voter persists it before it may vote.
+/// The initial state of a cluster. Each of the cluster's first voters must persist it before it may vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seed {
     cluster: ClusterId,
@@ -42,7 +42,7 @@ enum Plan {
     Mint(Vec<Member>),
     /// A cluster exists, but some of its first voters may lack the seed. Send the same seed again.
     Repeat(Seed),
-    /// All nodes are in the cluster, and none has its seed. There is nothing to do.
+    /// All nodes are in the cluster, and none of them reports a seed. There is nothing to do.
     Nothing(ClusterId),
 }
 
@@ -194,8 +194,8 @@ impl Client {
         }
     }
 
-    /// Sends the seed to its members in the order of their ids, so that only one of two concurrent bootstraps gets past the first node. A
-    /// refusal comes with the number of nodes that accepted the seed before it.
+    /// Sends the seed to its members in the order of their ids, so that only one of two concurrent bootstraps gets past the first node. If
+    /// a node refuses, returns the refusal and the number of nodes that had already accepted the seed.
     async fn hand_out(
         &self,
         seed: &Seed,
@@ -208,7 +208,7 @@ impl Client {
             members: seed.members.iter().map(convert::member_to).collect(),
         };
         let of = |node: NodeId| found.iter().position(|f| f.identity.node == node);
-        // Members that are not configured need another call. Members that joined later need no seed.
+        // A member that is not among the endpoints gets the seed only from another call. Members that joined later need no seed.
         for (taken, node) in seed.members.iter().filter_map(|m| of(m.node)).enumerate() {
             let send = async |within| {
                 let mut cluster = self.inner.nodes.cluster(node)?;
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn h06_a_wiped_node_is_not_made_a_voter_again() {
         let seed = seed(7, &[1, 2, 3]);
-        // n3 with a new node id.
+        // Node 13 is n3 after a wipe: it has the same name and a new node id.
         let refused = refusal(&[seeded(1, &seed), seeded(2, &seed), empty(13)], None);
         assert_eq!(refused.reason, Reason::NotBootstrapped);
         assert!(

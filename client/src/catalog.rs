@@ -20,7 +20,7 @@ use std::future::Future;
 use std::time::Duration;
 use tonic::{Code, Response, Status};
 
-/// How long one node may take. It first waits for a quorum, and lists its journals even if there is none.
+/// How long one node may take to respond. A node first waits for a quorum, and then lists its journals even if it found no quorum.
 const ANSWER_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
 
 impl Client {
@@ -59,8 +59,8 @@ impl Client {
         }
     }
 
-    /// Creates a journal, and returns whether it existed already. An existing journal keeps its quota. A new one serves a moment later,
-    /// once [`Client::describe`] succeeds for it.
+    /// Creates a journal, and returns whether it existed already. An existing journal keeps its quota. A new journal needs a moment to
+    /// start: it serves once [`Client::describe`] succeeds for it.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`. The call is safe to repeat.
@@ -213,7 +213,7 @@ impl Client {
                 NodeList::of_older_node(status.map_err(|e| Fault(e.to_string()))?)
             }
         };
-        // A later deletion must go to the cluster that was listed.
+        // Remember the cluster id, so that a later deletion goes to the cluster that was listed.
         let learned = list
             .cluster()
             .map(|cluster| self.inner.learn_cluster(node, cluster, list.confirmed));

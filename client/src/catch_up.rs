@@ -1,13 +1,14 @@
 //! Decides when a follower of the journal has caught up with the tail (H29).
 //!
-//! A busy journal's tail moves, so a follower may never stand exactly there. It has caught up once it reaches a tail that a quorum
-//! confirmed at most [`GOAL_AGE_MAX`] before. If it takes longer, the present tail becomes its next goal.
+//! A busy journal's tail keeps moving, so a follower may never be exactly at the tail. The follower therefore gets a goal: a tail that a
+//! quorum has confirmed. It has caught up if it reaches the goal within [`GOAL_AGE_MAX`]. If it takes longer, the current tail becomes its
+//! next goal.
 
 use crate::client::Client;
 use redoubt_types::{BootTime, Offset};
 use std::time::Duration;
 
-/// A replica acknowledges its offset once a second.
+/// How long a follower may take to reach its goal. A replica acknowledges its offset only once a second.
 const GOAL_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// One follower's progress towards the tail. Create a new one when the follower loses its link.

@@ -36,8 +36,8 @@ impl Client {
         self.at_leader(deadline, ask).await
     }
 
-    /// Requests a handover to the cell named `to`, or else to the cell nearest to the tail. Returns the chosen cell before it has taken
-    /// over.
+    /// Requests a handover to the cell named `to`. Without a name, the leader chooses the cell nearest to the tail. Returns the chosen
+    /// cell, and does not wait until it has taken over.
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.

@@ -27,7 +27,7 @@ pub struct ClientConfig {
     pub endpoints: Vec<String>,
     /// The journal's name.
     pub journal: JournalName,
-    /// The expected cluster. With `None`, the client binds for life to the first cluster that a quorum confirms.
+    /// The expected cluster. With `None`, the client binds permanently to the first cluster that a quorum confirms.
     pub cluster: Option<ClusterId>,
 }
 
@@ -42,11 +42,11 @@ pub(crate) struct Inner {
     pub(crate) env: Env,
     pub(crate) nodes: Nodes,
     pub(crate) name: JournalName,
-    /// The name as requests carry it.
+    /// The journal's name as a string, ready for requests.
     pub(crate) journal: String,
     /// The configured or first confirmed cluster. A client never talks to two clusters.
     pub(crate) cluster: OnceLock<ClusterId>,
-    /// The ids that configured nodes have named while no cluster was pinned.
+    /// The cluster ids that configured nodes have reported before the client was bound to a cluster.
     candidates: Mutex<Vec<ClusterId>>,
     /// A counter that selects the first node of the next tail.
     tails: AtomicUsize,
@@ -65,9 +65,10 @@ impl Inner {
 
     /// Records the cluster id from a response of `node`, and returns whether the response counts as confirmed (H26).
     ///
-    /// Only a confirmed response binds the client: a single node may be left over from a cluster that was recovered, or may still hold a
-    /// deleted journal. A node that is not configured can bind the client only to an id that a configured node has named. The client has
-    /// that node's address from a hint, and another cluster may listen there by now.
+    /// Only a confirmed response binds the client to a cluster, because a single node may be left over from a cluster that was recovered,
+    /// or may still hold a deleted journal. A node that is not configured can bind the client only to an id that a configured node has also
+    /// reported. The reason is that the client knows such a node only from a leader hint, and another cluster may listen at that address by
+    /// now.
     ///
     /// # Errors
     /// When another cluster is expected.
@@ -98,7 +99,7 @@ impl Inner {
         self.check_cluster(cluster)
     }
 
-    /// Compares an id with the pinned one, if there is any.
+    /// Checks that `cluster` is the client's cluster. Any id passes while the client is not bound to a cluster.
     ///
     /// # Errors
     /// When another cluster is expected.
@@ -136,7 +137,8 @@ impl Client {
         Client::with_user_agent(env, config, None)
     }
 
-    /// As [`Client::new`], for an administrator's command. The nodes record its reads, with any certificate and without TLS.
+    /// Like [`Client::new`], for an administrator's command. The nodes add this client's reads to their audit records, whatever its
+    /// certificate, and also without TLS.
     pub fn for_admin(env: Env, config: ClientConfig) -> Self {
         Client::with_user_agent(env, config, Some(redoubt_proto::ADMIN_USER_AGENT))
     }
@@ -221,8 +223,8 @@ impl Client {
         Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow)
     }
 
-    /// Opens a tail like [`Client::tail`] without `follow`, but asks the leader first. Use it for short reads that must be quick: a
-    /// follower that has just returned responds only once it has caught up.
+    /// Opens a tail like [`Client::tail`] without `follow`, but asks the leader first. Use it for short reads that must be quick, because a
+    /// follower that has just rejoined responds only after it has caught up.
     pub fn tail_at_leader(&self, from: Offset) -> Tailer {
         let leader = self.inner.nodes.configured_leader();
         let first = leader.unwrap_or_else(|| self.inner.node_for_tail());

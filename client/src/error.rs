@@ -49,7 +49,7 @@ pub enum WriterError {
         reason: Reason,
         /// A human-readable explanation.
         message: String,
-        /// The journal's position, if the refusal named it. It never releases a reply (H2).
+        /// The journal's position, if the refusal named it. A writer must never release a reply because of this position (H2).
         position: Option<Position>,
     },
     /// The deadline passed. Whether the operation took effect is not known.

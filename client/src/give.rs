@@ -47,7 +47,7 @@ impl Client {
         rate: Option<NonZeroU64>,
         mut progress: impl FnMut(String) + Send,
     ) -> Result<(), NoMajority> {
-        // A majority of the current members must hold the base, and they may differ from the configured nodes.
+        // A majority of the current members must hold the base. The members may differ from the configured nodes.
         let members = self.members().await;
         let nodes = members.len();
         let (mut holders, mut troubles) = (0, Vec::new());

@@ -1,8 +1,8 @@
 //! Decides which node to ask next.
 //!
-//! The order is: the leader as last named, the node that responded last, then the rest in turn. The client backs off from a node that
-//! failed, for a time that doubles with each further failure. After that time it may try the node again, and the first response resets the
-//! backoff.
+//! The order is: the presumed leader, the node that responded last, then the rest in turn. A node names the leader in a *hint*. The client
+//! backs off from a node that failed, for a time that doubles with each further failure. After that time it may try the node again, and the
+//! first response resets the backoff.
 //!
 //! This module is pure: it knows no socket, clock or endpoint name. A node is an index. The configured nodes come first, followed by nodes
 //! that other nodes have named.
@@ -139,7 +139,8 @@ impl Hunt {
     /// Returns the next step, given the nodes' health at `now`.
     pub(crate) fn next(&mut self, health: &Health, now: BootTime) -> Next {
         self.tried.resize(health.nodes.len().max(self.tried.len()), false);
-        // A hint is newer than the leader's last failure (`failed` drops it), so it overrides the backoff.
+        // The client asks a presumed leader even during its backoff. `failed` clears the presumed leader, so the hint is newer than the
+        // failure.
         if self.want == Want::Leader
             && let Some(leader) = health.leader
             && !self.tried[leader]

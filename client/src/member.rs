@@ -13,7 +13,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::time::Duration;
 
-/// How long the leader may take for one step of a change. Before it writes, it asks all members, including dead ones.
+/// How long the leader may take for one step of a change. Before it writes the step, it polls all members and has to wait for dead ones.
 const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 
 /// The progress of a membership change.

@@ -1,5 +1,5 @@
-//! Keeps the connections to the nodes, and their health. Each node and each tail has one lazy HTTP/2 channel, which connects through the
-//! environment's network interface.
+//! Keeps the connections to the nodes, and their health. There is one HTTP/2 channel for each node, and one more for each tail. A channel
+//! connects on first use, through the environment's network interface.
 
 use crate::health::{Health, Hunt, Next, Want};
 use crate::printable::printable;
@@ -84,7 +84,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    /// Does no I/O before the first request.
+    /// Creates the set of nodes. It does no I/O before the first request.
     pub(crate) fn new(env: Env, endpoints: Vec<String>) -> Self {
         let channels = (0..endpoints.len() + LEARNED_MAX)
             .map(|_| OnceLock::new())
@@ -190,7 +190,7 @@ impl Nodes {
         let mut health = self.health();
         health.answered(node);
         health.not_leader(node);
-        // A named leader that is not configured and has never responded is tried only after the other nodes.
+        // Do not ask the named leader first if it is not configured and has never responded. It is then tried after the other nodes.
         if let Some(leader) = hint.filter(|h| *h < self.len() || health.was_reached(*h)) {
             health.leader_is(leader);
         }
@@ -211,7 +211,7 @@ impl Nodes {
     }
 
     /// Returns a client of the node's Journal service on a dedicated connection, for one tail. On a shared connection, a few stalled tails
-    /// would use up the whole window and block all other responses.
+    /// would use up the whole flow-control window and block all other responses.
     pub(crate) fn journal_for_tail(
         &self,
         node: usize,
@@ -234,7 +234,7 @@ impl Nodes {
         Ok(CatalogClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// The audit service of a node.
+    /// Returns a client of the node's Audit service.
     pub(crate) fn audit(&self, node: usize) -> Result<AuditClient<Channel>, Fault> {
         Ok(AuditClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
@@ -253,7 +253,8 @@ impl Nodes {
         }
     }
 
-    /// A node's own answer has no source, and a node that is down fails in `connect`.
+    /// Whether the request failed because the node requires TLS. Two other failures do not count: an error that the node sent, which has no
+    /// source, and a failure to connect, which means that the node is down.
     fn is_for_lack_of_tls(&self, status: &Status) -> bool {
         let mut causes = std::iter::successors(status.source(), |e| (*e).source());
         self.saw_tls_alert.load(Ordering::Relaxed)

@@ -95,7 +95,7 @@ pub struct Cell {
     pub tls_sentinel: String,
     /// The TLS counterpart of [`Cell::stale_reads`].
     pub tls_stale_reads: String,
-    /// Its unsafe settings, and other problems that don't keep it from serving. A sentence each.
+    /// Its unsafe settings, and other problems that don't keep it from serving. Each item is one sentence.
     pub warnings: Vec<String>,
     /// Its server, while that is the master or a replica whose link is up.
     pub upstream: Option<crate::Upstream>,
@@ -117,7 +117,7 @@ pub struct JournalEvent {
     pub epoch: Option<Epoch>,
     /// The journal's tail.
     pub offset: Offset,
-    /// What happened.
+    /// The kind of event, with its details.
     pub what: Happened,
 }
 
@@ -163,7 +163,7 @@ pub struct Description {
     pub node: NodeId,
     /// The journal's position.
     pub position: Position,
-    /// Whether a quorum confirmed that no later position had been acknowledged when the request was made.
+    /// Whether a quorum confirmed that the position includes everything that was acknowledged before the request.
     pub confirmed: bool,
     /// The replids so far.
     pub lineage: Lineage,
@@ -179,7 +179,7 @@ pub struct Description {
     pub holds_base: bool,
 }
 
-/// The right to write. Its values date from the acquisition's own position in the log, so the tail is final for all earlier epochs.
+/// The right to write. Its values describe the journal at the log entry that granted it, so no earlier epoch can extend this tail.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The new epoch.
@@ -338,7 +338,7 @@ impl MemberStanding {
     }
 }
 
-/// A replay's report on its turn to compact.
+/// A replay's report on its compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoldReport {
     /// The replay is not compacting.

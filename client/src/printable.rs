@@ -1,4 +1,4 @@
-//! Makes text that a peer has chosen safe to print.
+//! Escapes text that comes from a peer, so that it is safe to print.
 
 /// Returns `text` with each control character as an escape: ESC becomes `\u001b`. JSON has the same escapes, so a line of JSON stays valid.
 pub fn printable(text: &str) -> String {

@@ -15,10 +15,10 @@ pub(crate) struct Refused {
     pub(crate) reason: Reason,
     pub(crate) message: String,
     pub(crate) leader: Option<String>,
-    /// `None` also if the position is malformed, because the refusal still counts.
+    /// The journal's position, if the refusal named it. A malformed position becomes `None`, because the refusal is still valid without it.
     pub(crate) position: Option<Position>,
     pub(crate) retry_after: Option<Duration>,
-    /// Whether it refuses a change of the catalog. The leader of `default` knows for all nodes which journals exist.
+    /// Whether a change of the catalog was refused. Such a refusal comes from the leader of `default`, which knows all journals.
     pub(crate) is_from_catalog: bool,
 }
 
@@ -53,7 +53,7 @@ impl Refused {
             Reason::NotLeader | Reason::NotReady | Reason::NoRoom => Scope::Now,
             Reason::NotBootstrapped | Reason::Damaged | Reason::NoBase => Scope::ThisNodeNow,
             Reason::WrongCluster => Scope::ThisNode,
-            // A new or lagging node has not heard of every journal.
+            // A new or lagging node may not know every journal yet.
             Reason::UnknownJournal if !self.is_from_catalog => Scope::ThisNode,
             _ => Scope::Everywhere,
         }
@@ -100,7 +100,7 @@ impl From<Refused> for WriterError {
     }
 }
 
-/// Each node's last response to one request.
+/// The reason why each node has not served one request.
 #[derive(Clone, Debug)]
 pub(crate) struct Verdicts {
     nodes: Vec<Verdict>,
@@ -176,8 +176,8 @@ impl Verdicts {
         self.say(node, verdict);
     }
 
-    /// Returns the refusal if it is permanent on all nodes. A journal also counts as gone when a majority lacks it or has another journal
-    /// of its name, and the other nodes are silent.
+    /// Returns the refusal if it is permanent on all nodes. Silent nodes are ignored in one case: the journal counts as gone when they are
+    /// a minority, and all other nodes lack the journal or have another journal of the same name.
     pub(crate) fn final_for_all(&self) -> Option<Refused> {
         let (mut last, mut silent) = (None::<Refused>, 0);
         for (node, verdict) in self.nodes.iter().enumerate() {

@@ -15,13 +15,13 @@ use std::path::Path;
 pub struct Upstream {
     /// The proxy's setting `upstream`: `host:port` or `unix:PATH`.
     pub address: String,
-    /// The proxy uses TLS there.
+    /// Whether the proxy uses TLS at this address.
     pub is_tls: bool,
     /// The proxy's [`own_network`].
     pub network: String,
     /// The host that the cell advertises.
     pub cell_host: String,
-    /// The server is the journal's master. Otherwise it is a replica.
+    /// Whether the server is the journal's master. Otherwise it is a replica.
     pub is_master: bool,
 }
 

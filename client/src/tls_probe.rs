@@ -16,7 +16,7 @@ const TLS_ALERT: u8 = 21;
 /// A connection that records whether its first incoming byte begins a TLS alert.
 pub(crate) struct TlsProbe {
     conn: Box<dyn Conn>,
-    /// `None` after the first byte.
+    /// The flag to set when the first byte arrives. It is `None` afterwards.
     saw_alert: Option<Arc<AtomicBool>>,
 }
 
@@ -26,7 +26,8 @@ impl TlsProbe {
         TlsProbe { conn, saw_alert }
     }
 
-    /// Hides a failed write until the first byte is read. HTTP/2 would give up without reading the alert. Its read then fails too.
+    /// Hides a failed write until the first byte has been read. Otherwise HTTP/2 would give up without reading the alert. The error is not
+    /// lost, because HTTP/2's read fails too.
     fn defer_error(&self, written: io::Result<usize>, bytes: impl FnOnce() -> usize) -> io::Result<usize> {
         use io::ErrorKind::{BrokenPipe, ConnectionReset};
         match written {

@@ -15,7 +15,7 @@ use tonic::{Code, Streaming};
 
 /// How often to poll a node that can't stream changes.
 const ASK_EVERY: Duration = Duration::from_millis(500);
-/// The longest pause while no node reports the writer. A cell can't forward clients meanwhile.
+/// The longest pause between two searches for a node. It is short, because a cell can't forward clients while it does not know the writer.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// How often a watch checks whether the leader has changed.
 const LEADER_EVERY: Duration = Duration::from_millis(200);
@@ -102,7 +102,8 @@ impl Client {
                         let refused = Refused::from_wire(&refused);
                         match refused.scope() {
                             Scope::Everywhere => return Err(refused.into()),
-                            // A removed node finds no quorum, but the others may. If all refuse, report that a retry can help.
+                            // A removed node finds no quorum, but the other nodes may. If all nodes refuse, return this temporary refusal,
+                            // so that the caller retries.
                             Scope::Now => refusal = Some(refused.into()),
                             Scope::ThisNode | Scope::ThisNodeNow => {
                                 refusal = refusal.or(Some(refused.into()));
@@ -183,8 +184,8 @@ impl WriterWatch {
 
     async fn open(&mut self) {
         let inner = &self.client.inner;
-        // All nodes refuse during an election, and their backoff lasts long after it. The client's other requests find the new leader
-        // sooner.
+        // All nodes refuse during an election, and this watch's backoff from them lasts long after the election. The client's other
+        // requests find the new leader sooner, so use the leader that they found.
         if let Some(leader) = inner.nodes.configured_leader() {
             self.health.leader_is(leader);
         }
@@ -192,7 +193,7 @@ impl WriterWatch {
             Next::Node(node) => node,
             Next::Pause(pause) => return inner.env.sleep(pause.min(PAUSE_MAX)).await,
         };
-        // A request without the id could follow the writer of another cluster (H26).
+        // Learn the cluster id first. A request without it could follow the writer of another cluster (H26).
         let known = self.client.know_cluster(node, RPC_DEADLINE).await;
         if !matches!(known, Ok(Answered::Done(()))) {
             self.health.failed(node, inner.env.now());

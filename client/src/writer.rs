@@ -57,7 +57,7 @@ impl Client {
                 sent_wall_ms: self.inner.env.wall().ms(),
                 holder_address: address.to_owned(),
             };
-            // Read the clock before sending: a lease that is counted from an earlier time is merely shorter.
+            // Read the clock before sending. Counting the lease from too early a time only makes it shorter, which is safe.
             let sent_at = self.inner.env.now();
             let answer = self
                 .inner
@@ -105,8 +105,8 @@ impl Client {
             .await
     }
 
-    /// Asks a quorum to confirm that no other writer has taken over. Only a successful attempt counts, and it covers the time before that
-    /// attempt was sent. It does not renew the lease or write to disk.
+    /// Asks a quorum to confirm that no other writer has taken over. The confirmation is valid up to the time when the successful attempt
+    /// was sent. It does not renew the lease or write to disk.
     ///
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
@@ -226,7 +226,7 @@ impl Client {
         rpc: impl Future<Output = Result<Response<T>, Status>>,
         refused: impl FnOnce(T) -> Option<v1::Refusal>,
     ) -> Result<Answered<BootTime>, Fault> {
-        // `rpc` is lazy: nothing of it has been handed to the network yet.
+        // `rpc` is a lazy future that has sent nothing yet, so this time lies before the sending.
         let sent_at = self.inner.env.now();
         let answer = self.inner.nodes.within(within, rpc).await?;
         Ok(match refused(answer) {

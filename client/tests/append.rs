@@ -266,7 +266,7 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
     fake.change(|s| s.leader = Some(0));
     run(&mut appender, 5, 10).await;
     assert_eq!(fake.shared().bytes, written(10));
-    // Each tail begins at another node.
+    // Each tail begins at a different node.
     for _ in 0..3 {
         client
             .tail(redoubt_types::Offset::ZERO, false)

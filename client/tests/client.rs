@@ -227,7 +227,7 @@ async fn h26_a_client_is_bound_only_to_a_cluster_that_a_quorum_confirms() {
     let fake = Fake::cluster(3).await;
     fake.change(|s| s.write(b"abc"));
     fake.change(|s| s.leader = Some(1));
-    // This node was lost, and has returned after a recovery.
+    // This node was lost, the cluster was recovered without it, and now the node has returned.
     fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
     fake.nodes[0].faults().unconfirmed = true;
     fake.nodes[0].faults().fork = true;

@@ -172,7 +172,7 @@ async fn a_silent_node_is_left() {
 #[tokio::test]
 async fn a_node_that_is_cut_off_in_good_faith_is_left() {
     let fake = journal(3, 20).await;
-    // Two nodes have only the first half, so the tail must leave whichever of them it starts at.
+    // Two nodes have only the first half of the journal. If the tail starts at either of them, it must switch nodes.
     fake.nodes[0].faults().cut_off_at = Some(80);
     fake.nodes[1].faults().cut_off_at = Some(80);
     let mut tailer = tail(&fake.client(), 0);

@@ -13,7 +13,7 @@ use toml::de::{DeTable, DeValue};
 /// The maximum size of a file. A file with every key and its comments has about 40 KB.
 const FILE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Messages don't quote the value of a key with one of these words in it. The key may be one that a user guessed, such as `password`.
+/// Error messages never quote the value of a key that contains one of these words. A user may have invented a key such as `password`.
 const SECRET_WORDS: [&str; 6] = ["pass", "token", "secret", "key", "auth", "into"];
 
 /// The content of a configuration file.
@@ -30,7 +30,7 @@ pub(crate) struct File {
 pub(crate) struct Entry {
     /// Its table, or `None` if it precedes all tables.
     pub(crate) table: Option<String>,
-    /// In lower case, with `-` between words.
+    /// Its name, in lower case and with `-` between words.
     pub(crate) key: String,
     /// Its line number, counted from 1.
     pub(crate) line: usize,

@@ -1,4 +1,4 @@
-//! Decides which flags are keys of the file, which table each belongs to, and what its environment variable is called.
+//! Decides which flags are also keys of the configuration file, which table each key belongs to, and the name of its environment variable.
 
 use crate::file::{Entry, File};
 use clap::builder::Resettable;
@@ -24,7 +24,8 @@ pub enum Program {
     Agent,
 }
 
-/// The flags that mean the same in all programs that have them. Their keys precede the tables, and their variables name no program.
+/// The flags that mean the same in all programs that have them. In the file, their keys come before the first table. The names of their
+/// environment variables contain no program name.
 const SHARED: [&str; 10] = [
     "log-level",
     "endpoints",
@@ -116,7 +117,7 @@ pub(crate) fn with_variables(command: Command, program: Program) -> Command {
         .mut_subcommands(|sub| with_variables(sub, program))
 }
 
-/// `--help` shows the value of each variable. This hides one that contains credentials.
+/// Hides a variable's value from `--help` if the value contains credentials. By default, `--help` shows the value of each variable.
 fn hide_secret_variable(arg: Arg) -> Arg {
     let value = arg.get_env().and_then(std::env::var_os).unwrap_or_default();
     let value = value.to_string_lossy();
@@ -127,7 +128,7 @@ fn hide_secret_variable(arg: Arg) -> Arg {
     }
 }
 
-/// Returns a flag's variable. A renamed flag uses the variable of its older name if only that one is set.
+/// Returns the name of a flag's variable. For a renamed flag, this is the variable of the older name if only that variable is set.
 fn variable_for(arg: &Arg, program: Program) -> Option<String> {
     let key = program.key(arg)?;
     let names = std::iter::once(key).chain(arg.get_all_aliases().unwrap_or_default());
@@ -211,7 +212,7 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
     problems
 }
 
-/// Refuses a key that its table has already set under another name.
+/// Reports an entry whose table has already set the same flag under another name.
 fn repetition(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
     let is_same = |other: &&Entry| other.table == entry.table && is_named(arg, &other.key);
     let first = file
@@ -252,7 +253,7 @@ fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
     known
         .map(|known| (strsim::jaro_winkler(word, known), known))
         .filter(|(alike, known)| *alike > ALIKE || !is_far(known))
-        // A key that is one typo away wins: Jaro-Winkler overrates long common beginnings and underrates short keys.
+        // Prefer a key that is one typo away, because Jaro-Winkler overrates long common prefixes and underrates short keys.
         .min_by(|(a, one), (b, other)| is_far(one).cmp(&is_far(other)).then(b.total_cmp(a)))
         .map(|(_, known)| known)
 }
@@ -278,8 +279,8 @@ fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
     })
 }
 
-/// Checks the form of an address, which the program itself would find wrong only when it binds or connects.
-/// The flag's value name lists the forms: `HOST:PORT|none`.
+/// Checks the form of an address. Otherwise the program would notice the mistake only when it binds or connects. The flag's value name
+/// lists the allowed forms, such as `HOST:PORT|none`.
 fn refusal_of_address(arg: &Arg, value: &str) -> Option<String> {
     let forms = arg
         .get_value_names()?

@@ -99,7 +99,8 @@ impl Given {
             command = without_variable(command, &self.path, arg.get_id());
         }
         let mut added = Vec::new();
-        // clap checks a global flag's variable above the subcommand too, where it misses the flags and keys that complete it.
+        // clap also checks a global flag's variable at the parent command, where it does not see the other flags and keys that the flag
+        // requires. So pass the variable's value as a flag instead.
         let is_inherited =
             |arg: &&&Arg| !self.path.is_empty() && arg.is_global_set() && arg.get_action().takes_values();
         for arg in variables.iter().filter(is_inherited) {
@@ -121,7 +122,7 @@ impl Given {
                 added.extend(flags(arg, entry));
             }
         }
-        // Words after `--` are not flags, so insert before it.
+        // Words after `--` are not flags, so insert the new flags before `--`.
         let end = line.iter().position(|word| word == "--").unwrap_or(line.len());
         line.splice(end..end, added);
         command.try_get_matches_from(line)
@@ -147,7 +148,7 @@ fn variable(arg: &Arg) -> Option<OsString> {
     arg.get_env().and_then(std::env::var_os)
 }
 
-/// Whether a variable sets a switch to `false`. That should equal an absent switch, but clap would treat the switch as present.
+/// Whether a variable sets a switch to `false`. The switch must then count as absent, but clap would treat it as present.
 fn is_off(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue) && variable(arg).is_some_and(|value| value == "false")
 }

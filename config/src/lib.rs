@@ -45,7 +45,7 @@ pub const FILE_VARIABLE: &str = "REDOUBT_CONFIG";
 
 /// Parses this process's arguments, and merges in the variables and the configuration file. Also returns the source of the settings.
 ///
-/// Every program begins here, so this also closes the files that the process will create to other users.
+/// Every program calls this first, so it also sets the umask: other users get no access to the files that the process creates.
 ///
 /// # Errors
 /// When the program should exit now, with the returned code. The requested text or the error has already been printed.
@@ -90,8 +90,8 @@ fn print_without_secrets(error: &clap::Error) {
     };
 }
 
-/// Redacts a refused value and the reason. A `/` in a password makes a URL parser take the text before it for the host, and the reason
-/// may quote that host.
+/// Hides credentials in an error about a rejected value. If a password contains `/`, a URL parser mistakes the text before the `/` for the
+/// host. The error may quote that text, so it is hidden too.
 fn redact_refusal(text: &str) -> String {
     let false_host = || {
         let (login, _) = text.split_once("://")?.1.rsplit_once('@')?;
@@ -145,7 +145,7 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<Asked<T>, Re
         }
         None => File::default(),
     };
-    // The CLI's other requirements depend on the subcommand.
+    // `--check-config` checks only the file for the CLI, because the CLI's required flags depend on the subcommand.
     if !(is_check && program == Program::Cli) {
         let args = given
             .complete(command.clone(), line, program, &file)

@@ -41,8 +41,8 @@ impl Level {
         }
     }
 
-    /// Returns the level as a filter. The response to SIGHUP and a node's admin actions are always logged. Libraries never log below
-    /// `info`, where they show raw traffic.
+    /// Returns the level as a filter. The results of SIGHUP and a node's admin actions are logged at every level. Libraries never log at
+    /// `debug` or `trace`, because they show raw traffic there.
     pub(crate) fn directives(self) -> String {
         match self {
             Level::Error | Level::Warn => format!(

@@ -35,7 +35,7 @@ impl Service {
         let (request, requests) = mpsc::sync_channel(1);
         let reloads = Reloads::default();
         let registered = reloads.clone();
-        // A disk that hangs must not stop the service's only runtime thread.
+        // Reload on a separate thread, so that a hanging disk can't stop the service's only runtime thread.
         env.spawn_thread("reload", move || {
             for () in requests {
                 self.reload(&registered);
@@ -43,7 +43,7 @@ impl Service {
         })?;
         let task = env.spawn(async move {
             while hangups.recv().await.is_some() {
-                // A request that is still queued covers this one too.
+                // If a reload is still queued, it also handles this signal.
                 let _ = request.try_send(());
             }
         });

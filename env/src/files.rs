@@ -50,7 +50,7 @@ pub trait File: Send + Sync {
     /// nothing if the file system can't preallocate.
     ///
     /// # Errors
-    /// When the system call fails. The file MAY then keep all blocks that were free: see [`set_aside`].
+    /// When the system call fails. The file MAY then occupy all blocks that were free on the volume: see [`set_aside`].
     fn allocate(&self, len: u64) -> io::Result<()>;
 
     /// Returns the bytes that the file occupies on its volume, including preallocated space.
@@ -248,7 +248,7 @@ pub fn read_password(files: &dyn Files, path: &Path) -> io::Result<String> {
     Ok(password.to_owned())
 }
 
-/// Warns once for each file, because some files are read for every request.
+/// Warns that a secret begins or ends with a space. Warns only once per file, because some files are read for every request.
 fn warn_of_space(path: &Path) {
     static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -260,8 +260,8 @@ fn warn_of_space(path: &Path) {
     }
 }
 
-/// Whether this kind of error means a lack of space: the volume is full or out of inodes (`ENOSPC`), or a quota is reached (`EDQUOT`). Only
-/// this function decides that.
+/// Whether this kind of error means a lack of space: the volume is full or out of inodes (`ENOSPC`), or a quota is reached (`EDQUOT`). No
+/// other code classifies these errors.
 pub const fn is_no_room(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -279,7 +279,8 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
     }
     file.allocate(len)
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
-            // A caller continues after a lack of space, but must not keep using a file that the disk can't change.
+            // The truncation failed too. Report that error: a caller continues after a lack of space, but must stop using a file that the
+            // disk can't change.
             Err(failure) if !is_no_room(failure.kind()) => failure,
             _ => refusal,
         })

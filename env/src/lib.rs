@@ -90,7 +90,7 @@ impl Env {
         self.clock.now()
     }
 
-    /// Reads the wall clock. Its time is only for people.
+    /// Reads the wall clock. Use this time only to show it to people.
     pub fn wall(&self) -> WallTime {
         self.clock.wall()
     }

@@ -28,7 +28,7 @@ pub const UNIX: &str = "unix:";
 /// second. After a failover all clients connect at once, so tokio's default of 128 is too small.
 const LISTEN_BACKLOG: i32 = 65_535;
 
-/// Returns the host of `host:port`. An IPv6 address loses its brackets.
+/// Returns the host of `host:port`, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
@@ -60,11 +60,11 @@ pub trait Net: Send + Sync {
     /// Connects to `addr`: `host:port`, with TCP_NODELAY, or `unix:PATH`. The caller sets the deadline.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>>;
 
-    /// Listens on `host:port`. A name stands for all its addresses on this machine. Port 0 picks a free port.
+    /// Listens on `host:port`. If the host is a name, listens on all its addresses that this machine has. Port 0 picks a free port.
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
-    /// Waits for the first look-ups of names that outlasted their `connect`. Returns whether any has found an address, so that a
-    /// command that tries only once can try again.
+    /// Waits for name look-ups that are still running after their `connect` gave up, if the name has no known address yet. Returns whether
+    /// any of them found an address. A command that normally connects only once can then try again.
     fn finish_look_ups(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
@@ -129,7 +129,7 @@ async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
         }
         match TcpListener::bind(address).await {
             Ok(listener) => {
-                // A second call only changes the backlog.
+                // The socket already listens. Calling `listen` again only changes the backlog.
                 rustix::net::listen(&listener, LISTEN_BACKLOG)?;
                 bound.push(listener.local_addr()?);
                 listeners.push(Box::new(RealListener(listener)));
@@ -147,7 +147,7 @@ async fn bind_all(addresses: Vec<SocketAddr>) -> io::Result<Box<dyn Listener>> {
 }
 
 /// Enables TCP keepalive, so that even an idle connection fails when its peer disappears silently. Sets no timeout for unacknowledged bytes
-/// (`TCP_USER_TIMEOUT`). That would also end connections whose peer has only paused reading, such as a server in a long script.
+/// (`TCP_USER_TIMEOUT`), because it would also end connections whose peer has only paused reading, such as a server in a long script.
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;

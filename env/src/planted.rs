@@ -12,8 +12,9 @@ pub fn on(name: &str) -> bool {
     planted
 }
 
-/// Whether a pause is planted as `name=PATH` and the file PATH exists. A test uses this to hold a step for any time, and so to force an
-/// interleaving. If the file is not empty, the pause applies only to the process ids in it.
+/// Whether this process must pause at the step `name`. That is so if a pause is planted as `name=PATH` and the file PATH exists. A test
+/// uses this to delay a step for as long as it likes, and to force an order of events. If the file lists process ids, only those processes
+/// pause.
 #[cfg(feature = "planted-bugs")]
 pub fn held(name: &str) -> bool {
     let path = planted()
@@ -29,7 +30,7 @@ pub fn held(name: &str) -> bool {
 }
 
 /// Returns how much time this process's boot-time clock has missed. A test plants `clock_loses=PATH`, and the file PATH holds a process id
-/// and then a number of milliseconds. The test can so make a paused process look like a virtual machine whose clock stopped.
+/// and then a number of milliseconds. In this way a test makes a paused process look like a virtual machine whose clock stopped.
 #[cfg(feature = "planted-bugs")]
 pub fn lost_time() -> std::time::Duration {
     let path = planted().iter().find_map(|b| b.strip_prefix("clock_loses="));

@@ -1,8 +1,8 @@
 //! Reserves ports for tests, so that no other process takes them.
 //!
-//! The system assigns ports from 32768 up to outgoing connections and to listeners on port 0. A free port in that range may be taken before
-//! the test's server listens on it. Tests therefore use lower ports, in blocks. A process claims a block by listening on one of its ports
-//! until the process ends.
+//! The system uses the ports above 32767 for outgoing connections and for listeners on port 0. A free port in that range may be taken
+//! before the test's server listens on it. Tests therefore use lower ports, in blocks. A process claims a block by listening on one of the
+//! block's ports until the process ends.
 
 use std::collections::VecDeque;
 use std::net::TcpListener;
@@ -15,7 +15,7 @@ const END: u16 = 32_000;
 const OFFSETS: [u16; 21] = [
     0, 1, 2, 101, 102, 103, 104, 105, 111, 112, 113, 114, 115, 201, 211, 212, 213, 301, 302, 303, 304,
 ];
-/// Five blocks interleave in a span of 400 ports. Each starts 20 after the previous block, in the gaps between its ports.
+/// Five blocks interleave in a span of 400 ports. Each block starts 20 ports after the previous block, and uses the gaps that it leaves.
 const SPAN: u16 = 400;
 const STEP: u16 = 20;
 const SHARING: u16 = 5;

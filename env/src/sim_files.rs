@@ -36,11 +36,11 @@ struct Shared {
 struct Sim {
     disk: Disk,
     faults: Faults,
-    /// Counts power cuts and kills. Files and locks from an earlier count are invalid.
+    /// The number of power cuts and kills so far. Files and locks that were opened at a lower number are invalid.
     life: u64,
     sync_is_noop: bool,
     is_crowded: bool,
-    /// For each hold, by its number, the first sync that it blocks.
+    /// Maps the number of each `HeldSyncs` guard to the number of the first sync that it blocks.
     holds: BTreeMap<u64, u64>,
     next_hold: u64,
     /// The number of blocked syncs.
@@ -122,7 +122,7 @@ impl SimFiles {
     }
 
     /// Simulates a killed process. All open files and locks become invalid. The page cache survives, so nothing is lost and nothing is
-    /// synced. If the power has failed, that counts as the moment of the kill, and calls work again.
+    /// synced. If `power_off_after` has already made calls fail, the process counts as killed at that moment, and calls work again.
     pub fn kill(&self) {
         let mut sim = self.sim();
         sim.disk.kill();
@@ -135,8 +135,8 @@ impl SimFiles {
         self.0.changed.notify_all();
     }
 
-    /// Allows `calls` more modifying calls, and cuts the power during the next one. That call and all later ones return an error. Its
-    /// effect is settled only by a later [`SimFiles::power_cut`] or [`SimFiles::kill`].
+    /// Allows `calls` more modifying calls, and cuts the power during the next one. That call and all later calls return an error. A later
+    /// [`SimFiles::power_cut`] or [`SimFiles::kill`] decides which data survives.
     pub fn power_off_after(&self, calls: u64) {
         self.sim().faults.power_off_after(calls);
     }

@@ -3,7 +3,8 @@
 use rustix::fs::Mode;
 use rustix::process::umask;
 
-/// Closes every file and directory that this process creates from now on to users outside its owner and group.
+/// Denies other users access to every file and directory that this process creates from now on. The owner and the Unix group keep their
+/// access.
 ///
 /// The umask also covers the files of libraries and of child processes, such as a scratch server. Call this before the process starts a
 /// thread that creates files.

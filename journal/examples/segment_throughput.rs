@@ -1,8 +1,8 @@
-//! Measures the storage layer alone on this machine's disk: appends per second and the time until each is durable, by payload size and by
-//! the number in flight.
+//! Measures the storage layer alone on this machine's disk. It prints appends per second and the time until each is durable, by payload
+//! size and by *depth*, the number of appends in flight.
 //!
-//! The lines of depth 0 are a bare loop of write and fdatasync into a zero-filled file. They show the disk's limit at depth 1. The last
-//! lines use small editlogs, and show the cost of rolling often.
+//! The rows with depth 0 come from a plain loop of write and fdatasync on a zero-filled file. They show the best that the disk can do at
+//! depth 1. The last rows use small editlogs, and show the cost of starting new editlogs often.
 //!
 //! `cargo run --release -p redoubt-journal --example segment_throughput -- DIR [SECONDS]`
 

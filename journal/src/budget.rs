@@ -1,17 +1,18 @@
 //! One memory budget for all readers of a node.
 //!
-//! Each connection has an [`Account`]. A [`Hold`] charges it for bytes that wait: records that were read ahead, a response that is not sent
-//! yet, or a request that is not whole yet. A [`Call`] charges it for the state of an open call.
+//! Each connection has an [`Account`]. A [`Hold`] charges the account for buffered bytes: records that were read ahead, a response that is
+//! not sent yet, or a request that is not complete yet. A [`Call`] charges the account for the state of an open gRPC call.
 //!
-//! Nobody waits for memory, so a stalled reader cannot hold up another one. The budget reacts in three steps instead:
+//! No reader waits for memory, so a stalled reader cannot delay another reader. The budget reacts in three steps instead:
 //!
 //! | in use | what happens |
 //! |---|---|
-//! | half | tails read less ahead |
-//! | three quarters | the connection with the oldest waiting bytes is closed; if open calls take half of the budget, the one with the most calls |
+//! | half | readers of the log read less ahead |
+//! | three quarters | the connection with the oldest buffered bytes is closed |
 //! | all | new calls and reads are refused until the closed connections have ended |
 //!
-//! A healthy reader's bytes leave at once, so they are never the oldest. This module knows no socket and no clock.
+//! If open calls take half of the budget, the second step closes the connection with the most calls instead. A healthy reader's bytes leave
+//! at once, so they are never the oldest. This module knows no socket and no clock.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use tokio::sync::oneshot;
 
 /// The state of one open call: its task, its HTTP/2 stream and its first buffer.
 const CALL_BYTES: usize = 12 * 1024;
-/// The overhead of a hold. Without it, many tiny messages would seem free.
+/// The fixed overhead that each buffer is charged. Without it, many tiny messages would seem free.
 const HOLD_BYTES: usize = 256;
 
 /// The budget. Clones share it.
@@ -38,7 +39,7 @@ struct Ledger {
     open_bytes: usize,
     open_call_bytes: usize,
     open: BTreeMap<u64, Balance>,
-    /// The account of each hold of an open connection, oldest first.
+    /// Maps each buffer charge of an open connection to its account, oldest charge first.
     holds: BTreeMap<u64, u64>,
     last_number: u64,
 }
@@ -51,7 +52,7 @@ struct Balance {
     close: oneshot::Sender<()>,
 }
 
-/// The budget is used up, or the connection was closed for it.
+/// The budget is used up, or the connection was closed to free memory.
 #[derive(Debug, thiserror::Error)]
 #[error("the node's readers have used up their memory (--reader-memory-bytes)")]
 pub(crate) struct Exhausted;
@@ -62,7 +63,7 @@ pub(crate) struct Account {
     number: u64,
 }
 
-/// A charge for bytes that wait. Dropping it ends the charge.
+/// A charge for buffered bytes. Dropping it ends the charge.
 pub(crate) struct Hold {
     account: Arc<Account>,
     number: u64,
@@ -245,7 +246,7 @@ impl Ledger {
         if self.open_call_bytes <= self.limit / 2 {
             return self.holds.values().next().copied();
         }
-        // Not by bytes first: a healthy tail keeps a larger buffer than several idle calls.
+        // Compare the number of calls before their bytes, because one healthy reader keeps a larger buffer than several idle calls do.
         let largest = self
             .open
             .iter()

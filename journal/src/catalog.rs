@@ -1,10 +1,11 @@
-//! The catalog lists the named journals. It is part of the state that the log of `default` builds.
+//! The catalog lists the named journals, which are all journals except `default`. The log of `default` stores the catalog's changes.
 //!
-//! A journal is created in two entries. `Create` makes every node format an empty copy, which generates a node id (H6). `Seed` then names
-//! those node ids as the first voters. Only a journal's first `Seed` counts, so it never begins as two Raft groups.
+//! Two log entries create a journal. `Create` makes every node format an empty copy, which generates a node id (H6). `Seed` then names
+//! those node ids as the first voters. Only a journal's first `Seed` counts, so a journal never begins as two Raft groups.
 //!
-//! The catalog is a pure function of the log. A node's catalog may be out of date, and after a restart it may even go back. That is
-//! harmless because journal numbers are never reused: a catalog can distinguish a deleted journal from one that it has not seen yet.
+//! The catalog is a pure function of the log. A node's catalog may be out of date, and a restart may even return it to an older state. That
+//! is harmless because journal numbers are never reused: a catalog can distinguish a deleted journal from a journal that it has not seen
+//! yet.
 
 #[cfg(test)]
 mod tests;
@@ -47,7 +48,7 @@ pub struct CatalogEntry {
     pub seed: Option<ClusterMembershipSeed>,
 }
 
-/// A change of the catalog. All but the first name their journal by its number.
+/// A change of the catalog. All variants except `Create` identify their journal by its number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatalogChange {
     /// Adds a journal, unless the name is taken or the catalog is full.
@@ -64,7 +65,7 @@ pub enum CatalogChange {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
     journals: BTreeMap<u64, CatalogEntry>,
-    /// The highest number given out.
+    /// The highest journal number that has been assigned.
     created: u64,
     default_quota: Quota,
 }

@@ -1,6 +1,6 @@
 //! Tests bases on three real nodes through the real client: upload, read and commit.
 //!
-//! A base is committed only if its manifest is true and a majority holds it. A node that lacks it fetches it.
+//! A base is committed only if its manifest matches the log and a majority of the nodes hold it. The other nodes then fetch the base.
 
 use crate::cluster;
 use crate::cluster::{REPLID, RUN_ID, RunningNode, Trio, append, outcome, send};
@@ -253,7 +253,7 @@ async fn h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds() {
     );
 }
 
-/// Returns `base` with `n` as its number of keys, to tell it apart.
+/// Returns `base` with `n` as its number of keys, so that the test can distinguish it from other bases.
 fn moved(base: &Base, n: u64) -> Base {
     Base {
         keys: n,
@@ -326,7 +326,7 @@ fn rdb_file(trio: &Trio, i: usize) -> PathBuf {
     files.find(|p| p.extension().is_some_and(|e| e == "rdb")).unwrap()
 }
 
-/// Every copy is damaged, each in another chunk. No node may delete its copy while another needs the intact chunks.
+/// Every copy is damaged, each in a different chunk. No node may delete its copy while another node needs the intact chunks.
 #[tokio::test]
 async fn a_base_is_whole_again_though_no_copy_was() {
     let mut trio = Trio::start().await;
@@ -368,7 +368,7 @@ const NO_PAST: Retention = Retention {
     age: Duration::ZERO,
     bytes: 0,
 };
-/// More than half of an editlog, so that each such entry fills most of one.
+/// More than half of an editlog, so that each entry of this size needs its own editlog.
 const LARGE_BYTES: usize = 700 * 1024;
 
 /// Appends `count` large transactions after `stream`. Returns the leader.

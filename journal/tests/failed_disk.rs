@@ -28,7 +28,8 @@ async fn a_failed_write_or_sync_ends_the_node() {
     for (call, fault, verb) in [(Call::Sync, Fault::Io, "sync"), (Call::Write, Fault::Io, "write")] {
         let files = SimFiles::new(1);
         let mut node = SimNode::new("n1", files.clone());
-        // One editlog holds the whole test. The node then makes no spare meanwhile, so the failing call is the log's own.
+        // One editlog holds the whole test. The node then prepares no spare editlog meanwhile, so the fault hits a write or sync of the
+        // log.
         node.storage.segment_bytes = Options::default().segment_bytes;
         node.boot();
         let addresses = [node.address.clone()];

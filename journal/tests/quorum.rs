@@ -276,7 +276,7 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
     };
     let whole = asked.read_index(whole).await.unwrap().into_inner();
     assert!(whole.read.is_some_and(|read| read.index >= index), "{whole:?}");
-    // Both followers vote for one of the two, as they would for a candidate whose log is ahead of theirs.
+    // Both followers vote for the first follower, as they would for a candidate whose log is ahead of theirs.
     for voter in &voters {
         let vote = v1::RaftVoteRequest {
             envelope: Some(envelope(voters[0], *voter)),
@@ -328,7 +328,8 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
     }
 }
 
-/// When the caller abandons a bootstrap: before it begins, while the seed is written, or this many polls after the seed is durable.
+/// When the caller abandons a bootstrap: before it begins, while the seed (the first membership) is written, or this many polls after the
+/// seed is durable.
 #[derive(Clone, Copy, Debug)]
 enum Leaves {
     Before,
@@ -347,15 +348,15 @@ impl Leaves {
     }
 }
 
-/// The caller may abandon a bootstrap at any moment. A repeated bootstrap succeeds only if Raft runs. A node whose Raft is only half
-/// started ends instead, and works after a restart.
+/// The caller may abandon a bootstrap at any moment. A repeated bootstrap succeeds only if Raft runs. If Raft is only half started, the
+/// node stops instead, and works after a restart.
 #[tokio::test]
 async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
     let env = Env::real();
     let (mut unbegun, mut finished, mut ended) = (0, 0, 0);
     let mut completed = false;
-    // Polls are counted from the moment when the seed is durable, because the disk may take any time for that. The two earlier cases are a
-    // caller that never polls, and one that leaves during the write.
+    // Polls are counted from the moment when the seed is durable, because writing the seed may take any time. Two cases come earlier: a
+    // caller that never polls, and a caller that leaves during the write.
     for leaves in [Leaves::Before, Leaves::Writing]
         .into_iter()
         .chain((0..).map(Leaves::After))

@@ -1,4 +1,4 @@
-//! A leader sends entries in frames, and by gRPC to a follower that does not accept frames.
+//! A leader sends entries in frames (without HTTP/2). It uses gRPC for a follower that does not accept frames.
 
 use crate::cluster::{REPLID, Trio, append, bytes, outcome, send, tail};
 use redoubt_env::Env;
@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const VALUE_BYTES: usize = 50_000;
 const ENTRIES: usize = 40;
-/// Probes and the first request of a stream go by gRPC. They are over once a follower has received this many entries one by one.
+/// Probes and the first request of a stream use gRPC. That phase has ended once a follower has received this many entries, one at a time.
 const FIRST_ENTRIES: usize = 4;
 
 /// The faults and counters of the node-to-node connections that begin with the frame greeting.

@@ -101,7 +101,7 @@ impl Page {
         self.family(name, help, false, samples.into_iter().collect());
     }
 
-    /// Adds a sample for each state in `all`: 1 for `now` and 0 for the others. No series then appears or disappears.
+    /// Adds a sample for each state in `all`: 1 for the state `now`, and 0 for the others. So a change of state adds or removes no series.
     pub fn state(
         &mut self,
         name: &'static str,
@@ -121,7 +121,7 @@ impl Page {
         self.family(name, help, true, vec![(Vec::new(), value.into())]);
     }
 
-    /// Repeats the metric `name` under its `older` name, which dashboards may still use.
+    /// Repeats the metric `name` under its former name `older`, which dashboards may still use.
     pub fn alias(&mut self, name: &str, older: &'static str) {
         let family = self.families.iter().find(|family| family.name == name).cloned();
         self.families.extend(family.map(|family| Family {
@@ -141,7 +141,7 @@ impl Page {
         self
     }
 
-    /// Adds the samples of `other`, which must differ from this page's by a label.
+    /// Adds the samples of `other`. Each must differ from this page's samples in at least one label.
     pub fn merge(&mut self, other: Page) {
         for family in other.families {
             match self.families.iter_mut().find(|known| known.name == family.name) {

@@ -81,7 +81,7 @@ where
     let limits = place.ports.limits(OPEN_MAX, OPEN_MAX / 2);
     let mut listener = Limited::wrap(env, listener, "metrics", Protocol::Http, limits);
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr());
-    // Only a few pages are made at a time. Health checks don't wait for them.
+    // Only a few pages are built at a time. Health checks need no permit, so they never wait for a page.
     let turns = Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX));
     let reloads = place.ports.reloads;
     let page = move || {
@@ -120,7 +120,7 @@ where
     }))
 }
 
-/// Adds the metric that all services share.
+/// Adds the expiry times of the certificates. Every service has this metric.
 fn with_expiries(mut page: Page, reloads: &Reloads) -> Page {
     let samples = reloads.expiries().into_iter().map(|expiry| {
         let labels = vec![
@@ -248,7 +248,7 @@ mod tests {
             let value = answer.rsplit(' ').next().unwrap();
             value.trim().parse::<f64>().unwrap()
         };
-        // A silent client delays no other.
+        // A client that sends nothing does not delay other clients.
         let _silent = env.net().connect(&address).await.unwrap();
         let first = seconds().await;
         assert!(seconds().await > first);

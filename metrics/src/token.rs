@@ -9,7 +9,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-/// A token from a file. The last good one stays valid while the file can't be read.
+/// A token from a file. While the file can't be read, the token that was read last stays valid.
 pub(crate) struct Token {
     env: Env,
     file: PathBuf,
@@ -43,7 +43,7 @@ impl Token {
             .get(AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        // The time taken does not reveal how much of the token was right.
+        // Compare all bytes, so that the time taken does not reveal how much of the token was right.
         current.as_ref().zip(shown).is_some_and(|(token, shown)| {
             token.len() == shown.len() && token.bytes().zip(shown).fold(0, |d, (a, b)| d | (a ^ b)) == 0
         })

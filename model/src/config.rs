@@ -1,4 +1,5 @@
-//! The settings of a search: the size of the world, the faults that may happen, and the rules that are broken on purpose.
+//! The settings of a search: the size of the modelled system (the *world*), the faults that may happen, and the rules that are broken on
+//! purpose.
 
 /// Defines an enum whose variants have names on the command line. Their doc comments are the help text.
 macro_rules! named {
@@ -154,9 +155,9 @@ pub struct Config {
     pub forwards: bool,
     /// Whether a client may answer its read from its cache.
     pub caches: bool,
-    /// Whether the clock stands still and a handover waits for all clients. Every client must then get its reply.
+    /// Whether the clock stands still and a handover waits for all clients. In such a calm world, every client must get its reply.
     pub is_calm: bool,
-    /// Whether a cell that hands over first pauses its server's own writes.
+    /// Whether a cell that hands over first pauses the writes that its server makes by itself, such as the expiry of keys.
     pub pauses: bool,
     /// Whether to check, for a sample of states, that each cell can serve again if nothing else fails.
     pub recovers: bool,

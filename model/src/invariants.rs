@@ -1,4 +1,5 @@
-//! Checks what must hold in every state: first the guarantees to clients, then internal invariants that break earlier.
+//! Checks what must hold in every state. The guarantees to clients come first. Internal invariants follow, which usually break some steps
+//! before a client could notice.
 
 use crate::config::Config;
 use crate::state::{Phase, Progress, State};

@@ -1,6 +1,6 @@
-//! Models the journal: its verdict on each entry in log order, and the leader's side of the lease.
+//! Models the journal: whether it admits or refuses each entry, in log order, and the leader's side of the lease.
 //!
-//! Raft is a single log here. The model assumes that the nodes agree on it.
+//! Raft is a single log here. The model assumes that the nodes agree on that log.
 
 use crate::config::{Bug, Config};
 use crate::list::List;

@@ -1,4 +1,4 @@
-//! Searches the world that the command line describes. README.md explains the arguments.
+//! Searches the states of the model that the command line describes. README.md explains the arguments.
 
 use redoubt_model::{Bug, Config, Fault, search};
 use std::process::ExitCode;

@@ -2,7 +2,7 @@
 
 use crate::stream::Stream;
 
-/// The sender of a message whose response has no receiver, because the process or the session has ended.
+/// Stands for the sender of a message when the sender's process or session has ended. No proxy receives the response.
 pub(crate) const NOBODY: u8 = u8::MAX;
 
 /// A message, or an entry of the log.
@@ -12,9 +12,9 @@ pub(crate) struct Message {
     pub(crate) proxy: u8,
     /// The epoch of the request. A grant carries the new epoch.
     pub(crate) epoch: u8,
-    /// The ticks left of the lease that a success gives, counted from when the request was *sent*.
+    /// The ticks that remain of the lease that this request gives if it succeeds. They count down from when the request was *sent*.
     pub(crate) lease: u8,
-    /// One bit for each client request whose barrier had its reply when this message was sent.
+    /// One bit for each client request whose barrier had been answered when this message was sent. A success confirms those requests.
     pub(crate) covers: u8,
     pub(crate) body: Body,
 }
@@ -24,7 +24,7 @@ pub(crate) enum Body {
     /// Renews the lease.
     #[default]
     Renew,
-    /// Claims the next epoch. `is_outdated` is set once the lease was renewed after the leader's decision.
+    /// Claims the next epoch. `is_outdated` is set if the lease was renewed after the leader decided to propose this claim.
     Acquire { is_outdated: bool },
     /// Appends bytes. `stream` is the whole journal after the append, and the bytes from `start` on are new.
     Append { replid: u8, start: u8, stream: Stream },
@@ -37,7 +37,7 @@ pub(crate) enum Body {
 
     /// Grants the next epoch, with the journal's bytes, last session record and last replid at that point.
     Granted { stream: Stream, run: u8, replid: u8 },
-    /// The journal holds all bytes before `end`, through this append or an earlier one that it repeats.
+    /// The journal holds all bytes before `end`. Either this append added them, or it repeats an earlier append that did.
     Appended { end: u8, is_repeated: bool },
     /// The append does not continue the journal's bytes.
     Mismatch { stream: Stream },

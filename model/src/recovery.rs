@@ -29,7 +29,7 @@ impl Recovery {
 
     /// Returns a description if the cell can never serve again, or if the search reaches its limit.
     pub(crate) fn is_stuck(&mut self, from: &State, config: &Config) -> Option<String> {
-        // A cell whose replay hangs need not serve. The other one must.
+        // A cell whose replay hangs is not required to serve. The other cell is.
         if from.servers[self.cell].is_unfed {
             return None;
         }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-/// The recovery check runs on one state in this many. It also runs on this many first states, or a small world would go unchecked.
+/// The recovery check runs on every 100th state. It also runs on each of the first 100 states, so that a small search is checked too.
 const RECOVERY_EVERY: usize = 100;
 
 /// The result of a search.
@@ -188,7 +188,7 @@ impl Hasher for Mixer {
         self.take(u64::from(value), 4);
     }
 
-    // These are lengths and enum discriminants, which all fit in a byte.
+    // The hashed `usize` and `isize` values are lengths and enum discriminants, which all fit in a byte.
     fn write_usize(&mut self, value: usize) {
         self.take(value as u64 & 255, 1);
     }

@@ -1,4 +1,4 @@
-//! One state of the whole world: servers, proxies, journal, clients, and the messages in flight.
+//! One state of the whole modelled system: servers, proxies, journal, clients, and the messages in flight.
 
 use crate::config::{Bug, Config, FAULTS};
 use crate::journal::{Journal, Past};
@@ -9,7 +9,7 @@ use crate::stream::Stream;
 /// A redis-server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Server {
-    /// The number of its process.
+    /// The number that identifies the server's process, like Redis' run_id.
     pub(crate) run: u8,
     pub(crate) is_master: bool,
     /// Its current replid. `second_replid` is the previous one, which is valid up to `second_end`.
@@ -18,7 +18,7 @@ pub(crate) struct Server {
     pub(crate) second_end: u8,
     pub(crate) offset: u8,
     pub(crate) data: Stream,
-    /// The replid with which its replay answered its PSYNC, or 0 without a link.
+    /// The replid that the replay sent in reply to this server's PSYNC, or 0 if the server has no replication link.
     pub(crate) link: u8,
     /// Whether a full sync has begun and emptied the server.
     pub(crate) is_loading: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Server {
     pub(crate) has_client: bool,
 }
 
-/// A proxy's step on the one way to become master.
+/// A proxy's current step in the takeover that makes its server the master.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default, PartialOrd, Ord)]
 pub(crate) enum Phase {
     #[default]
@@ -46,7 +46,7 @@ pub(crate) enum Phase {
     RecordingSession,
     Promoting,
     Capturing,
-    /// The server is a live master that may continue.
+    /// The server is still running as the master, and may continue without a new promotion.
     Resuming,
     RecordingLineage,
     Serving,
@@ -58,7 +58,7 @@ pub(crate) enum Phase {
     Demoting,
 }
 
-/// A proxy. Everything but `phase` is empty while it has no epoch.
+/// A proxy. All fields except `phase` are empty while the proxy has no epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub(crate) struct Proxy {
     pub(crate) phase: Phase,
@@ -107,7 +107,7 @@ pub(crate) enum Progress {
     /// A session sent the request and then ended. A write may still be executed.
     SentByEnded,
     Executed,
-    /// The request's barrier has its reply. The client's reply waits until the journal holds everything before `point`.
+    /// The server has answered the request's barrier. The client's reply waits until the journal holds everything before `point`.
     Held,
     Released,
     /// The client will never get a reply.
@@ -127,7 +127,7 @@ impl Progress {
 pub(crate) struct Request {
     pub(crate) progress: Progress,
     pub(crate) proxy: u8,
-    /// One more than the number of the standby cell that the client is connected to, or 0 if there is none.
+    /// The number of the standby cell that the client is connected to, plus 1. It is 0 if the client is not connected to a standby.
     pub(crate) door: u8,
     /// One bit for each cell that forwarded the request.
     pub(crate) passed_by: u8,
@@ -155,14 +155,14 @@ pub(crate) struct State {
     pub(crate) requests: List<Request, 6>,
     /// The number of replids created so far.
     pub(crate) replids: u8,
-    /// One bit for each proxy that has pinned the id of another cluster.
+    /// One bit for each proxy that has adopted the id of another cluster for the life of its process.
     pub(crate) misbound: u8,
     /// How often each fault may still happen.
     pub(crate) faults: [u8; FAULTS],
 }
 
 impl State {
-    /// Returns the initial state. Cell 0 serves epoch 1 and cell 1 follows, or no cell has ever served.
+    /// Returns the initial state. Cell 0 serves epoch 1 and cell 1 follows. With `starts_idle`, no cell has ever served.
     pub(crate) fn new(config: &Config) -> State {
         let mut state = State {
             faults: config.faults,
@@ -234,7 +234,7 @@ impl State {
         }
     }
 
-    /// Ends the session of `proxy`, which then waits for no response.
+    /// Ends the session of `proxy`. The proxy no longer receives the responses to its earlier requests.
     pub(crate) fn end_session(&mut self, proxy: usize, config: &Config) {
         self.lose_clients(proxy, config);
         self.proxies[proxy] = Proxy::default();
@@ -245,8 +245,8 @@ impl State {
         }
     }
 
-    /// Ends the process of `proxy`. The clients that it was forwarding lose their connections, and it loses the holder's right to claim
-    /// again at once.
+    /// Ends the process of `proxy`. The clients that it was forwarding lose their connections. The next process is not the holder of the
+    /// epoch, so it cannot claim a new epoch before the lease has ended.
     pub(crate) fn end_process(&mut self, proxy: usize, config: &Config) {
         self.end_session(proxy, config);
         self.misbound &= !(1 << proxy);
@@ -260,7 +260,8 @@ impl State {
         }
     }
 
-    /// Confirms the requests in `covers`. A quorum has confirmed `proxy` in a round that began after their barriers had their replies.
+    /// Confirms the requests in `covers`. A quorum has confirmed that `proxy` is the writer, in a round that began after the barriers of
+    /// those requests were answered.
     pub(crate) fn confirm(&mut self, proxy: usize, covers: u8, config: &Config) {
         for (at, request) in self.requests.iter_mut().enumerate() {
             let is_covered = covers >> at & 1 == 1 && request.proxy as usize == proxy;
@@ -268,7 +269,7 @@ impl State {
         }
     }
 
-    /// Returns the requests whose replies a round would confirm if it began now.
+    /// Returns one bit for each request whose reply a quorum round would confirm if it began now.
     pub(crate) fn covered(&self, proxy: usize, config: &Config) -> u8 {
         let counts = |r: &Request| !r.is_confirmed && r.progress.may_be_confirmed(config);
         let own = |request: &Request| request.proxy as usize == proxy && counts(request);
@@ -293,7 +294,7 @@ impl State {
                 (message.lease, message.covers) = (0, 0);
             }
         }
-        // Drop the messages that have no receiver and change nothing: responses, and requests of an epoch that is over.
+        // Drop a message whose sender is gone if it can change nothing: a response, or a request of an epoch that has ended.
         let keeps_old = config.has(Bug::AdmitsAtProposal);
         let oldest = self.journal.epoch + u8::from(self.journal.is_released);
         self.network.retain(|message| {

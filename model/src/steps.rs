@@ -1,7 +1,7 @@
-//! Lists every step that the world can take from a state.
+//! Lists every step that the modelled system can take from a state.
 //!
-//! Each part of the world has a file, in the order of a write: [`clients`], [`session`], [`journal`] and [`servers`]. [`takeover`] has the
-//! steps by which a cell starts to serve.
+//! Each part of the system has a file, in the order in which a write passes them: [`clients`], [`session`], [`journal`] and [`servers`].
+//! [`takeover`] has the steps by which a cell starts to serve.
 
 mod clients;
 mod journal;
@@ -118,9 +118,10 @@ impl Steps<'_> {
         self.add(Who::Cell(proxy), what, next);
     }
 
-    /// Advances the one clock that all share. The lease's margin covers the differences between real clocks.
+    /// Advances the clock. All actors share one clock, because the lease's safety margin covers the differences between real clocks.
     fn time(&mut self) {
-        // The renewals of a healthy proxy whose replay hangs are never late, so only that proxy can end its lease.
+        // Time stands still while a healthy proxy holds the epoch and its replay hangs. Such a proxy renews its lease in time, so the lease
+        // ends only if the proxy releases it.
         let renews = |(at, proxy): (usize, &Proxy)| {
             let is_current = proxy.epoch == self.state.journal.epoch;
             proxy.phase == Phase::Feeding && is_current && self.state.server_of(at).is_unfed

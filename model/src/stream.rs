@@ -44,7 +44,7 @@ impl Stream {
         (0..self.len()).filter(|at| self.get(*at) == byte).count()
     }
 
-    /// Returns what a read of the whole dataset sees: a bit for each write, and one for foreign bytes.
+    /// Returns the writes that a read of the whole dataset sees, as one bit for each write and one bit for foreign bytes.
     pub(crate) fn effects(self) -> u8 {
         (0..self.len()).fold(0, |seen, at| {
             seen | match self.get(at) {

@@ -1,4 +1,4 @@
-//! The guarantees hold in every reachable state of these worlds, and fail once a rule is broken.
+//! The guarantees hold in every reachable state of these worlds, and fail once a rule is broken. A *world* is one set of model settings.
 //!
 //! Each world is searched completely, in a few seconds at most. README.md explains the settings.
 
@@ -148,8 +148,8 @@ fn a_promoted_server_has_no_client_of_its_own() {
     assert!(outcome.taken["gets a client of its own"] > 0 && outcome.taken["promotes its server"] > 0);
 }
 
-/// Worlds with a broken rule, each with words from the expected violation. The violation is one that clients can see, unless that takes too
-/// long to find.
+/// Worlds with a broken rule, each with words from the expected violation's description. Each expects a violation that clients can see,
+/// unless that would take too long to find.
 const BROKEN: &[(&str, &str)] = &[
     (
         "bug=admits_at_proposal lost=1 writes=2 reads=0 clients_only=1",

@@ -1,4 +1,5 @@
-//! The agent without an operator: its client drives real agents, which share loopback in a private namespace.
+//! Tests the agent without an operator. The tests use the agent's client to drive real agents. All agents share the loopback interface of a
+//! private network namespace.
 
 mod crashes;
 mod harness;

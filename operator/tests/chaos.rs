@@ -1,8 +1,7 @@
-//! Random faults in two data centres. `OPERATOR_ROUNDS` sets the number of rounds, and `OPERATOR_SEED` the faults.
+//! Causes random faults in two data centres. `OPERATOR_ROUNDS` sets the number of rounds, and `OPERATOR_SEED` selects the faults.
 //!
-//! A round causes one or two faults while clients write through the virtual IPs. The test then does only what people
-//! and an init system would do: it mends the network, boots hosts, and starts agents and operators. Everything else is
-//! left to the operator and the agents.
+//! A round causes one or two faults while clients write through the virtual IPs. The test then does only the work of an administrator and
+//! an init system: it repairs the network, boots hosts, and starts agents and operators. The operator and the agents must do the rest.
 
 mod address;
 mod declared;
@@ -104,7 +103,7 @@ async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
     );
 }
 
-/// A task that the operator's store holds, and that has no event yet.
+/// Returns an open task, if there is any. An open task is in the operator's store and has no event yet.
 async fn open_task() -> Result<Option<String>, String> {
     let config = client_config(NODES.map(|(_, host)| host.at(7100)).into(), "default");
     let env = Env::real();

@@ -1,5 +1,5 @@
-//! Design 4: the executor, over real sockets and processes. The tests assert the order of events, and print the delays.
-//! The tables of rows are in the executor's crate, beside its pure cores.
+//! Tests the executor with real sockets and processes. The tests assert the order of events, and only print the delays. The table-driven
+//! tests of its decisions are in the executor's crate.
 
 mod alarms;
 mod fake_host;
@@ -17,7 +17,7 @@ fn start(flags: &ExecutorFlags) -> Executor {
     Executor::new(&Env::real(), flags).unwrap()
 }
 
-/// Flags with which no try times out during a test.
+/// Returns flags whose timeouts are so long that no try times out during a test.
 fn patient() -> ExecutorFlags {
     ExecutorFlags {
         command_timeout: Duration::from_secs(3600),

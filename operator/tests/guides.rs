@@ -1,8 +1,8 @@
-//! Runs every command of the operator's pages, as it is written there. Needs root.
+//! Runs every command in the manual's pages about the operator, exactly as it is written there. Needs root.
 //!
-//! Each page has a script of the same name in `guides/scripts/`, which runs the page's commands and checks their
-//! effects. `tests/tests/manual/shell.sh` and `guides/cluster.sh` define its functions. A test fails if its script
-//! leaves out a command, except for `make`.
+//! Each page has a script of the same name in `guides/scripts/`, which runs the page's commands and checks their effects.
+//! `tests/tests/manual/shell.sh` and `guides/cluster.sh` define the functions that the scripts call. A test fails if its script leaves out
+//! any command other than `make`.
 
 #[path = "../../tests/tests/manual/page.rs"]
 #[expect(dead_code, reason = "the manual's own tests use the rest")]
@@ -36,7 +36,7 @@ pub(crate) fn follow(path: &str) {
     // In this crate, `root()` is the folder `operator`.
     let repository = root().parent().unwrap();
     let page = Page::read(&format!("../{path}"));
-    // The script's /tmp is private.
+    // Don't use /tmp, because the script has its own private /tmp.
     let scratch = tempfile::tempdir_in("/var/tmp").unwrap();
     let work = scratch.path();
     fs::write(work.join("commands"), page.commands.join("\n") + "\n").unwrap();
@@ -44,7 +44,7 @@ pub(crate) fn follow(path: &str) {
         .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"])
         .args(["--mount-proc", "--propagation", "private", "bash", "-c"])
         .arg(r#"source "$REPOSITORY/tests/tests/manual/shell.sh""#)
-        // That file looks for `cluster.sh` and `scripts/` beside `$0`.
+        // `shell.sh` looks for `cluster.sh` and `scripts/` in the directory of `$0`.
         .arg(root().join("tests/guides/shell"))
         // No setting or credential of the caller reaches the page's commands.
         .env_clear()

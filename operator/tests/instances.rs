@@ -1,4 +1,4 @@
-//! Design 1 on hosts: an instance from its declaration to its deletion.
+//! Tests an instance on hosts with agents, from its declaration to its deletion.
 
 use crate::lab::{A1, A2, B1, CLIENT, Event, Host, Lab, PATIENCE, Plan, Process, clusters, output_of};
 use redis::aio::MultiplexedConnection;
@@ -10,7 +10,8 @@ use std::process::Command;
 const VIP: &str = "10.77.0.100:6379";
 const PASSWORD: &str = "open sesame";
 
-/// The master belongs on a1, and the replica on b1. The only journal node is on a2.
+/// Declares the instance `orders` with the extra TOML `keys`. The master belongs on a1, and the replica on b1. The only journal node is on
+/// a2.
 fn declare(lab: &Lab, keys: &str) {
     lab.declare(&format!(
         "failback-after = '1s'

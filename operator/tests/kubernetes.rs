@@ -1,11 +1,12 @@
-//! Kubernetes, with real API servers and controller managers, and a kubelet of the tests' own. Needs root and helm.
+//! Tests the operator on Kubernetes, with real API servers and controller managers, and a kubelet that the tests implement. Needs root and
+//! helm.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `KUBE_BIN` | the directory that `fetch-kubernetes` has filled | `tools/kubernetes/bin` in the target directory |
-//! | `KUBE_AWAY_SECONDS` | how long an API server is away | 5 |
+//! | `KUBE_AWAY_SECONDS` | how long an API server stays down | 5 |
 //! | `KUBE_DNS_SECONDS` | how long DNS answers are cached during the roll-out | 30 |
-//! | `KUBE_PAUSE_MS` | how long the roll-out may stop a client's writes. An idle machine meets 2000 | 10000 |
+//! | `KUBE_PAUSE_MS` | how long the roll-out may stop a client's writes. On an idle machine, 2000 is enough | 10000 |
 
 mod client;
 mod cluster;
@@ -34,18 +35,19 @@ use tokio::process::{Child, Command};
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 
-/// Runs the calling test again in a private network, with a bridge for the Pods. Returns the scratch directory in that run.
+/// Runs the calling test again in a private network, with a bridge for the Pods. The inner run gets the scratch directory, the outer
+/// `None`.
 async fn enter() -> Option<PathBuf> {
     let dir = crate::lab::isolated()?;
     std::os::unix::fs::symlink(format!("{REPOSITORY}/packaging"), dir.join("packaging")).unwrap();
-    // A bridge without a fixed MAC address takes that of one of its ports.
+    // Give the bridge a fixed MAC address. Otherwise it would take the address of one of its ports.
     shell(&dir, "ip link add pods address 02:00:00:00:00:01 up type bridge").await;
     shell(&dir, &format!("ip address add {}/16 dev pods", dns::ADDRESS)).await;
     dns::start();
     Some(dir)
 }
 
-/// A command that sees the test's clusters, and no setting or credential of the caller.
+/// Returns a command that uses the test's clusters. It inherits no setting or credential from the caller's environment.
 fn command(dir: &Path, program: &str) -> Command {
     let exe = env::current_exe().unwrap();
     let in_target = || {
@@ -74,7 +76,7 @@ async fn shell(dir: &Path, script: &str) -> String {
     ran.unwrap_or_else(|errors| panic!("{script}\n{errors}"))
 }
 
-/// A command's output, or its errors if it fails.
+/// Runs a command. Returns its standard output, or its standard error if it fails.
 async fn output(command: &mut Command) -> Result<String, String> {
     let ended = tokio::time::timeout(PATIENCE, command.output())
         .await
@@ -86,7 +88,7 @@ async fn output(command: &mut Command) -> Result<String, String> {
     }
 }
 
-/// Starts a process that is killed with its handle.
+/// Starts a process. Dropping the handle kills it.
 fn spawn(command: &mut Command, log: &Path) -> Child {
     let log = fs::File::options().create(true).append(true).open(log).unwrap();
     command.stdout(log.try_clone().unwrap()).stderr(log);

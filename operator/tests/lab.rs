@@ -1,4 +1,4 @@
-//! The harness over the script `operator/lab`: two data centres of three hosts, and a client. Needs root.
+//! The test harness for the lab. The script `operator/lab` builds the lab: two data centres of three hosts each, and a client. Needs root.
 //!
 //! ```ignore
 //! #[tokio::test]
@@ -15,7 +15,7 @@
 //! }
 //! ```
 //!
-//! The test itself is 10.77.0.254, in the east. A failed test prints the end of every `*.log` under [`Lab::dir`].
+//! The test itself has the address 10.77.0.254, in the east. A failed test prints the end of every `*.log` under [`Lab::dir`].
 //! `OPERATOR_KEEP=1` keeps that directory.
 
 mod host;
@@ -33,14 +33,14 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// How long a test waits for a condition. `eventually` waits six times as long, which must stay below the test
-/// runner's limit of ten minutes: a test that is killed prints no logs.
+/// How long a test waits for a condition. `eventually` waits six times as long. That total must stay below the test runner's limit of ten
+/// minutes, because a test that the runner kills prints no logs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The running lab. Its processes end with the test.
 pub(crate) struct Lab {
     dir: PathBuf,
-    /// The further flags of the operator that was started last.
+    /// The extra flags of the operator that was started last.
     operator_flags: Mutex<Vec<String>>,
 }
 
@@ -70,7 +70,7 @@ impl Lab {
         path
     }
 
-    /// Separates the data centres. No host loses its carrier.
+    /// Drops all packets between the data centres. No host's interface loses its carrier.
     pub(crate) fn cut_link(&self) {
         script(&["silence", "link"]);
     }

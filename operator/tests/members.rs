@@ -1,4 +1,4 @@
-//! Design 3 over real journal nodes and a real etcd. The table of rows is in `operator/members`, beside the planner.
+//! Tests the members file with real journal nodes and a real etcd. The planner's table-driven tests are in `operator/members`.
 
 mod edits;
 mod service;
@@ -95,7 +95,7 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
     })
     .await;
 
-    // The first file gives j3 an address that its host lacks.
+    // The first version of the file gives j3 an address that its host does not have.
     lab.write("members.toml", &text.replace(&A3.at(7100), &CLIENT.at(7100)));
     lab.start_operator("op-1", CLIENT, &[]);
     let mut observer = quorum(&lab, Service::Journal, &EAST);
@@ -116,7 +116,7 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
     watch(&mut observer, is_settled).await;
     assert_eq!(service::voters(Service::Journal, &endpoints).await, founders);
 
-    // Make the copy of the operator's own journal fail to open. The copy stays closed even after the cause is removed.
+    // Damage j1's copy of the operator's own journal, so that it fails to open. The copy stays closed even after the damage is repaired.
     let node = lab.process(A1, "j1", "node").unwrap();
     let journals = fs::read_dir(lab.workload_dir(A1, "j1").join("data/journals")).unwrap();
     let identity = journals
@@ -256,7 +256,7 @@ fn is_settled(plan: &Plan) -> bool {
     *plan == Plan::Settled
 }
 
-/// Plans until a plan meets the condition.
+/// Makes plans until a plan meets the condition, and returns that plan.
 async fn watch(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) -> Plan {
     let began = Instant::now();
     loop {

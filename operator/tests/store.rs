@@ -1,4 +1,4 @@
-//! The operator's lease and state, on real journal nodes.
+//! Tests the operator's lease and state on real journal nodes.
 
 use futures_util::{FutureExt, future::join_all};
 use redoubt_client::{AppendStart, Client, Description};
@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(60);
 const SHORT: Duration = Duration::from_millis(500);
 /// A lease that never runs out during a test.
 const LONG: Duration = Duration::from_secs(600);
-/// Small editlogs, and no history.
+/// The nodes' flags: they use small editlogs and retain no history.
 const FLAGS: &str = "--editlog-bytes 2MiB --reserve-bytes 4MiB --retain-seconds 0";
 
 async fn try_acquire(nodes: &Client, duration: Duration) -> Result<Lease, StoreError> {
@@ -84,7 +84,7 @@ async fn one_operator_acts_and_the_next_finds_all_its_commits() {
 
     let commits = (0..100).map(|n| first.commit(vec![set(&format!("task/{n}"), "new")]));
     assert!(join_all(commits).await.iter().all(Result::is_ok));
-    // This commit has several fragments, and its caller gives up.
+    // This commit is split into several fragments, and its caller drops the future before the commit completes.
     let large = "x".repeat(200_000);
     assert!(
         first
@@ -113,7 +113,7 @@ async fn one_operator_acts_and_the_next_finds_all_its_commits() {
 
 #[test]
 fn a_paused_holder_is_fenced_only_if_another_took_over() {
-    // The holder's tasks run only while its own runtime does.
+    // The holder has its own runtime. Its tasks run only inside that runtime's `block_on`, so the holder is paused at all other times.
     let runtime = || {
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -183,7 +183,7 @@ async fn the_lease_survives_elections_and_ends_without_a_quorum() {
 #[tokio::test]
 async fn the_journal_is_trimmed_and_readers_load_the_base() {
     let (nodes, _, mut reader) = start().await;
-    // The base must also reach members that the holder was not told about.
+    // The holder is configured with only one node's address. The base must reach the other members too.
     let lease = acquire(&nodes.client_at(0, "default"), LONG).await;
     lease
         .commit(vec![set("gone", "soon"), set("kept", "yes")])
@@ -228,7 +228,7 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
     let nodes = NodeSet::start(&format!("{FLAGS} --named-editlog-bytes 64KiB --merge-bytes 0")).await;
     let _lease = acquire(&nodes.client("default"), LONG).await;
     first_base(&nodes).await;
-    // The test renews in the holder's name, so that hours pass in seconds.
+    // The test sends renewals in the holder's name, so that the renewals of hours happen within seconds.
     let (journal, writer) = (nodes.client(JOURNAL), describe(&nodes).await.writer);
     let (mut size, mut trims, began) = (0, 0, Instant::now());
     while trims < 2 {
@@ -252,7 +252,7 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
 async fn the_usual_commands_and_a_stock_server_read_the_store() {
     let (nodes, client, mut reader) = start().await;
     let lease = acquire(&client, LONG).await;
-    // Redis has a different encoding for each of these.
+    // Redis encodes each of these values differently in an RDB file.
     let varied: String = ('!'..='~').collect();
     let repeated = format!("{varied}{}{varied}abcd", "é".repeat(20_000));
     let values = ["", "-7", "300", "70000", &varied, &repeated];
@@ -357,7 +357,7 @@ async fn a_recreated_journal_starts_empty_under_a_higher_epoch() {
     timeout(SOON, old.lost()).await.unwrap();
     assert!(new.epoch() > old.epoch());
     new.commit(vec![set("new", "1")]).await.unwrap();
-    // While a node is silent, a client of the old journal never gets a final refusal.
+    // While a node does not respond, a client of the old journal never gets a final refusal. The reader must find the new journal anyway.
     eventually("three copies", SOON, || nodes.all_copies_vote()).await;
     nodes.kill(2).await;
     assert_eq!(*reader.read(SOON).await.unwrap(), entries(&[("new", "1")]));

@@ -1,4 +1,5 @@
-//! The virtual IP follows the master: real agents, cells and Sentinels in the lab. The tables of rows are in `redoubt-vip`.
+//! Tests that the virtual IP follows the master, with real agents, cells and Sentinels in the lab. The table-driven tests are in
+//! `redoubt-vip`.
 
 mod cells;
 mod handovers;
@@ -16,7 +17,7 @@ const IPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
 const ADDRESSES: [&str; 2] = ["10.77.0.100:6379", "[fd77::100]:6379"];
 /// The journal nodes run in the west.
 const ENDPOINTS: &str = "10.77.0.21:7100,10.77.0.22:7100,10.77.0.23:7100";
-/// An address that nobody renews is gone after this.
+/// The kernel removes an address that has not been renewed for this long.
 const LONGER_THAN_A_LIFETIME: Duration = Duration::from_millis(3500);
 
 /// The flag that makes both addresses follow `master`.
@@ -29,7 +30,7 @@ fn following(master: &str) -> String {
 fn raise_priority() {
     const NICE: i32 = -10;
     rustix::process::setpriority_process(None, NICE).unwrap();
-    // With autogroups, that value counts only within a session, and each session has a value of its own.
+    // With Linux autogroups, the nice value counts only within a session. So start a new session, and set that session's own nice value.
     rustix::process::setsid().unwrap();
     if std::fs::exists("/proc/self/autogroup").unwrap() {
         std::fs::write("/proc/self/autogroup", NICE.to_string()).unwrap();
@@ -76,7 +77,7 @@ async fn call(connection: &mut MultiplexedConnection, words: &str) -> redis::Red
     redis::Cmd::new().arg(words).query_async(connection).await
 }
 
-/// The first reply that the client host gets.
+/// Sends a command from the client's host until it succeeds, and returns the reply.
 async fn reply(address: &str, words: &str) -> String {
     let ask = || async { call(&mut CLIENT.connect(address).await?, words).await };
     eventually(words, PATIENCE, ask).await
@@ -104,7 +105,7 @@ async fn held_by(expected: &[Host], after: &str) {
     println!("{after}: held by {expected:?} after {:.2?}", began.elapsed());
 }
 
-/// Makes the client's neighbour cache name `host`, in a state such as `stale` or `permanent`.
+/// Makes the client's neighbour cache map both addresses to `host`. The entries get `state`, such as `stale` or `permanent`.
 fn point_client_at(host: Host, state: &str) {
     for ip in IPS {
         CLIENT.run_ip(&format!(
@@ -114,7 +115,8 @@ fn point_client_at(host: Host, state: &str) {
     }
 }
 
-/// Waits until the client's neighbour cache names `host`. The client sends nothing meanwhile, so only an announcement can update the cache.
+/// Waits until the client's neighbour cache maps both addresses to `host`. The client sends nothing meanwhile, so only an announcement can
+/// update the cache.
 async fn announced_by(host: Host) {
     until("an announcement", || {
         IPS.map(|ip| CLIENT.neighbour(ip)) == [Some(host); 2]
@@ -122,7 +124,7 @@ async fn announced_by(host: Host) {
     .await;
 }
 
-/// Records every change of a holder's addresses, however brief.
+/// Records every change of the addresses on a host that holds the virtual IPs, however brief the change is.
 struct Monitor(Process);
 
 impl Monitor {

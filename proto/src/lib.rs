@@ -21,7 +21,8 @@ pub const ADOPTING: &str = "adopting";
 /// The state of an adopted server once the journal has its dataset, until a proxy serves.
 pub const ADOPTED: &str = "adopted";
 
-/// How the `user-agent` of an administrator's command begins. Nodes record the reads of such a caller, whatever its certificate.
+/// The prefix of the `user-agent` that an administrator's command sends. A node's audit log records even the reads of such a caller,
+/// regardless of its certificate.
 pub const ADMIN_USER_AGENT: &str = "redoubt-admin";
 
 mod codec;

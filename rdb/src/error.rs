@@ -60,7 +60,7 @@ pub enum RdbError {
         /// The number of bytes read so far.
         at: u64,
     },
-    /// Another of these errors, within a key's value.
+    /// An error that occurred within a key's value.
     #[error("{why}, in key {key}")]
     InKey {
         /// The key.
@@ -93,7 +93,7 @@ pub enum RdbError {
 /// An error without its position in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// A complete value has no elements. Servers skip such a key, because old versions wrote them.
+    /// A complete value has no elements. Old server versions wrote such keys, so servers skip them when they load a file.
     Empty,
     /// A packed encoding is inconsistent. Servers load it without checking.
     Odd(&'static str),

@@ -64,7 +64,7 @@ impl KeyItem<'_> {
         matches!(self.type_byte, 22..=25)
     }
 
-    /// Calls `each` with the name, value and expiry (milliseconds since 1970) of each field of such a hash.
+    /// Calls `each` with the name, value and expiry (milliseconds since 1970) of each field of a hash whose fields may expire.
     ///
     /// # Errors
     /// When the value is not such a hash.
@@ -86,24 +86,24 @@ fn dump(metadata: &[u8], type_byte: u8, value: &[u8], version: u32) -> Vec<u8> {
     out
 }
 
-/// Returns a dump of `version` without a value, to test whether a server reads that version. A server that does complains about the data,
-/// and any other complains about the version. Neither creates a key.
+/// Returns a dump of `version` without a value, to test whether a server reads that version. A server that reads it answers `RESTORE` with
+/// an error about the data. Any other server answers with an error about the version. Neither creates a key.
 pub fn empty_dump(version: u32) -> Vec<u8> {
     // This number is an opcode, so it is never a valid type.
     dump(b"", 0xff, b"", version)
 }
 
-/// Receives the items that the reader passes.
+/// Receives the items of the file as the reader reads them.
 pub(crate) trait Watch {
     /// Receives raw bytes of a value or a function library.
     fn raw(&mut self, bytes: &[u8]) -> Result<(), Fault>;
-    /// The raw bytes were a complete function library.
+    /// Reports that the raw bytes so far were a complete function library.
     fn function(&mut self) -> Result<(), Fault>;
-    /// The raw bytes were this key's complete value. The first `metadata_bytes` of them are its module metadata.
+    /// Reports that the raw bytes so far were this key's complete value. The first `metadata_bytes` of them are its module metadata.
     fn key(&mut self, seen: &KeySeen<'_>, type_byte: u8, magic: Magic, version: u32, metadata_bytes: usize);
-    /// The raw bytes were an empty value, which is skipped.
+    /// Reports that the raw bytes so far were an empty value, which is skipped.
     fn nothing(&mut self);
-    /// The reader has passed a module's own data.
+    /// Reports that the reader has read a module's global data, which belongs to no key.
     fn module_aux(&mut self);
 }
 

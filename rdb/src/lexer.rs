@@ -1,8 +1,8 @@
 //! Reads the format's primitives: fixed-size fields, lengths and strings. The input may be split at any byte.
 //!
-//! A call that returns "not yet" has consumed all its input, and the next call continues as if there were no split. Only strings that are
-//! requested whole (key names, packed encodings, aux fields) are buffered, up to [`HELD_BYTES_MAX`]. Other strings are passed on in pieces.
-//! A declared length never determines an allocation.
+//! A call that needs more input returns `None` or `false`. It has then consumed all its input, and the next call continues as if there were
+//! no split. Only strings that are requested whole (key names, packed encodings, aux fields) are buffered, up to [`HELD_BYTES_MAX`]. Other
+//! strings are passed on in pieces. A length that the file declares never determines the size of an allocation.
 
 use crate::digest::Sip;
 use crate::error::Fault;

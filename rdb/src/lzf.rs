@@ -1,17 +1,17 @@
 //! Decompresses LZF as a stream. Servers use it for strings of more than 20 bytes (`rdbcompression yes`).
 //!
-//! A control byte N below 32 is followed by N + 1 literal bytes. Any other control byte starts a copy of output from up to 8 KiB earlier. A
-//! copy has three bits of length, to which two is added; if the bits are seven, the next byte is added too. Thirteen bits then give the
-//! distance minus one.
+//! A control byte N below 32 is followed by N + 1 literal bytes. Any other control byte starts a copy of earlier output, from up to 8 KiB
+//! back. The copy's length is the top three bits plus 2. If those bits are 7, the next byte is added to the length too. Thirteen more bits
+//! give the distance minus 1.
 //!
-//! The decoder buffers only that window and one portion of output.
+//! The decoder buffers only that window of 8 KiB and one portion of output.
 
 use crate::error::Fault;
 use crate::lexer::Sink;
 
 /// The maximum distance of a copy.
 const WINDOW_BYTES: usize = 1 << 13;
-/// The amount of output at which it is passed to the sink.
+/// Output is passed to the sink once it exceeds this size.
 const PORTION_BYTES: usize = 8 * WINDOW_BYTES;
 
 enum State {
@@ -26,7 +26,7 @@ pub(crate) struct Lzf {
     packed_left: u64,
     plain_left: u64,
     state: State,
-    /// The window, followed from `handed` on by the output that the sink has not yet received.
+    /// Recent output. The sink has received the bytes before `handed`, which stay here as the window for copies.
     plain: Vec<u8>,
     handed: usize,
 }

@@ -64,7 +64,7 @@ enum Stage {
     AuxName,
     AuxValue,
     SelectDb,
-    /// Skipping this many irrelevant numbers.
+    /// Skipping this many numbers, which do not affect the result.
     Skip(u8),
     Freq,
     ExpireMs,
@@ -73,7 +73,7 @@ enum Stage {
     ModuleAux(ModuleData),
     /// Reading the number of the key's module metadata entries.
     KeyMetaCount,
-    /// Reading an entry's class, with this many entries left.
+    /// Reading the class of a module metadata entry, with this many entries left.
     KeyMetaClass(u64),
     KeyMeta(u64, ModuleData),
     KeyName,
@@ -157,7 +157,7 @@ impl RdbReader {
     }
 
     /// Consumes all of `bytes`, and calls `seen` for each key. A caller can then compare two files without storing either, for example by
-    /// sums in buckets.
+    /// adding up the keys' digests in buckets.
     ///
     /// # Errors
     /// In the same cases as [`feed`](Self::feed).
@@ -166,8 +166,8 @@ impl RdbReader {
         self.nothing_behind(taken, bytes)
     }
 
-    /// Consumes all of `bytes`, and calls `each` for every item, in a form that can be written to another server. This buffers each value
-    /// whole, so use it for the entire file. The items are valid only if the file turns out to be complete.
+    /// Consumes all of `bytes`, and calls `each` for every item, in a form that can be written to another server. A value is buffered
+    /// across calls, so feed the entire file through this method. The items are valid only if the file turns out to be complete.
     ///
     /// # Errors
     /// In the same cases as [`feed`](Self::feed).

@@ -1,11 +1,12 @@
 //! Finds the keys in which two datasets differ, without storing either.
 //!
-//! A sketch has a fixed size. Each key falls into one bucket, and adds to that bucket's sums: its digest d, and d times each word of its
-//! name. Suppose that two datasets differ in only one key of a bucket, whose digest is d in the first and e in the second. The digest sums
-//! then differ by d - e, and each word sum by (d - e) times the word. A division modulo 2^128 recovers the words.
+//! A sketch has a fixed size. Each key falls into one bucket. The bucket sums the digests of its keys. For each *word* (8 bytes) of the
+//! names, it also sums digest times word. Suppose that two datasets differ in only one key of a bucket, whose digest is d in the first and
+//! e in the second. The digest sums then differ by d - e, and each word sum by (d - e) times the word. A division modulo 2^128 recovers the
+//! words, and so the key's name.
 //!
-//! Example: both datasets have the same `a`, and `b` is 5 in one and 7 in the other. `a` cancels out. The differences are 5 - 7 and (5 - 7)
-//! · "b", and their quotient is "b".
+//! Example: both datasets have the same key `a`, and the digest of `b` is 5 in one and 7 in the other. `a` cancels out. The differences are
+//! 5 - 7 and (5 - 7) · "b", and their quotient is "b".
 //!
 //! If several keys of one bucket differ, the result is invalid and none of them is named. So the sketch usually names all keys when a few
 //! differ, and some keys when many do.
@@ -17,7 +18,7 @@ use redoubt_types::Db;
 use std::fmt;
 
 const BUCKETS: usize = 1024;
-/// One word for the database and the name's length, and the words of the name that are shown.
+/// The number of 8-byte words per key: one for the database and the name's length, and eight for the beginning of the name.
 const WORDS: usize = 1 + 8;
 const NAME_BYTES_MAX: usize = (WORDS - 1) * 8;
 

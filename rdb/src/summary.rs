@@ -60,7 +60,7 @@ impl Kind {
     }
 }
 
-/// A key that the reader has passed.
+/// A key that the reader has read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeySeen<'a> {
     /// Its database.

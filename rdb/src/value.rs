@@ -37,7 +37,7 @@ use nodes::Nodes;
 use packed::{Form, Packed};
 use stream::Stream;
 
-/// The first hashed byte of each kind of item. These bytes must never change.
+/// The tag that is hashed first for each kind of item. These bytes must never change.
 mod tag {
     pub(super) const STRING: u8 = b's';
     pub(super) const LIST: u8 = b'l';

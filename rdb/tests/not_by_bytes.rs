@@ -1,4 +1,5 @@
-//! Tests equal data that servers serialize differently, and irregular files that servers still load.
+//! Tests equal data that servers serialize differently, and irregular files that servers still load. A file's `meaning` is the digest of
+//! its logical content.
 
 use crate::common::{Answer, Server, read, until};
 use redoubt_rdb::Sketch;
@@ -80,8 +81,8 @@ fn changed(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     [&rdb[..at], to, &rdb[at + from.len()..end], &[0; 8]].concat()
 }
 
-/// Release candidates of Redis 5.0 wrote such streams. Later servers load them and keep the wrong length, except Valkey 9.1, which refuses
-/// the file.
+/// Release candidates of Redis 5.0 wrote streams with a wrong length. Later servers load them and keep the wrong length, except Valkey 9.1,
+/// which refuses the file.
 #[test]
 fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
     for name in ["redis-7.0", "redis-7.4.1", "redis-8.6.2", "valkey-8.1.8"] {
@@ -106,8 +107,8 @@ fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
     }
 }
 
-/// A module's metadata precedes its key. No such module is available here, so the bytes follow Redis' source, and the server confirms them
-/// by loading the file.
+/// In the file, a module's metadata precedes its key. No module that writes metadata is available here, so the test builds the bytes as
+/// Redis' source describes them. The server confirms that they are valid by loading the file.
 #[test]
 fn what_modules_keep_of_a_key_is_passed_by() {
     let name = "redis-8.6.2";

@@ -1,4 +1,5 @@
-//! Tests the files of real servers. Equal data has the same meaning in every encoding, and different data has a different meaning.
+//! Tests the RDB files of real servers. Equal data has the same `meaning` (the digest of the logical content) in every encoding, and
+//! different data has a different `meaning`.
 
 use crate::common::{Server, VERSIONS, fill, filled, read};
 

@@ -1,4 +1,4 @@
-//! A file still gets the digest that earlier versions stored with their bases and archives.
+//! An RDB file must still get the digest that earlier versions stored with their bases and archives.
 
 use crate::common::read;
 

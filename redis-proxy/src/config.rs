@@ -25,7 +25,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most threads by default. They can saturate a master, and their server connections fit beside the default of --clients-max.
+/// The upper limit for the default number of threads. This many threads can saturate a master. Their connections to the server also fit
+/// beside the default of --clients-max.
 const DEFAULT_THREADS_MAX: usize = 8;
 
 /// A RESP endpoint in front of one redis-server: every reply waits until the journal has committed what it
@@ -255,7 +256,7 @@ pub enum Reads {
     Lease,
 }
 
-/// The address appears in the log and in `redoubt status`, so it must not carry a password.
+/// Refuses an address that contains a password, because the address appears in the log and in `redoubt status`.
 fn parse_upstream(text: &str) -> Result<String, String> {
     let address = refuse_url(text)?;
     if address.contains('@') && !address.starts_with(UNIX) {
@@ -264,7 +265,7 @@ fn parse_upstream(text: &str) -> Result<String, String> {
     Ok(address)
 }
 
-/// Names reach terminals, and the journal separates a cell's name from its address by a control character.
+/// Refuses control characters. Names are printed on terminals, and the journal puts a control character between a cell's name and address.
 fn parse_name(text: &str) -> Result<String, &'static str> {
     match text.contains(char::is_control) {
         true => Err("a name must not contain control characters"),
@@ -303,7 +304,7 @@ impl Config {
         self.listen != "none"
     }
 
-    /// Whether other hosts can reach `address`. A loopback address counts only if the journal is on this machine too.
+    /// Whether other hosts can reach `address`. A loopback address counts as reachable only if all journal nodes are on this machine too.
     fn is_reachable(&self, address: &str) -> bool {
         let is_local = |address: &str| is_loopback(host_of(address));
         !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
@@ -317,7 +318,7 @@ impl Config {
                 // Other cells can't forward clients to a TLS port, but they need only its host to find the peer port.
                 false => self.peer_listen.as_ref().and(self.tls_listen.as_ref())?,
             };
-            // Take the bound port, which resolves port 0, and the configured host, which may be a name.
+            // Use the port that was bound, because the configured port may be 0. Use the configured host, because it may be a name.
             let (host, _) = listen.rsplit_once(':')?;
             let (_, port) = listened.rsplit_once(':')?;
             (!is_for_all(host) && self.is_reachable(listen)).then(|| format!("{host}:{port}"))
@@ -395,8 +396,8 @@ impl Config {
         Duration::from_millis(self.lease_ms)
     }
 
-    /// Returns the margin that the holder subtracts for clocks that run at different rates. It is a tenth of the lease, as with the
-    /// defaults.
+    /// Returns the safety margin that the writer subtracts from its lease, because clocks run at different rates. It is a tenth of the
+    /// lease.
     pub fn lease_margin(&self) -> Duration {
         scaled(LEASE_MARGIN, self.lease())
     }
@@ -406,7 +407,7 @@ impl Config {
         scaled(LEASE_RENEW_EVERY, self.lease())
     }
 
-    /// Returns the number of threads that serve clients, without any that could never get a client.
+    /// Returns the number of threads that serve clients. Threads that could never get a client are not counted.
     pub fn threads(&self) -> usize {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         let wanted = self

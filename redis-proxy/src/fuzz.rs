@@ -1,7 +1,7 @@
 //! The `cargo fuzz` target that feeds arbitrary client bytes to the request path (`fuzz/`).
 //!
-//! A separate scanner reads the output as a server would. However the input is split, the output must contain no refused command, and
-//! nothing except the allowed commands.
+//! A separate scanner reads the output as a server would. For every way to split the input, the output must contain exactly the allowed
+//! commands, and no refused command.
 
 use crate::client::inspect::{Verdict, inspect, names_set_repl};
 use crate::client::peers::Peers;
@@ -24,14 +24,14 @@ pub const TARGETS: [Target; 1] = [Target {
     seeds,
 }];
 
-/// The prefix of the target's markers.
+/// The prefix of the markers. A marker is the command that the proxy sends in place of a refused command.
 const PREFIX: &str = "FZ-";
 /// The number of leading input bytes that choose how the rest is split, and how much output is allowed at once.
 const CUT_BYTES: usize = 4;
 
 /// An input byte that is expanded to many copies of itself.
 const MANY: u8 = 0xf5;
-/// The number of those copies.
+/// The number of copies that `MANY` is expanded to.
 const MANY_BYTES: usize = 40_000;
 /// The largest size of an expanded input.
 const BYTES_MAX: usize = 300_000;
@@ -57,7 +57,7 @@ pub fn pass(input: &[u8]) {
         want.extend_from_slice(&command);
     }
     let complete: Vec<u8> = commands.iter().flat_map(|c| c.body.iter().copied()).collect();
-    // The commands before an error pass. Later ones don't, and the faulty one never passes whole.
+    // The commands before an error are forwarded. Later commands are not, and the faulty command is never forwarded completely.
     assert!(complete == want, "something else was passed on");
     if let Some(begun) = rest {
         let passes = matches!(
@@ -132,7 +132,7 @@ fn read(bytes: &[u8]) -> (Vec<Command>, Option<Command>) {
     (commands, open)
 }
 
-/// Returns the verdict on a command. `is_whole` says whether `body` is complete.
+/// Returns the proxy's decision about a command. `is_whole` says whether `body` is complete.
 fn judged(head: &RequestHead, body: &[u8], is_whole: bool) -> Verdict {
     let is_held = is_whole && body.len() <= REQUEST_HOLD_BYTES_MAX;
     let whole = || RequestHead::whole(&Bytes::copy_from_slice(body)).filter(|_| is_held);

@@ -127,7 +127,7 @@ async fn run_until(
         connection_rate_max: config.connection_rate_max,
         reloads,
     };
-    // Only the rate is limited here: `Places` counts the clients.
+    // Limit only the connection rate here. `Places` limits the number of clients.
     let listener = Limited::wrap(
         &env,
         listener,

@@ -1,4 +1,4 @@
-//! `redoubt-proxy`: arguments, logs and signals around [`redoubt_proxy::run`].
+//! The program `redoubt-proxy`. It reads the arguments, sets up logs and signals, and calls [`redoubt_proxy::run`].
 
 use redoubt_config::Service;
 use redoubt_env::{Env, raise_open_files};

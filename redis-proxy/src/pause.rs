@@ -1,8 +1,8 @@
 //! Implements CLIENT PAUSE in the proxy.
 //!
 //! The server would pause the proxy's own connections too, and with them every barrier. So the server never gets the command, and the proxy
-//! holds the clients' requests instead. It follows the server's rules: the latest end and the stronger kind win, and UNPAUSE ends any
-//! pause. The server's command table says which commands may write.
+//! holds the clients' requests instead. The proxy follows the server's rules: when pauses overlap, the later end and the stronger kind
+//! apply, and UNPAUSE ends any pause. The server's command table says which commands may write.
 //!
 //! A pause begins only after the server has confirmed that the client has the permission. This module must not know a client's connection.
 
@@ -23,7 +23,7 @@ use tokio::sync::watch;
 /// The commands that a pause covers. The weaker kind comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// Commands that write, or may.
+    /// Commands that may write.
     Write,
     /// Every command.
     All,
@@ -48,15 +48,15 @@ pub enum Asked {
 /// What to do with a `CLIENT PAUSE` or `UNPAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Judged {
-    /// The proxy executes it.
+    /// The command is valid, and the proxy executes it.
     Asks(Asked),
-    /// It is invalid, and the server returns the error.
+    /// The command is invalid, and the server returns the error.
     Wrong,
-    /// Some servers would execute it, and others refuse it.
+    /// Some servers would execute the command, and others would refuse it.
     Odd,
 }
 
-/// Judges a `CLIENT PAUSE` or `UNPAUSE`. Returns `None` for any other command.
+/// Classifies a `CLIENT PAUSE` or `UNPAUSE`. Returns `None` for any other command.
 pub fn judge(head: &RequestHead) -> Option<Judged> {
     if !head.is(0, "client") {
         return None;
@@ -86,7 +86,7 @@ pub fn judge(head: &RequestHead) -> Option<Judged> {
 }
 
 impl Asked {
-    /// Encodes the request as the code of a marker.
+    /// Encodes the request for a marker: the command that the proxy sends to the server in place of the client's command.
     pub fn code(self) -> String {
         match self {
             Asked::Pause(Kind::All, ms) => format!("pause-all-{ms}"),
@@ -95,7 +95,7 @@ impl Asked {
         }
     }
 
-    /// Decodes the code of a marker.
+    /// Decodes the result of `code`.
     pub fn of_code(code: &str) -> Option<Self> {
         if code == "unpause" {
             return Some(Asked::Unpause);

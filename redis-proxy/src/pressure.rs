@@ -1,14 +1,14 @@
-//! Limits how much clients may send, so that the server's replica buffer never overflows. An overflow would cut capture for good, and end
-//! the session.
+//! Limits how much clients may send, so that the server's replica buffer never overflows. An overflow would cut the capture link
+//! permanently, and end the session.
 //!
 //! There are two limits:
 //!
-//! - Clients stop when the uncommitted bytes exceed a maximum, and resume below half of it.
+//! - Clients stop when the uncommitted bytes exceed a maximum, and resume below half of that maximum.
 //! - At most a fixed number of request bytes is forwarded between two barriers, since only barriers show how much the server has written.
 //!   Otherwise clients that resume all at once, as after an outage, could write any amount unnoticed.
 //!
-//! Each barrier checks the first limit before it lifts the second. If the capture task did that check, several barriers' worth of requests
-//! could pass before it ran. This module must not know a socket.
+//! Each barrier's reply is checked against the first limit before it resets the second limit. If the capture task did that check, several
+//! barriers could let more requests pass before the task ran. This module must not know a socket.
 
 use redoubt_env::planted;
 use redoubt_types::Offset;
@@ -74,7 +74,8 @@ impl Pressure {
         }
     }
 
-    /// Records capture's progress. While capture is down nothing may be written, because it could not be confirmed as durable (H12).
+    /// Records capture's progress. While capture is down clients may not write, because their writes could not be confirmed as durable
+    /// (H12).
     pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {
         let mut known = self.lock();
         known.captured = captured;
@@ -93,7 +94,7 @@ impl Pressure {
         Mark(self.passed.load(Ordering::Relaxed))
     }
 
-    /// Records the server's offset from a barrier that was sent at `asked`.
+    /// Records the server's offset from a barrier's reply. `asked` is the mark that was taken before the barrier was sent.
     pub(crate) fn written(&self, written: Offset, asked: Mark) {
         let mut known = self.lock();
         // Several connections send barriers, so their replies may overtake each other.
@@ -107,8 +108,9 @@ impl Pressure {
         self.count_until(counted);
     }
 
-    /// Records that a barrier sent at `asked` got `-BUSY`. The requests right before it were refused too, and wrote nothing. Requests from
-    /// just before the server became busy may have written, but at most one barrier's worth.
+    /// Records that the server refused a barrier with `-BUSY`. `asked` is the mark that was taken before the barrier was sent. The requests
+    /// right before the barrier were refused too, and wrote nothing. Requests from just before the server became busy may have written, but
+    /// no more of them than may pass between two barriers.
     pub(crate) fn refused(&self, asked: Mark) {
         self.count_until(asked);
     }
@@ -119,13 +121,13 @@ impl Pressure {
     }
 
     /// Turns backpressure on or off. Bytes count as soon as the server has written them, even if they are not captured. After an outage
-    /// they fill its replica buffer, and more writes would overflow it.
+    /// such bytes fill the server's replica buffer, and more writes would overflow it.
     fn weigh(&self, mut known: MutexGuard<'_, Known>) {
         let uncommitted = known.uncommitted();
         known.heavy |= uncommitted > self.uncommitted_max;
         known.heavy &= uncommitted >= self.uncommitted_max / 2;
         let now = known.heavy || known.capture_is_down;
-        // Publish under the lock, or an older verdict could be published last.
+        // Publish under the lock, or an older decision could be published last.
         self.on.send_if_modified(|on| std::mem::replace(on, now) != now);
     }
 
@@ -150,7 +152,7 @@ impl Pressure {
     /// Requests a barrier with `ask` and waits for it, unless requests may already be forwarded. Cancel-safe.
     pub(crate) async fn wait_fence(&self, ask: impl FnOnce()) {
         let fenced = self.fenced.notified();
-        // Check only now, when the next barrier can't be missed.
+        // Check after subscribing, so that a barrier that is answered in between is not missed.
         if self.may_pass() {
             return;
         }

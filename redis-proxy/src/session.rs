@@ -1,7 +1,7 @@
 //! A session binds one server process, one replid and one epoch.
 //!
-//! When any of the three changes, the session ends, and its held replies are never released. A cut capture link is not such a change. The
-//! session knows no socket. Clients, the barrier task and capture share it, and ask whether it is over.
+//! When any of the three changes, the session ends, and its held replies are never released. A broken capture link is not such a change.
+//! The session knows no socket. Clients, the barrier task and capture share the session, and check whether it has ended.
 
 use crate::client::peers::Peers;
 use crate::client::presence::Presence;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The proxy's state when it sent one of its own commands. Take it *before* sending.
+/// The proxy's counters and the time at which it sent one of its own commands. Take the mark *before* sending.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
     /// How much had been forwarded.
@@ -31,7 +31,7 @@ pub(crate) struct Mark {
 pub(crate) struct Lapse {
     /// The lease was not valid.
     pub(crate) at: Option<BootTime>,
-    /// In addition, no majority of the nodes had named this epoch.
+    /// The last time at which the lease was not valid and no majority of the nodes had confirmed this epoch.
     pub(crate) cut_off_at: Option<BootTime>,
 }
 
@@ -46,7 +46,7 @@ pub enum EndReason {
     CaptureLost(String),
     /// The stream is malformed, and can't be journalled.
     BadStream(String),
-    /// The journal refused an append for good.
+    /// The journal refused an append permanently.
     AppendRefused(String),
     /// The proxy stops, or hands over to another cell.
     Shutdown,
@@ -95,7 +95,7 @@ pub struct Session {
     ended: watch::Sender<Option<EndReason>>,
     tally: Mutex<Tally>,
     server_commands: OnceLock<Arc<ServerCommands>>,
-    /// Waiting before this time does not count for the release deadline. In nanoseconds of the boot-time clock.
+    /// The last restart of the release deadline, in nanoseconds of the boot-time clock. Time that a reply waited before it does not count.
     excused_until: AtomicU64,
 }
 
@@ -103,7 +103,7 @@ pub struct Session {
 #[derive(Debug, Default)]
 struct Tally {
     last_commit: Option<BootTime>,
-    /// The bytes that each worker owes its clients.
+    /// For each worker, the bytes of replies that it has not sent to its clients yet.
     owed: Vec<Total>,
 }
 
@@ -163,8 +163,8 @@ impl Session {
         let _ = self.server_commands.set(Arc::new(commands));
     }
 
-    /// Returns when the release deadline starts for a wait that began at `since`. It restarts while a script keeps the server busy, and
-    /// while the journal makes progress on a large write.
+    /// Returns when the release deadline starts for a wait that began at `since`. The deadline restarts while a script keeps the server
+    /// busy, and while the journal makes progress on a large write.
     pub(crate) fn counts_from(&self, since: BootTime) -> BootTime {
         let excused = Duration::from_nanos(self.excused_until.load(Ordering::Relaxed));
         since.max(BootTime::new(excused))
@@ -214,7 +214,7 @@ impl Session {
         self.tally().last_commit
     }
 
-    /// Registers a worker's count of the bytes that it owes its clients.
+    /// Registers a worker's counter of the reply bytes that it has not sent to its clients yet.
     pub(crate) fn counts(&self, owed: Total) {
         self.tally().owed.push(owed);
     }
@@ -235,7 +235,7 @@ impl Session {
         });
     }
 
-    /// Returns a guard that ends the session when it is dropped. Tasks that the session can't do without hold one.
+    /// Returns a guard that ends the session when it is dropped. Each task that the session depends on holds such a guard.
     pub(crate) fn end_with_guard(self: &Arc<Self>, why: &'static str) -> EndGuard {
         EndGuard {
             session: Arc::clone(self),
@@ -244,7 +244,7 @@ impl Session {
         }
     }
 
-    /// Stops admitting clients. Connected ones get the replies to their commands so far, and are closed.
+    /// Stops admitting clients. Connected clients get the replies to the commands that they have sent, and are then closed.
     pub(crate) fn leave(&self) {
         self.leaving.send_replace(true);
     }

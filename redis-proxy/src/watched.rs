@@ -1,4 +1,4 @@
-//! Lets a hand-written `poll` read a value of the session, and wait for it to change.
+//! Lets a hand-written `poll` function read a value from one of the session's `watch` channels, and wait for it to change.
 
 use redoubt_env::net::BoxFuture;
 use std::task::Context;

@@ -14,7 +14,7 @@ async fn with(plan: Plan) -> (Lab, Client, Client) {
     let mut lab = Lab::with(plan).await;
     lab.begin_capture().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
-    // Both clients use the shared connection after this, so the server's command table is loaded.
+    // After this PING the server's command table is loaded, and both clients use the shared connection.
     writer.exchange("PING\r\n", "+PONG\r\n").await;
     lab.write(&mut writer, "MSET a 1 b 1\r\n").await;
     writer.expect_silence().await;

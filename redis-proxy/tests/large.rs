@@ -1,5 +1,5 @@
-//! A large value passes in both directions without ever being whole in the proxy's memory. The test measures its process' memory, so it
-//! must run alone in that process.
+//! Tests that a large value passes in both directions without ever being whole in the proxy's memory. The test measures the memory of its
+//! process, so no other test may run in that process.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
 use crate::lab::{Lab, SOON};

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 const SHARED: bool = true;
 
-/// Runs for 2 s, so that other commands arrive meanwhile on a busy machine too. It then increments `n`.
+/// A script that runs for 2 s and then increments `n`. That is long enough for other commands to arrive, even on a loaded machine.
 const SCRIPT: &str = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000000; \
     repeat t=redis.call('TIME') until t[1]*1000000+t[2]>e; return redis.call('INCR','n')";
 
@@ -171,7 +171,8 @@ async fn clients_of_both_versions_of_resp_share_and_each_is_answered_in_its_own(
     old.expect("*2\r\n$1\r\nf\r\n$1\r\n1\r\n$-1\r\n").await;
     for (n, client) in clients.iter_mut().enumerate() {
         client.expect("%1\r\n$1\r\nf\r\n$1\r\n1\r\n_\r\n").await;
-        // This needs a new dedicated connection, which starts with RESP2 and without a name.
+        // CLIENT GETNAME needs a new dedicated connection. That connection starts with RESP2 and without a name, so the proxy must set
+        // both.
         client.send("CLIENT GETNAME\r\nHGETALL h\r\n").await;
         let name = format!("c{n}");
         client
@@ -379,7 +380,7 @@ async fn who_goes_while_nothing_can_be_sent_is_seen_to_go() {
     let stalled = stall(&lab).await;
     drop(idle);
     lab.env.sleep(Duration::from_millis(500)).await;
-    // The idle client had the last place, so this client gets in only if the proxy has freed it.
+    // The proxy is at its client limit, so this client gets in only if the proxy has noticed that the idle client left.
     let mut killer = lab.client().await;
     end_stall(&lab, &mut killer, stalled).await;
 }

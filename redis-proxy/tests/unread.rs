@@ -55,7 +55,7 @@ async fn a_client_whose_unread_replies_exceed_the_budget_is_closed_and_readers_o
     let mut control = lab.server.control(&lab.env).await;
     control.call(&[b"SET", b"k", &value], SOON).await.unwrap();
     let mut greedy = lab.client().await;
-    // Small replies let a client send a long pipeline.
+    // Begin with small replies, because the proxy then allows this client a longer pipeline.
     greedy.send("PING\r\n".repeat(GUEST_UNANSWERED_MAX)).await;
     greedy.expect("+PONG\r\n".repeat(GUEST_UNANSWERED_MAX)).await;
     greedy.send("GET k\r\n".repeat(32)).await;

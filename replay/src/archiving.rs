@@ -47,8 +47,8 @@ fn duration(text: &str) -> Result<Shown, String> {
 }
 
 impl Archiving {
-    /// Returns the environment for reading the journal. With `--from-archive`, it also points `config` at the archive, a single node that
-    /// only this environment can reach.
+    /// Returns the environment for reading the journal. With `--from-archive`, it also points `config` at the archive. The archive then
+    /// acts as a single node that only the returned environment can reach.
     pub(crate) async fn source(&self, config: &mut Config, env: Env) -> Result<Env, ArchiveError> {
         let Some(url) = &self.from_archive else {
             return Ok(env);

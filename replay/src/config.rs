@@ -1,4 +1,7 @@
 //! A replay's settings and limits.
+//!
+//! A *link* is one replica's connection. A *scratch server* is a temporary redis-server that writes an RDB file. A *live server* is a
+//! running replica or master, whose data is compared with a new base.
 
 use redoubt_env::net::tls::{ClientFiles, ServerFiles};
 use redoubt_resp::psync::Auth;
@@ -30,7 +33,7 @@ pub struct Config {
     pub metrics: Option<redoubt_metrics::Place>,
     /// The options that all its ports share.
     pub ports: PortOptions,
-    /// How it compacts when it has the turn. `None` turns compaction off.
+    /// The settings of compaction. `None` turns compaction off.
     pub fold: Option<FoldConfig>,
 }
 
@@ -50,7 +53,7 @@ pub struct ScratchConfig {
     pub server: PathBuf,
     /// The modules to load.
     pub modules: Vec<PathBuf>,
-    /// The parent of their directories. It needs space for one RDB.
+    /// The directory in which each scratch server gets its own directory. It needs space for one RDB.
     pub dir: PathBuf,
 }
 
@@ -71,19 +74,19 @@ pub struct FoldConfig {
 pub(crate) const CONNECTIONS_MAX: usize = 256;
 /// Memory for the buffers of all links together.
 pub(crate) const LINKS_BYTES_MAX: usize = 192 << 20;
-/// The buffers of a link that reads far ahead, when its replica reads nothing.
+/// The buffer memory that a link with large buffers uses when its replica reads nothing.
 pub(crate) const LARGE_LINK_BYTES: usize = 5 << 20;
-/// The most links that read far ahead.
+/// The maximum number of links with large buffers. These links read far ahead in the journal.
 pub(crate) const LARGE_LINKS_MAX: usize = 12;
-/// The buffers of any other link, when its replica reads nothing.
+/// The buffer memory that a link with small buffers uses when its replica reads nothing.
 pub(crate) const SMALL_LINK_BYTES: usize = 512 << 10;
-/// The buffers of such a link while it sends a base, whose chunks are larger than entries.
+/// The buffer memory of a link with small buffers while it sends a base. The chunks of a base are larger than entries.
 pub(crate) const SMALL_BASE_LINK_BYTES: usize = 1536 << 10;
 /// A link whose write has waited this long is stalled. It is closed if a new link needs its memory.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// How often a follower's offset is compared with the tail, until it has caught up.
+/// How often a replica's offset is compared with the tail, until the replica has caught up.
 pub(crate) const CATCH_UP_POLL_EVERY: Duration = Duration::from_millis(100);
-/// How long the cells' servers are remembered while the leader names none, as during an election.
+/// How long the replay remembers the cells' servers while no leader lists them, for example during an election.
 pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
 /// The most addresses whose full syncs are remembered after their links have closed.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
@@ -97,8 +100,8 @@ pub(crate) const REPLICA_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// How often a newline is sent to a replica that waits for the reply to PSYNC. At this stage, a stock replica gives up after 5 s of
 /// silence.
 pub(crate) const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
-/// The deadline of one attempt to get the quorum-confirmed tail. Attempts repeat while the replica waits. It is long enough to back off
-/// from one dead and one hung node.
+/// The deadline of one attempt to get the quorum-confirmed tail. Attempts repeat while the replica waits. The deadline is long enough to
+/// move past one dead node and one hung node.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
 /// The pause after an attempt that failed immediately.
 pub(crate) const CONFIRM_PAUSE: Duration = Duration::from_millis(200);
@@ -119,12 +122,12 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Rebuild: how long to wait for a quorum at the start.
 pub(crate) const REBUILD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
-/// How often a server that is fed up to an offset is asked for its progress.
+/// How often a server that is being fed up to an offset (in a rebuild, restore or compaction) is asked for its progress.
 pub(crate) const FEED_POLL_EVERY: Duration = Duration::from_millis(50);
-/// How many full syncs of that server count as progress.
+/// How many full syncs count as progress while a server is fed up to an offset.
 pub(crate) const FEED_FULL_SYNCS_MAX: u64 = 5;
-/// How long that server may make no progress before the feed fails. It is longer than a journal election, and than a stock replica's pause
-/// between connection attempts.
+/// How long a server that is being fed may make no progress before the feed fails. This is longer than a journal election, and longer than
+/// a stock replica's pause between connection attempts.
 pub(crate) const FEED_STALL_MAX: Duration = Duration::from_secs(60);
 /// The longest wait for one reply of a server that is rebuilt. Dropping or loading a base takes a while.
 pub(crate) const SERVER_DEADLINE: Duration = Duration::from_secs(20);

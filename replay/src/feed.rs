@@ -1,7 +1,8 @@
-//! A private master that brings one server to an exact offset. It uses a replica link, never client commands (H20).
+//! A private master that feeds one server the journal up to an exact offset, the *goal*. It uses a replica link, never client commands
+//! (H20).
 //!
-//! A server replicates only over TCP, so other processes can reach the port too. The port requires a random password, which only that
-//! server gets (H28).
+//! A server replicates only over TCP, so other processes can reach the port too. The port therefore requires a random password, which only
+//! the server being fed gets (H28).
 
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
@@ -102,7 +103,7 @@ impl Feed {
                 (fed, moved) = (now, env.now());
                 progress(Progress { fed, goal });
             }
-            // A base has no time limit here. The link that sends it closes if the server stops reading.
+            // Loading a base counts as progress, however long it takes. The link that sends the base closes if the server stops reading.
             if replication.sync_in_progress && full_syncs <= FEED_FULL_SYNCS_MAX {
                 moved = env.now();
             }

@@ -1,4 +1,4 @@
-//! Defines the flags of client mode, and runs it.
+//! Defines the flags of client mode, and runs that mode: the replay writes to a target server as an ordinary client.
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -97,7 +97,7 @@ impl Into {
         self.into.clone()
     }
 
-    /// Follows the journal into `target`, or detaches `target`. `config` names the journal.
+    /// Applies the journal to `target`, or detaches `target` if `--let-go` is given. `config` names the journal.
     pub(crate) async fn run(
         self,
         mut target: Endpoint,

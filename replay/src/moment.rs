@@ -1,4 +1,4 @@
-//! Resolves a moment that a user names to a position in the journal and a base to start from.
+//! Resolves a *moment* (the tail, an offset, a txid or a time) to a position in the journal and a base to start from.
 
 use crate::config::{JOURNAL_SILENCE_MAX, REBUILD_CONFIRM_DEADLINE};
 use crate::source::{HistoryError, Moment, Standpoint, find};

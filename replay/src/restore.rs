@@ -130,7 +130,7 @@ pub async fn restore(
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<RestoreReport, RestoreError> {
     let made = make(env, client, moment, scratch, &progress).await?;
-    // The server has already synced the file. A link, unlike a rename, never replaces a file that has appeared meanwhile.
+    // The server has already synced the file. Use a hard link, because a rename would replace a file that has appeared at `path` meanwhile.
     let placed = std::fs::hard_link(made.server.rdb(), path).and_then(|()| {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         env.files().sync_dir(dir.unwrap_or(Path::new(".")))

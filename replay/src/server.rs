@@ -88,7 +88,7 @@ impl Server {
         let server = parse_server(text)?;
         let replication = parse_replication(text)?;
         let keys = keys_by_db(parse_info(text)).map(|(_, keys)| keys).sum();
-        // Functions came with 7.0, and a loading server does not list them. Both kinds of server are unfit anyway.
+        // A server before 7.0 has no functions, and a loading server does not list them. Neither is a valid target anyway.
         let listable = server.version >= (7, 0, 0) && !server.loading;
         let functions = if listable { self.functions().await? } else { 0 };
         Ok(ServerState {
@@ -116,7 +116,7 @@ impl Server {
         Ok(parse_replication(text)?)
     }
 
-    /// Makes it a replica of `host:port`.
+    /// Makes the server a replica of `host:port`.
     pub(crate) async fn replicate_from(&mut self, host: &str, port: &str) -> Result<(), ServerError> {
         self.ok(&["REPLICAOF", host, port]).await
     }
@@ -130,9 +130,9 @@ impl Server {
             .ok_or_else(|| ServerError::Unexpected("its masterauth can't be read".to_owned()))
     }
 
-    /// Sets the password that it sends to its master.
+    /// Sets the password that the server sends to its master.
     pub(crate) async fn set_master_password(&mut self, password: &str) -> Result<(), ServerError> {
-        // The error of `ok` would quote the password.
+        // Replace the errors of `ok`, because they would quote the password.
         let command = "CONFIG SET masterauth".to_owned();
         match self.ok(&["CONFIG", "SET", "masterauth", password]).await {
             Err(ServerError::Silent(_, deadline)) => Err(ServerError::Silent(command, deadline)),
@@ -141,7 +141,7 @@ impl Server {
         }
     }
 
-    /// Makes it a master again, and restores its `master_password` if that is given.
+    /// Makes the server a master again, and restores its `master_password` if one is given.
     pub(crate) async fn let_go(&mut self, master_password: Option<&str>) -> Result<(), ServerError> {
         self.ok(&["REPLICAOF", "NO", "ONE"]).await?;
         match master_password {
@@ -156,7 +156,7 @@ impl Server {
         let text = answer
             .as_bytes()
             .ok_or_else(|| unexpected("INFO everything", &answer))?;
-        // module:name=bf,ver=20802,api=1,…
+        // A module's line looks like `module:name=bf,ver=20802,api=1,…`.
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let modules = modules.filter_map(|(_, value)| {
             let value = std::str::from_utf8(value).ok()?;

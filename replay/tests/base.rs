@@ -51,7 +51,7 @@ async fn h19_a_replica_begins_from_the_base_and_is_equal_to_one_that_had_every_b
     journal.promote('c');
     let second = Redis::start(&args).await;
     second.fed_to(at).await;
-    // The next command lands in the database that was selected before the base.
+    // The next command runs in the database that was selected before the base.
     let tail = journal.append(&[&["SET", "after", "1"], &["APPEND", "k7", "tail"]]);
     for redis in [&first, &second] {
         redis.fed_to(tail).await;

@@ -66,7 +66,7 @@ impl Bench {
         ended.map(|o| (o.state(), o.message)).collect()
     }
 
-    /// Gives the replay a turn, and waits until the compaction ends. Returns its error, if any.
+    /// Lets the replay compact, and waits until the compaction ends. Returns its error, if any.
     async fn fold(&self) -> Result<(), String> {
         let before = self.outcomes().len();
         self.journal.bases.set_turn(true);
@@ -89,8 +89,8 @@ impl Bench {
     }
 }
 
-/// Waits until the replica holds `tail`, and the replay knows that it follows. A replica loads its base up to a second before its first
-/// acknowledgement, and a compaction in between finds no live replica.
+/// Waits until the replica holds `tail` and the replay reports it as online. A replica sends its first acknowledgement up to a second after
+/// it has loaded its base. A compaction during that second would find no live replica.
 async fn follows(journal: &FakeJournal, replica: &Redis, tail: u64) {
     replica.fed_to(tail).await;
     let address = format!("127.0.0.1:{}", replica.port);
@@ -253,7 +253,7 @@ async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
 async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     let bench = Bench::new().await;
     let journal = &bench.journal;
-    // A second journal feeds the master the same stream, and further writes that the first has not committed.
+    // A second journal feeds the master. It holds the same stream, plus further writes that the first journal has not committed.
     let written = FakeJournal::new('a');
     written.promote('b');
     let node = written.node("journal-1", None).await;
@@ -300,7 +300,7 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
 async fn why_nothing_is_folded_is_said() {
     let bench = Bench::new().await;
     let journal = &bench.journal;
-    // The replay checks the writer's version before its first offer, and 15 s later. This step must lie between the two checks.
+    // The replay checks the writer's version before its first offer, and again 15 s later. The version must change between the two checks.
     until("the first offer", async || !journal.bases.offers().is_empty()).await;
     journal.set_server("redis 99.0.0, 16 databases");
     let why = bench.fold().await.unwrap_err();

@@ -61,7 +61,7 @@ async fn program(node: &FakeNode, flags: &[&str]) -> (Child, String) {
     (child, port)
 }
 
-/// Returns the master's port of the scratch server in `dir`.
+/// Returns the port from which the scratch server in `dir` replicates.
 async fn scratch_master_port(dir: &Path) -> Option<String> {
     let socket = std::fs::read_dir(dir).ok()?.next()?.ok()?.path().join("socket");
     let mut cli = Command::new("redis-cli");

@@ -143,7 +143,7 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
     journal.set_quorum(false);
     journal.show(Some(3));
     redis.call(&["CLIENT", "KILL", "TYPE", "MASTER"]).await;
-    // Wait longer than the 5 s for which a stock server tolerates a silent master at this step.
+    // At this step of the handshake, a stock server tolerates a silent master for 5 s. Wait longer than that.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert_eq!(redis.replication("master_link_status").await, "down");
     assert_eq!(redis.full_syncs(), 1);
@@ -163,7 +163,7 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
 #[tokio::test]
 async fn h07_a_damaged_record_is_read_from_another_node() {
     let journal = FakeJournal::new('a');
-    // Each node has a different damaged record, so the tail must switch nodes wherever it starts.
+    // Each node has a different damaged record, so the reader must switch nodes, whichever node it starts with.
     let (one, two) = (
         journal.node("journal-1", Some(1)).await,
         journal.node("journal-2", Some(4)).await,

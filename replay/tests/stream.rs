@@ -142,7 +142,7 @@ async fn a_replica_that_does_not_read_is_not_read_ahead_for() {
             break;
         }
     }
-    // Of the 64 MB, only two sockets' buffers, two windows and one tail's prefetch may be read.
+    // The journal holds 64 MB. The replay may read only enough to fill two socket buffers, two flow-control windows and one prefetch queue.
     assert!(
         sent < 700,
         "{sent} entries of 64 KB were read for a replica that takes none"

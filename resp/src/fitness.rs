@@ -1,8 +1,8 @@
-//! Decides whether a server would execute the journal's commands as the server that wrote them did (H17).
+//! Decides whether a server would execute the journal's commands in the same way as the server that wrote them (H17).
 //!
-//! A stock replica skips a command from its master that fails, and still advances its offset. A command fails if an older version doesn't
-//! know it, if SELECT exceeds the last database, or if its module is missing. Each session record therefore describes its server. A server
-//! that could skip a command is neither promoted nor used for compaction.
+//! If a command from its master fails, a stock replica skips the command and still advances its offset. A command fails if an older version
+//! doesn't know it, if SELECT exceeds the last database, or if its module is missing. The journal therefore records a description of each
+//! master's server. A server that could skip a command is neither promoted nor used for compaction.
 
 use crate::info::{Flavor, ServerInfo};
 use std::fmt;
@@ -75,7 +75,7 @@ impl Fitness {
         format!("{} {major}.{minor}.{patch}", word(self.flavor))
     }
 
-    /// Returns the reason that this server could skip a command that `last` wrote, if there is one.
+    /// Returns the reason why this server could skip a command that the server `last` wrote, or `None` if it could skip none.
     pub fn passes_over(&self, last: &Fitness) -> Option<String> {
         let older = if self.flavor == last.flavor {
             self.version < last.version

@@ -1,7 +1,7 @@
 //! The targets of `cargo fuzz` (`fuzz/`). They pass arbitrary bytes to every parser of network input.
 //!
-//! Each target splits its bytes as the input specifies. It checks that the result equals that for the unsplit bytes, and that of a simple
-//! reference parser. A bug in the tested code makes the target panic or hang.
+//! Each target splits its bytes into pieces, as the input specifies. The pieces must give the same result as the unsplit bytes, and as a
+//! simple reference parser. A bug in the tested code makes the target panic or hang.
 
 mod psync;
 mod reply;
@@ -48,7 +48,8 @@ pub fn run(name: &str, bytes: &[u8]) {
 pub const CUT_BYTES: usize = 4;
 /// An escape for a run of equal bytes. The next byte gives the count, and the one after it the value.
 const MANY: u8 = 0xf5;
-/// The bytes that [`MANY`] expands to per count. A high count exceeds 64 KB, where the limits lie.
+/// The run after [`MANY`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the parsers'
+/// limits.
 const MANY_BYTES: usize = 500;
 /// The maximum size of an expanded input: a few times the buffer limit for a command.
 const BYTES_MAX: usize = 300_000;

@@ -1,7 +1,8 @@
-//! Parses INFO, and decides whether a reply is a valid barrier.
+//! Parses INFO, and decides whether a reply is a valid reply to a barrier.
 //!
-//! Only a master's whole, well-formed `INFO replication` is a valid barrier, because it names role, replid and offset at once (H9, H25).
-//! This module knows no connections, sessions or time. The caller checks that the replid is the session's.
+//! A *barrier* is the `INFO replication` that the proxy sends after commands, to learn the offset that covers their effects. Only a
+//! master's whole, well-formed reply is valid, because it names role, replid and offset at once (H9, H25). This module knows no
+//! connections, sessions or time. The caller checks that the replid is the session's.
 
 use crate::number::{signed, unsigned};
 use crate::reply::Value;
@@ -75,12 +76,12 @@ pub struct ReplicationInfo {
     pub replid2: Option<ReplId>,
     /// The end of the stream that the server holds (`master_repl_offset`), also for a replica.
     pub offset: Offset,
-    /// The exclusive end of the range that is valid under the second replid. The server prints one more: a server promoted at N prints N +
-    /// 1, and answers `PSYNC <replid2> N+1` with CONTINUE.
+    /// The exclusive end of the range that is valid under the second replid. The server prints this offset plus 1: a server promoted at N
+    /// prints N + 1, and answers `PSYNC <replid2> N+1` with CONTINUE.
     pub second_offset: Option<Offset>,
     /// Whether a replica's link to its master is up. False for a master.
     pub link_up: bool,
-    /// How far a replica has applied its master's stream. Redis prints 1 before it ever had a master, so use this only together with
+    /// How far a replica has applied its master's stream. Redis prints 1 until its first sync with a master, so use this only together with
     /// `link_up`. `None` for a master.
     pub slave_repl_offset: Option<Offset>,
     /// The backlog's capacity in bytes.
@@ -102,7 +103,7 @@ pub struct ReplicationInfo {
 /// Parses the `replication` section in one pass.
 ///
 /// # Errors
-/// When a field is missing or malformed that every server from 7.0 on prints.
+/// When a required field is missing or malformed. Every server from 7.0 on prints the required fields.
 pub fn parse_replication(text: &[u8]) -> Result<ReplicationInfo, InfoError> {
     let mut role = None;
     let mut replid = None;
@@ -154,8 +155,8 @@ pub fn parse_replication(text: &[u8]) -> Result<ReplicationInfo, InfoError> {
     found.replid = replid.ok_or_else(|| wrong("master_replid"))?;
     found.replid2 = replid2.filter(|id| id.as_bytes() != &[b'0'; 40]);
     found.offset = offset.ok_or_else(|| wrong("master_repl_offset"))?;
-    // N + 1 is the first byte that the second replid does not cover, so N is the end. PSYNC's number needs the same conversion. -1 means
-    // none.
+    // The server prints N + 1, the first byte that the second replid does not cover, so the end is N. The number in PSYNC counts in the
+    // same way. Without a second replid, the server prints -1.
     found.second_offset = found.replid2.and(second_offset.and_then(Offset::from_psync));
     Ok(found)
 }
@@ -246,7 +247,7 @@ fn parse_version(text: &str) -> Option<(u32, u32, u32)> {
 /// The meaning of a reply to the barrier, `INFO replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceAnswer {
-    /// The server is a master. Every reply that was *received* before the barrier was sent has its effects at or before `offset`.
+    /// The server is a master. If a reply was *received* before the barrier was sent, the effects of its command end at or before `offset`.
     Master {
         /// The history that the offset belongs to. A replid other than the session's ends the session.
         replid: ReplId,
@@ -261,7 +262,7 @@ pub enum FenceAnswer {
     Malformed,
 }
 
-/// Classifies the reply to `INFO replication`. Only a master's well-formed reply is a valid barrier.
+/// Classifies the reply to `INFO replication`. Only a master's well-formed reply gives a barrier offset.
 pub fn fence_of(answer: &Value) -> FenceAnswer {
     if let Some(error) = answer.as_error() {
         let busy = ["BUSY ", "LOADING "].iter().any(|code| error.starts_with(code));

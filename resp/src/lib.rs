@@ -1,8 +1,8 @@
 //! RESP and PSYNC as pure state machines, shared by redis-proxy, replay, journal and cli.
 //!
 //! The crate uses no I/O, clock, task or randomness. Its input is untrusted. Every scanner accepts input that is split at any byte, takes
-//! linear time and uses bounded memory. The scanners find all boundaries. redis-protocol only decodes single frames whose boundary is known
-//! and whose depth is limited.
+//! linear time and uses bounded memory. The scanners find all frame boundaries. The crate `redis-protocol` is used only to decode single
+//! frames, after a scanner has found their end and checked their depth.
 //!
 //! In data-path order, the modules cover client requests ([`request`]), server replies ([`reply`], [`info`]), server capabilities
 //! ([`fitness`]), the replication stream ([`stream`]) and the replication handshake ([`psync`]).

@@ -1,7 +1,8 @@
 //! Both sides of PSYNC, the handshake in which a replica and a master agree where the stream continues.
 //!
-//! It decides whether a replica may continue, and from which offset. It never continues a replica beyond the end of its replid (H15), and
-//! every answer names the newest replid. It is pure: it knows no socket or clock, nor where the stream is stored.
+//! This module decides whether a replica may continue, and from which offset. A replica whose offset lies beyond the end of its replid may
+//! never continue (H15). Every reply names the newest replid. The module is pure: it knows no socket or clock, nor where the stream is
+//! stored.
 
 mod master;
 mod replica;
@@ -29,7 +30,7 @@ pub enum PsyncAsk {
     },
 }
 
-/// The answer to a PSYNC request.
+/// The reply to a PSYNC request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PsyncAnswer {
     /// The replica continues from its own offset.
@@ -39,7 +40,7 @@ pub enum PsyncAnswer {
         /// The offset after which the stream continues.
         from: Offset,
     },
-    /// The replica gets a base, and the stream from there.
+    /// The replica gets a base (an RDB of the whole dataset), and the stream from the base's offset on.
     FullResync {
         /// The newest replid.
         replid: ReplId,
@@ -83,8 +84,8 @@ pub fn answer(lineage: &Lineage, tail: Offset, begin: Offset, base: Offset, ask:
 }
 
 impl PsyncAnswer {
-    /// Appends the answer's line. Only the stream or the base may follow it (H15). A replica without psync2 can't adopt another replid, so
-    /// it gets a bare `+CONTINUE`. No supported server needs that.
+    /// Appends the reply's line to `out`. Only the stream or the base may follow it (H15). A replica without psync2 can't adopt another
+    /// replid, so it gets a bare `+CONTINUE`. All supported servers have psync2.
     pub fn encode(&self, psync2: bool, out: &mut BytesMut) {
         match self {
             PsyncAnswer::Continue { .. } if !psync2 => out.put_slice(b"+CONTINUE\r\n"),

@@ -1,10 +1,11 @@
-//! Finds where each client command ends, and extracts its *head*: the first arguments, which suffice to decide about the command.
+//! Finds where each client command ends, and extracts its *head*: the first arguments, which are enough to decide how to handle it.
 //!
-//! It finds boundaries exactly where Redis does (multibulk and inline commands, empty lines, `*0`, `*-1`). It is stricter than Redis about
-//! a bulk's trailing CR LF and a header's LF. It refuses ambiguous input, so the proxy and the server never read a request differently.
+//! The scanner finds boundaries exactly where Redis does (multibulk and inline commands, empty lines, `*0`, `*-1`). It is stricter than
+//! Redis about the CR LF after a bulk string and the LF of a header. It refuses ambiguous input, so the proxy and the server never read a
+//! request differently.
 //!
-//! Heads and bodies are the same however the input is split. It buffers at most [`REQUEST_HOLD_BYTES_MAX`] and one line, and streams larger
-//! commands. It knows no command by name.
+//! Heads and bodies are the same however the input is split. The scanner buffers at most [`REQUEST_HOLD_BYTES_MAX`] and one line, and
+//! streams larger commands. It knows no command by name.
 
 mod inline;
 
@@ -138,7 +139,7 @@ pub struct RequestScanner {
     arg_count: usize,
     spans: [Span; REQUEST_HEAD_ARGS_MAX],
     span_count: usize,
-    /// The index up to which the input was searched in vain for a line's end.
+    /// The index up to which the input is known to contain no line end.
     searched: usize,
 }
 
@@ -160,7 +161,7 @@ impl RequestScanner {
         RequestScanner::default()
     }
 
-    /// Whether the last event ended a command, so that no part of the next command was returned yet.
+    /// Whether the scanner is between commands: the last event ended a command, and no part of the next command was returned yet.
     pub fn at_boundary(&self) -> bool {
         matches!(self.phase, Phase::Start | Phase::Holding) && self.pending.is_none()
     }
@@ -218,16 +219,17 @@ impl RequestScanner {
         // Ignore bytes beyond the window, so that the result is the same however the input is split.
         let window = &input[..input.len().min(REQUEST_HOLD_BYTES_MAX)];
         let complete = self.walk(window)?;
-        // An argument's length precedes its bytes. Forward a long one at once, so that the server can refuse it without waiting.
+        // An argument's length precedes its bytes. If the argument won't fit in the buffer, forward the command at once, so that the server
+        // can refuse it without waiting.
         let reaches_beyond = self.next_at > REQUEST_HOLD_BYTES_MAX;
         if !complete && !reaches_beyond && window.len() < REQUEST_HOLD_BYTES_MAX {
             return Ok(None);
         }
-        // That long argument is the last one walked. The head omits it, however much of it has arrived.
+        // An argument that doesn't fit is the last one that `walk` reached. The head omits it, even if a part of it has arrived.
         let is_spanned = self.arg_count as u64 - self.args_left <= REQUEST_HEAD_ARGS_MAX as u64;
         let shown = self.span_count - usize::from(reaches_beyond && is_spanned);
         let piece = self.walked(window.len());
-        // Arguments end before their trailer, so all arguments of the head lie within the piece.
+        // The piece may lack an argument's final CR LF, but it contains the bytes of all arguments of the head.
         let bytes = input.split_to(piece).freeze();
         let args = self.spans[..shown]
             .iter()
@@ -267,8 +269,8 @@ impl RequestScanner {
         Ok(Some(RequestEvent::Body { bytes, last }))
     }
 
-    /// Returns how many of the first `len` bytes were walked. An argument's CR and LF stay in the input until both have arrived, so that
-    /// they are checked together.
+    /// Returns how many of the first `len` bytes `walk` has passed. An argument's CR and LF stay in the input until both have arrived, so
+    /// that they are checked together.
     fn walked(&self, len: usize) -> usize {
         if self.next_at <= len {
             self.next_at

@@ -69,8 +69,8 @@ pub struct GroupEnd {
     pub db: Db,
 }
 
-/// The scanner reads only names of up to 7 bytes and database numbers of up to 10 digits. It keeps one more byte, so that a longer argument
-/// can't match either after truncation.
+/// The scanner needs only command names of up to 7 bytes and database numbers of up to 10 digits. It keeps one more byte, so that a longer
+/// argument can't be mistaken for either after truncation.
 const WORD_BYTES_MAX: usize = 11;
 /// Redis counts its databases in an `int`.
 const DB_MAX: u64 = i32::MAX as u64;
@@ -114,7 +114,7 @@ enum Kind {
     Select(Option<Db>),
 }
 
-/// The beginning of a relevant argument, kept while the argument is split across calls.
+/// The beginning of a command's name or of SELECT's argument, kept while the argument is split across calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Word {
     bytes: [u8; WORD_BYTES_MAX],
@@ -148,7 +148,7 @@ pub struct StreamScanner {
     /// The number of unfinished arguments of the current command.
     args_left: u64,
     kind: Kind,
-    /// The current argument, if it is relevant and split.
+    /// The beginning of the current argument, if the scanner needs it and it is split across calls.
     word: Word,
     in_multi: bool,
     /// The database after the last complete transaction.
@@ -241,7 +241,7 @@ impl StreamScanner {
         }
     }
 
-    /// Scans an argument from its `$`. It nearly always has arrived whole, and then takes one step.
+    /// Scans an argument from its `$`. Nearly every argument has arrived whole, and then takes one step.
     #[inline(always)]
     fn step_bulk(&mut self, bytes: &[u8]) -> Result<Step, StreamError> {
         if let Some((length, header)) = whole_header(b'$', bytes) {
@@ -348,8 +348,8 @@ impl StreamScanner {
         matches!(self.kind, Kind::Unnamed | Kind::Select(None))
     }
 
-    /// Records a complete argument. `arg` is its content if that is relevant, possibly truncated to a word. Returns whether the command is
-    /// complete.
+    /// Records a complete argument. If the scanner needs its content, `arg` holds at least the first `WORD_BYTES_MAX` bytes. Returns
+    /// whether the command is complete.
     #[inline(always)]
     fn end_argument(&mut self, arg: &[u8]) -> Result<bool, StreamError> {
         self.args_left -= 1;

@@ -7,7 +7,7 @@ pub fn needed(path: &str) -> Role {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
     match (service, method) {
         ("redoubt.v1.Raft" | "redoubt.v1.Groups", _) => Role::Node,
-        // Every role covers the reader's.
+        // Every role includes the reader's rights, so any role may call this service.
         ("grpc.health.v1.Health", _) => Role::Reader,
         ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
             Role::Reader
@@ -19,8 +19,8 @@ pub fn needed(path: &str) -> Role {
             "redoubt.v1.Journal",
             "Describe" | "Tail" | "GetBase" | "ListBases" | "WatchWriter" | "WatchEvents",
         ) => Role::Reader,
-        // Nodes trim what a base covers, so a false base could destroy all data. A replay that compacts logs in to the replicas that others
-        // report.
+        // Bases need the writer role: nodes trim the log that a base covers, so a false base could destroy all data. Replica reports need
+        // it too, because a replay that compacts logs in to the reported replicas.
         (
             "redoubt.v1.Journal",
             "AcquireWriter" | "RenewWriter" | "ReleaseWriter" | "RecordSession" | "RecordLineage" | "Append"

@@ -10,7 +10,7 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-/// The validity of the CA's own certificate. It is long because renewing it means renewing all others.
+/// The validity of the CA's own certificate. It is long, because a new CA certificate requires renewing all other certificates.
 const AUTHORITY_DAYS: i64 = 20 * 365;
 /// How far a certificate is backdated, because a peer's clock may be behind.
 const BACKDATED: Duration = Duration::hours(1);
@@ -129,7 +129,7 @@ impl Authority {
         })
     }
 
-    /// Signs a revocation list with the first certificate of `pem` as its only entry. All lists in a CA file count together.
+    /// Signs a revocation list with the first certificate of `pem` as its only entry. A CA file may hold several lists, and all apply.
     ///
     /// # Errors
     /// When `pem` holds no certificate of this authority.

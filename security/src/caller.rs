@@ -60,9 +60,9 @@ impl fmt::Display for Role {
 pub struct Caller {
     /// The certificate's common name.
     pub name: String,
-    /// Its roles in all journals, and for operations on the nodes as a whole.
+    /// The roles that apply to all journals, and to operations on the nodes as a whole.
     pub roles: Vec<Role>,
-    /// Its roles in single journals, each with the journal's name.
+    /// The roles that apply to only one journal, each with that journal's name.
     pub limited: Vec<(Role, String)>,
 }
 
@@ -102,7 +102,7 @@ impl Caller {
         Ok(hosts.collect())
     }
 
-    /// Reads the caller, and also returns whether any grant names journals, including a grant whose role is unknown.
+    /// Reads the caller. Also returns whether any role in the certificate is limited to certain journals, even a role that is unknown.
     fn with_grants(der: &[u8]) -> io::Result<(Caller, bool)> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let subject = certificate.subject();
@@ -120,10 +120,11 @@ impl Caller {
         Ok((caller, is_limited))
     }
 
-    /// Checks only that a certificate is not limited to other journals than `journal`. [`crate::PortRoles`] also checks its role.
+    /// Checks that a certificate which is limited to certain journals may read `journal`. A certificate without a limit always passes.
+    /// [`crate::PortRoles`] also checks the role.
     ///
     /// # Errors
-    /// When the certificate is limited to other journals, or can't be read. A limit with a mistyped role opens no journal.
+    /// When the certificate is limited to other journals, or can't be read. A limited role with a mistyped name opens no journal.
     pub fn check_limit(certificate: Option<&[u8]>, journal: &str) -> io::Result<()> {
         match certificate.map(Caller::with_grants).transpose()? {
             Some((caller, true)) if !caller.may_in(Role::Reader, journal) => Err(io::Error::new(
@@ -134,13 +135,14 @@ impl Caller {
         }
     }
 
-    /// Adds `ROLE` or `ROLE@JOURNAL,JOURNAL`. The limit is part of the role's word, so a version that knows no limits grants nothing.
+    /// Adds `ROLE` or `ROLE@JOURNAL,JOURNAL`. An older version that knows no limits reads the second form as an unknown role, and so grants
+    /// nothing.
     fn grant(&mut self, grant: &str) {
         let role = |name| Role::ALL.into_iter().find(|known| known.name() == name);
         let Some((name, journals)) = grant.split_once('@') else {
             return self.roles.extend(role(grant));
         };
-        // A node carries every journal.
+        // The node role can't be limited, because a node carries every journal.
         if let Some(role) = role(name).filter(|role| *role != Role::Node) {
             let journals = journals
                 .split(',')
@@ -149,24 +151,24 @@ impl Caller {
         }
     }
 
-    /// Returns its roles, whether they are limited or not.
+    /// Returns all of the caller's roles, including those that are limited to certain journals.
     pub fn all_roles(&self) -> impl Iterator<Item = Role> {
         let limited = self.limited.iter().map(|(role, _)| *role);
         self.roles.iter().copied().chain(limited)
     }
 
-    /// Whether one of its roles covers `needed` in at least one journal.
+    /// Whether the caller has the rights of `needed` in at least one journal.
     pub fn may_in_some(&self, needed: Role) -> bool {
         self.all_roles().any(|role| role.covers(needed))
     }
 
-    /// Whether one of its roles covers `needed` in `journal`.
+    /// Whether the caller has the rights of `needed` in `journal`.
     pub fn may_in(&self, needed: Role, journal: &str) -> bool {
         let mut limited = self.limited.iter();
         self.may(needed) || limited.any(|(role, name)| name == journal && role.covers(needed))
     }
 
-    /// Whether one of its unlimited roles covers `needed`.
+    /// Whether the caller has the rights of `needed` in all journals.
     pub fn may(&self, needed: Role) -> bool {
         self.roles.iter().any(|role| role.covers(needed))
     }

@@ -101,7 +101,7 @@ impl ClusterTls {
             return Ok(env.clone());
         };
         reloads.add_certificates("the cluster certificates", net.certificates());
-        // A cell's certificate is also valid for its host, so only the role proves that the peer is a node.
+        // A cell's certificate is also valid for the cell's host name. Only the role proves that the peer is a journal node.
         let net = net.demanding(Arc::new(|shown| match Caller::of(shown)? {
             node if node.may(Role::Node) => Ok(()),
             other => Err(io::Error::other(format!(

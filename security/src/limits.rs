@@ -17,14 +17,14 @@ use redoubt_env::Env;
 use redoubt_env::net::host_of;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Default for new connections per second from one host, at a node or a replay. Their clients keep connections open.
+/// The default limit on new connections per second from one host, at a node or a replay. Their clients keep connections open.
 pub const CONNECTION_RATE_MAX: u32 = 5_000;
-/// Default for new connections per second from one host, at a proxy. It allows a connection per request, and 10,000 clients that reconnect
-/// at once through one load balancer.
+/// The default limit on new connections per second from one host, at a proxy. It is high enough for clients that connect for each request,
+/// and for 10,000 clients that reconnect at once through one load balancer.
 pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
-/// Default for a node's connections of one role. A replay uses one for each replica.
+/// The default limit on a node's connections from callers of one role. A replay opens one connection for each replica.
 pub const ROLE_CONNECTIONS_MAX: usize = 4096;
-/// Size of a [`Lobby`]. It is below the number of handshakes at which a listener stops accepting.
+/// The capacity of a [`Lobby`]. It is below the number of unfinished handshakes at which a listener stops accepting.
 pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 
 /// The options that all ports of a service share.
@@ -32,7 +32,7 @@ pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 pub struct PortOptions {
     /// Maximum new connections per second from one host, on each port.
     pub connection_rate_max: u32,
-    /// Where a port registers its credentials.
+    /// The list in which a port registers its credentials, so that SIGHUP reloads them.
     pub reloads: Reloads,
 }
 
@@ -62,7 +62,7 @@ pub struct Limiter {
     ledger: Arc<Mutex<Ledger>>,
 }
 
-/// An admitted connection counts until its slot is dropped.
+/// Represents an admitted connection. The connection counts towards the limits until its slot is dropped.
 pub struct Slot {
     ledger: Arc<Mutex<Ledger>>,
     host: String,

@@ -1,4 +1,4 @@
-//! Warnings that a peer can cause at will, and that must not flood the log.
+//! Limits the rate of warnings that a peer can trigger as often as it likes, so that they don't flood the log.
 
 use redoubt_env::Env;
 use redoubt_env::net::host_of;
@@ -29,7 +29,7 @@ impl PacedLog {
         }
     }
 
-    /// Logs `text`, unless it or too many other warnings were logged recently.
+    /// Logs `text`, unless the same text or too many other warnings were logged recently.
     pub fn warn(&self, text: String) {
         let now = self.env.now();
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -40,7 +40,8 @@ impl PacedLog {
         }
     }
 
-    /// Logs why a TLS port refused `peer`. The peer only gets an alert's number. A peer that merely hangs up is a health check.
+    /// Logs why a TLS port refused `peer`, because the peer receives only the number of a TLS alert. A peer that merely disconnects is
+    /// taken for a health check, and is not logged.
     pub fn refused_handshake(&self, peer: &str, error: &io::Error) {
         if matches!(
             error.kind(),

@@ -1,7 +1,7 @@
-//! Decides which client certificates open the TLS port of a proxy or a replay.
+//! Decides which client certificates may use the TLS port of a proxy or a replay.
 //!
-//! Such a port trusts its own CA file, which may also hold the applications' CA. Their certificates have no role and need none.
-//! Every other certificate needs the port's role in the port's journal.
+//! Such a port trusts its own CA file, which may also hold the CA of the applications. An application's certificate has no role and needs
+//! none. Every other certificate needs the role that the port requires, for the journal that the port serves.
 
 use crate::caller::PREFIX;
 use crate::{Caller, ClusterTls, Role};
@@ -22,12 +22,12 @@ pub enum ClientRole {
     Optional,
 }
 
-/// The rule for one port's client certificates. The default knows no cluster CA.
+/// The rule for one port's client certificates. The default value has no list of cluster CAs.
 #[derive(Clone, Debug, Default)]
 pub struct PortRoles {
     /// The names of the CAs whose certificates need a role, in DER.
     issuers: Vec<Vec<u8>>,
-    /// Whether only a certificate's limit to some journals counts, and not its role.
+    /// If set, a certificate needs no particular role. It is refused only if it is limited to other journals.
     is_optional: bool,
 }
 
@@ -75,7 +75,7 @@ impl PortRoles {
     }
 }
 
-/// Returns one name from each certificate of a PEM file.
+/// Applies `name` to each certificate of a PEM file, and returns the results.
 fn names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
     let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
     let blocks = Pem::iter_from_buffer(without_bom(&text)).map_while(Result::ok);

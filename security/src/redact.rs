@@ -1,6 +1,7 @@
 //! Hides credentials in a message that quotes a URL or an address.
 //!
-//! The quoted value is often malformed, which is why the message exists. So no URL parser is used, and in doubt too much is hidden.
+//! The quoted value is often malformed, which is why the message exists. So this module uses no URL parser, and when in doubt it hides more
+//! than necessary.
 
 /// Returns `text` with `***` in place of each login (`user:password@`) and each URL's query.
 pub fn redact(text: &str) -> String {
@@ -11,7 +12,7 @@ pub fn redact(text: &str) -> String {
         .collect()
 }
 
-/// A password may contain blanks, quotes and `@`, so the login extends to the line's last `@`.
+/// Hides a URL's login. A password may contain spaces, quotes and `@`, so everything up to the line's last `@` counts as the login.
 fn without_url_login(line: &str) -> String {
     let parts = line
         .split_once("://")

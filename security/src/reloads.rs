@@ -16,8 +16,8 @@ enum Reload {
 pub struct Reloads(Arc<Mutex<BTreeMap<&'static str, Reload>>>);
 
 impl Reloads {
-    /// Registers `reload`, which MUST keep the old credentials when it fails. It replaces an earlier entry of the same `name`, which is
-    /// a plural for the log: "the TLS port's certificates".
+    /// Registers `reload`, which MUST keep the old credentials when it fails. An earlier entry with the same `name` is replaced. `name`
+    /// appears in the log and must be a plural, such as "the TLS port's certificates".
     pub fn add(&self, name: &'static str, reload: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
         self.entries().insert(name, Reload::Other(Arc::new(reload)));
     }

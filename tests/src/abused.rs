@@ -11,7 +11,7 @@ pub struct Abused {
     pub cluster: DevCluster,
     /// The clients that produce the load.
     pub tokens: Tokens,
-    /// How many bytes each Redoubt process may grow after the start.
+    /// How many bytes the memory of each Redoubt process may grow after the start.
     pub grown_max: u64,
     watched: Watched,
 }

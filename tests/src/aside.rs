@@ -82,7 +82,7 @@ impl Aside {
     }
 
     /// Starts an empty server from `program` and feeds it the stream up to `until`, as a stock master would. Only the bytes come from
-    /// Redoubt. The server remains a replica, and its master sends nothing more.
+    /// Redoubt, not the code that sends them. The server remains a replica, and its master sends nothing more.
     pub async fn replayed(&self, program: &Path, until: u64) -> Replayed {
         self.reaches(until).await;
         let bytes = self.kept.lock().unwrap().bytes[..until as usize].to_vec();

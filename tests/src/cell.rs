@@ -5,7 +5,7 @@ use crate::{NodeSet, Program, Server, eventually, free_port, try_connect, try_ex
 use rustix::process::Signal;
 use std::time::Duration;
 
-/// A running cell. Its processes end with its handle.
+/// A running cell. Dropping the handle kills its processes.
 pub struct Cell {
     /// The proxy's port.
     pub port: u16,
@@ -15,12 +15,12 @@ pub struct Cell {
     _server: Server,
     /// The replay.
     pub replay: Program,
-    // Dropped last: the programs of a failed test print their logs from it.
+    // This field is dropped last, because the programs of a failed test print their logs from this directory when they are dropped.
     dir: tempfile::TempDir,
 }
 
 impl Cell {
-    /// Starts a cell. It serves a moment later: see [`Cell::serves`].
+    /// Starts a cell. It does not serve at once: wait for it with [`Cell::serves`].
     pub async fn start(nodes: &NodeSet, journal: &str) -> Cell {
         Cell::start_with(nodes, journal, journal, &[]).await
     }
@@ -59,7 +59,7 @@ impl Cell {
         }
     }
 
-    /// Starts a replica of this cell's replay. Compaction needs one.
+    /// Starts a replica of this cell's replay. Compaction needs a replica.
     pub async fn replica(&self) -> Server {
         replica_of(self.replay_port).await
     }
@@ -74,7 +74,7 @@ impl Cell {
 }
 
 impl Drop for Cell {
-    /// Kills the replay and its scratch servers. Otherwise only the next replay would end them.
+    /// Kills the replay and its scratch servers. Otherwise those servers would run until another replay starts.
     fn drop(&mut self) {
         if !self.replay.has_ended() {
             self.replay.signal(Signal::KILL);

@@ -1,4 +1,4 @@
-//! Runs a Python or Node.js program from `tests/clients/`, which uses a client library as an application would.
+//! Runs a Python, Java, Go or Node.js program from `tests/clients/`, which uses a client library as an application would.
 //!
 //! Such a program prints one line for each check that passed. It also prints a line when the test must act, and then waits for a line on
 //! its standard input. It shares the test's standard error.
@@ -38,12 +38,12 @@ pub struct ClientProgram {
 }
 
 impl ClientProgram {
-    /// Starts `tests/clients/NAME` with these arguments, by Python, Java or Node.js as its name ends. A Go program must be built.
+    /// Starts `tests/clients/NAME` with these arguments. The name's extension selects the language. A Go program must already be built.
     pub fn start(name: &str, args: &[&str]) -> ClientProgram {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
         let mut command = if name.ends_with(".py") {
             let mut command = Command::new(installed("python/bin/python"));
-            // No compiled file is left in the source tree.
+            // `-B` stops Python from leaving compiled files in the source tree.
             command.arg("-B").arg(dir.join(name));
             command
         } else if name.ends_with(".java") {
@@ -81,7 +81,7 @@ impl ClientProgram {
     /// Returns the program's next line, or `None` at the end of its output.
     ///
     /// # Panics
-    /// When no line arrives `within` the timeout.
+    /// When no line arrives in time.
     async fn next(&mut self, within: Duration) -> Option<String> {
         let line = tokio::time::timeout(within, self.told.next_line()).await;
         let line = line.unwrap_or_else(|_| panic!("{} says nothing for {within:?}", self.name));
@@ -95,7 +95,7 @@ impl ClientProgram {
     /// Waits until the program prints `line`, and returns the lines before it.
     ///
     /// # Panics
-    /// When the program exits first, or prints nothing `within` the timeout.
+    /// When the program exits first, or prints nothing for longer than the timeout.
     pub async fn until(&mut self, line: &str, within: Duration) -> Vec<String> {
         let mut before = Vec::new();
         loop {
@@ -120,7 +120,7 @@ impl ClientProgram {
     /// Waits until the program exits, and returns its remaining lines.
     ///
     /// # Panics
-    /// When the program fails, or prints nothing `within` the timeout.
+    /// When the program fails, or prints nothing for longer than the timeout.
     pub async fn end(mut self, within: Duration) -> Vec<String> {
         let mut said = Vec::new();
         while let Some(line) = self.next(within).await {

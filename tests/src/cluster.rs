@@ -33,7 +33,8 @@ pub struct Options {
     pub cells: usize,
     /// The delay before the supervisor restarts a process, such as `1s` or `never`.
     pub restart: &'static str,
-    /// Planted bugs and pauses, separated by commas. They add to those in the test's environment (see [`crate::assert_catches`]).
+    /// The planted bugs and pauses to enable, separated by commas, in addition to those in the test's environment (see
+    /// [`crate::assert_catches`]).
     pub bugs: &'static str,
     /// The server executable. The default is `redis-server` on the PATH.
     pub server: Option<PathBuf>,
@@ -101,7 +102,7 @@ pub struct Component {
     pub name: String,
     /// `journal`, `master`, `replica`, `proxy` or `replay`.
     pub kind: String,
-    /// `None` while it is dead.
+    /// Its process id, or `None` while it is not running.
     pub pid: Option<u32>,
     /// `host:port`.
     pub address: String,
@@ -413,7 +414,7 @@ impl DevCluster {
         fresh
     }
 
-    /// Asserts that a server rebuilt from the journal alone holds every token in `outcome` exactly once.
+    /// Asserts that a server rebuilt from the journal alone holds every acknowledged write in `outcome` exactly once.
     pub async fn assert_nothing_lost(&self, outcome: &crate::Outcome) {
         let fresh = self.rebuilt().await;
         outcome.assert_kept_by(&mut fresh.connect().await).await;
@@ -489,7 +490,7 @@ impl Drop for DevCluster {
             && let Some(pid) = supervisor.id()
         {
             kill(pid);
-            // The supervisor can start processes until it has exited.
+            // Wait for the supervisor's exit, because it can start more processes until then.
             let end = std::time::Instant::now() + Duration::from_secs(2);
             while matches!(supervisor.try_wait(), Ok(None)) && std::time::Instant::now() < end {
                 std::thread::sleep(Duration::from_millis(5));
@@ -501,7 +502,7 @@ impl Drop for DevCluster {
             .filter_map(|c| c.pid)
             .chain(self.recorded())
             .for_each(kill);
-        // Otherwise only the next replay would end the scratch servers of a killed replay.
+        // The scratch servers of a killed replay would otherwise run until another replay starts.
         self.scratch_servers().into_iter().for_each(kill);
     }
 }

@@ -5,7 +5,7 @@
 pub struct Dice(u64);
 
 impl Dice {
-    /// Returns the sequence for one participant of a run.
+    /// Returns the sequence for one participant of a run. Each participant gets a different sequence from the same seed.
     pub fn new(seed: u64, party: u64) -> Dice {
         Dice(seed ^ party.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }

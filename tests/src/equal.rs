@@ -77,8 +77,8 @@ async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture
 ///
 /// - When a consumer was last seen. This comes from the server's own clock and is not replicated.
 /// - The stream's memory layout, which depends on when it was trimmed.
-/// - How many entries a group has read, and the lag computed from that. A stock master replicates `XREADGROUP` as `XCLAIM`, without this
-///   count (tested on 7.0.15 without Redoubt).
+/// - How many entries a consumer group has read, and the lag computed from that. A stock master replicates `XREADGROUP` as `XCLAIM`,
+///   without this count (tested on 7.0.15 without Redoubt).
 fn without_clocks(value: Value) -> Value {
     const OWN: [&str; 7] = [
         "entries-read",
@@ -132,7 +132,7 @@ pub async fn differences_but_in_time(
     let (mut a, mut b) = (picture(a).await?, picture(b).await?);
     // Ignore the overall digest. It covers expired keys, which each server deletes at a different time. Each live key has its own digest.
     b.digest.clone_from(&a.digest);
-    // The dump lists libraries in hash table order.
+    // `FUNCTION DUMP` lists the libraries in hash table order, so equal libraries can give different dumps.
     if libraries.0 == libraries.1 {
         b.functions = a.functions.clone();
     }

@@ -1,5 +1,5 @@
 //! The harness that tests Redoubt's guarantees. It runs clusters of real processes and real servers. Its clients remember which writes were
-//! acknowledged, and it compares datasets completely.
+//! acknowledged, and it can compare whole datasets.
 //!
 //! Every process listens only on loopback, on a free port. Dropping a handle kills the process by its id.
 #![allow(

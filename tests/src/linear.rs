@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A client's action. Each value is written only once, and 0 means no value.
+/// A client's action on the register. Each value is written only once, and 0 means that the register is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Did {
     /// The client wrote this value.
@@ -25,7 +25,7 @@ pub struct Operation {
     pub returned: Option<u64>,
 }
 
-/// A call or a return. Events form a linked list, from which the search removes operations and to which it restores them.
+/// A call or a return. The events form a linked list. The search removes operations from the list, and restores them when it backtracks.
 struct Event {
     operation: usize,
     /// The index of the matching return, or `None` if this event is a return.
@@ -112,8 +112,8 @@ fn step(state: u64, did: Did) -> Option<u64> {
     }
 }
 
-/// Gives every operation a return time. A write without a reply took effect before the first read of its value returned. If no client read
-/// the value, the write is dropped.
+/// Gives every operation a return time. A write without a reply gets the return time of the first read of its value, because it must have
+/// taken effect by then. If no client read the value, the write is dropped.
 fn settled(operations: &[Operation]) -> Vec<Operation> {
     let mut seen = BTreeMap::new();
     for operation in operations {

@@ -1,4 +1,4 @@
-//! Controls a planted pause, which holds a program at one step for as long as the test needs.
+//! Controls a planted pause: a point in a test build where a program waits for as long as the test needs.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ pub struct Marker {
 }
 
 impl Marker {
-    /// Creates a pause called `name` that is not held yet.
+    /// Creates the control for the pause called `name`. Programs don't wait until the test calls `hold`.
     pub fn new(name: &str) -> Marker {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join(name);
@@ -33,7 +33,7 @@ impl Marker {
         std::fs::write(&self.path, "").expect("a marker file");
     }
 
-    /// Makes the clock of process `pid` fall behind by `lost`. The marker must be a `clock_loses`.
+    /// Makes the clock of process `pid` fall behind by `lost`. This value must have been created with the name `clock_loses`.
     pub fn lose(&self, pid: u32, lost: std::time::Duration) {
         // Replace the file atomically, so that the clock never reads a partial file.
         let new = self.path.with_extension("new");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{env, fs};
 
-/// Names the scratch directory. It is set only in the inner run.
+/// The environment variable that names the scratch directory. It is set only in the inner run.
 const SCRATCH: &str = "TEST_SCRATCH";
 /// The shell stays as process 1, and reaps orphans while it waits for the test.
 const INIT: &str =

@@ -1,4 +1,4 @@
-//! Three journal nodes that carry many journals. No supervisor restarts them: the test does.
+//! Three journal nodes that carry many journals. They have no supervisor, so the test restarts them itself.
 
 use crate::{Program, client_config, eventually, free_address, free_base, redoubt};
 use redoubt_client::Client;
@@ -12,13 +12,13 @@ use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_secs(60);
 
-/// The nodes 0, 1 and 2, named `journal-1` to `journal-3`. They end with this handle.
+/// The nodes 0, 1 and 2, named `journal-1` to `journal-3`. Dropping the handle kills them.
 pub struct NodeSet {
     programs: [Option<Program>; 3],
     addresses: [String; 3],
     port_base: u16,
     flags: String,
-    // Dropped last: the programs of a failed test print their logs from it.
+    // This field is dropped last, because the programs of a failed test print their logs from this directory when they are dropped.
     dir: TempDir,
 }
 
@@ -154,7 +154,7 @@ impl NodeSet {
         self.addresses[node] = free_address();
     }
 
-    /// Makes the disk of this node slow, and the others fast. This needs programs with planted bugs.
+    /// Makes the disk of `node` slow and the other disks fast. `None` makes all disks fast. This needs programs with planted bugs.
     pub fn set_slow_disk(&self, node: Option<usize>) {
         let switch = self.dir().join("slow");
         match node {
@@ -247,7 +247,7 @@ impl NodeSet {
         found.ok_or_else(|| format!("node {node} does not list {journal}"))
     }
 
-    /// Returns the leading node and the term of each named journal. This asks no quorum, so it wakes no idle journal.
+    /// Returns the leading node and the term of each named journal. This does not contact a quorum, so it does not wake an idle journal.
     ///
     /// # Errors
     /// When the running nodes do not agree on a running leader for each journal.
@@ -273,7 +273,7 @@ impl NodeSet {
         }
     }
 
-    /// Waits until the named journals are led by the three nodes in turn, and returns their [`NodeSet::leaders`].
+    /// Waits until node `number % 3` leads each named journal, and returns the [`NodeSet::leaders`].
     pub async fn spread(&self) -> BTreeMap<String, (usize, u64)> {
         // A node waits 30 s after trouble with its disk, and again after each handover that fails.
         eventually("evenly spread leaders", 3 * SOON, || async {
@@ -291,7 +291,7 @@ impl NodeSet {
         .await
     }
 
-    /// Checks that the voters of every journal are exactly the three nodes' present copies.
+    /// Checks that each of the three nodes has a copy of every journal, and that exactly these copies are the journal's voters.
     ///
     /// # Errors
     /// When a copy is missing or lists other voters.

@@ -3,7 +3,7 @@
 use crate::{Aside, DevCluster, Dice, REDIS_SERVER, held, shown, summary};
 use std::path::Path;
 
-/// Restores the moment that `to` and `value` name into a new file.
+/// Runs `redoubt restore` into a new file. `to` is the flag that selects the moment, such as `--to-offset`, and `value` is its value.
 pub async fn restore(cluster: &DevCluster, to: &str, value: &str, file: &Path) -> (i32, String, String) {
     let (endpoints, file) = (cluster.endpoints().join(","), file.to_string_lossy().into_owned());
     let args = [

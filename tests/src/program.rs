@@ -34,7 +34,7 @@ pub fn on_path(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is not on the PATH: run the tests through `make`"))
 }
 
-/// Plants `bugs` in `command`, in addition to those in the test's environment. Also sets the log level and a proxy's threads.
+/// Enables the planted `bugs` for `command`, in addition to those in the test's environment. Also sets the log level and a proxy's threads.
 pub(crate) fn plant(command: &mut Command, bugs: &str) {
     let own = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
     let all: Vec<&str> = [own.as_str(), bugs]
@@ -45,7 +45,7 @@ pub(crate) fn plant(command: &mut Command, bugs: &str) {
         .env("REDOUBT_PLANTED_BUGS", all.join(","))
         .env("RUST_LOG", "info,openraft=error");
     if let Ok(threads) = std::env::var("PROXY_THREADS") {
-        // A test has few clients, which would otherwise all get the first thread.
+        // Spread the clients over the threads. A test has few clients, so they would otherwise all get the first thread.
         command
             .env("REDOUBT_PROXY_THREADS", threads)
             .env("REDOUBT_PROXY_CLIENTS_PER_THREAD", "1");
@@ -165,7 +165,7 @@ impl Program {
     /// Waits until the program exits by itself.
     ///
     /// # Panics
-    /// When it does not exit `within` the timeout.
+    /// When it does not exit in time.
     pub async fn ends(mut self, within: Duration) -> std::process::ExitStatus {
         let ended = tokio::time::timeout(within, self.child.wait()).await;
         let ended = ended.unwrap_or_else(|_| panic!("the program goes on after {within:?}"));

@@ -57,7 +57,7 @@ impl Raw {
     /// Returns all bytes that arrive until the peer closes the connection.
     ///
     /// # Panics
-    /// When the peer does not close it `within` the timeout.
+    /// When the peer does not close it in time.
     pub async fn rest(&mut self, within: Duration, what: &str) -> Vec<u8> {
         let (mut came, end) = (Vec::new(), tokio::time::Instant::now() + within);
         loop {
@@ -101,7 +101,7 @@ impl Raw {
     /// Asserts that the next bytes begin with `wanted`. Drops any further bytes that arrived with them.
     ///
     /// # Panics
-    /// When the bytes differ, or nothing arrives `within` the timeout.
+    /// When the bytes differ, or nothing arrives in time.
     pub async fn begins(&mut self, wanted: &str, within: Duration) {
         let mut came = Vec::new();
         while came.len() < wanted.len() {
@@ -117,7 +117,7 @@ impl Raw {
     /// Asserts that the next bytes are exactly `wanted`.
     ///
     /// # Panics
-    /// When the bytes differ, or nothing arrives `within` the timeout.
+    /// When the bytes differ, or nothing arrives in time.
     pub async fn expect(&mut self, wanted: &str, within: Duration) {
         let mut came = Vec::new();
         while came.len() < wanted.len() {
@@ -138,7 +138,7 @@ impl Raw {
         self.expect(wanted, within).await;
     }
 
-    /// Asserts that the peer closes the connection `within` the timeout, without sending a byte.
+    /// Asserts that the peer closes the connection before the timeout, without sending a byte.
     ///
     /// # Panics
     /// When a byte arrives or the connection stays open.

@@ -79,7 +79,7 @@ pub async fn config_set(server: &mut MultiplexedConnection, name: &str, value: &
     told.unwrap_or_else(|e| panic!("CONFIG SET {name} {value}: {e}"));
 }
 
-/// Connects to a port on loopback. The reply timeout covers a proxy's longest deadline.
+/// Connects to a port on loopback. The reply timeout is longer than a proxy's longest deadline.
 ///
 /// # Errors
 /// When the connection fails.

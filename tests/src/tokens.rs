@@ -1,7 +1,7 @@
-//! Clients that append unique tokens, and remember which tokens were acknowledged and which they saw.
+//! Clients that append unique numbers (*tokens*) to lists, and read the lists. They remember which tokens were acknowledged or read.
 //!
-//! The clients run at full speed while a test waits for [`Tokens::progress`], and for a moment afterwards. A fault that
-//! follows therefore meets writes in flight. At other times they send one command per tick and leave the CPU to other tests.
+//! The clients run at full speed while a test waits for [`Tokens::progress`], and for a moment afterwards. So writes are in flight if the
+//! test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
 
 use crate::{ensure, query, try_query};
 use redis::aio::MultiplexedConnection;
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 /// How long the clients stay at full speed after a test has waited for them.
 const FULL_SPEED_LASTS: Duration = Duration::from_millis(400);
-/// The time between two commands of a paced client.
+/// The time between two commands of a client that is not running at full speed.
 const TICK: Duration = Duration::from_millis(40);
 
 /// The results that the clients of a run recorded.
@@ -89,7 +89,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// Waits for the next tick, unless the clients run at full speed. All clients share the tick, so their writes share an entry.
+    /// Waits for the next tick, unless the clients run at full speed. All clients wake together, so their writes share a journal entry.
     async fn pace(&self) {
         if *self.full_speed_until.lock().unwrap() < Instant::now() {
             let into_tick = self.began.elapsed().as_micros() % TICK.as_micros();
@@ -99,7 +99,7 @@ impl Shared {
 }
 
 impl Tokens {
-    /// Starts `writers` clients that append, and half as many that read, through a proxy's port.
+    /// Starts `writers` clients that append tokens, and half as many clients that read. All of them connect to a proxy's `port`.
     pub fn start(port: u16, writers: usize, name: &str) -> Tokens {
         let now = Instant::now();
         let shared = Arc::new(Shared {

@@ -1,4 +1,4 @@
-//! Each admin action names its caller in the node's log and in `redoubt events`.
+//! Tests that the node's log and `redoubt events` name the caller of each admin action.
 
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
-/// A name that would forge a line and clear the screen.
+/// A caller's name with control characters. Printed without escaping, it would forge a log line and clear the screen.
 const NAME: &str = "ann\nforged\x1b[2J";
 
 /// Runs a command, which must end with `code`. Returns its output and its errors.
@@ -100,7 +100,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         table.find("takes over") < table.find("create the journal"),
         "{table}"
     );
-    // Scripts get the objects that they know, and a reader learns no names.
+    // Without `--admin`, the JSON output has only the numbered events that existing scripts expect. The reader role sees no caller's name.
     let (json, _) = says(&admin, &endpoints, "events --output json", 0).await;
     assert!(
         objects(&json).iter().all(|event| event["number"].is_u64()),
@@ -118,7 +118,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
     let (_, why) = says(&reader, &endpoints, "events --admin", 1).await;
     assert!(why.contains("an admin's certificate"), "{why}");
 
-    // An admin's program can't write the operator's state without a record.
+    // A program with an admin's certificate can't write the operator's state without leaving an audit record.
     says(&admin, &endpoints, "journal create operator", 0).await;
     let config = client_config(endpoints.split(',').map(str::to_owned).collect(), "operator");
     let program = Client::new(admin.towards_nodes(&Env::real()).unwrap(), config);

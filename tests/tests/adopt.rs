@@ -1,4 +1,5 @@
-//! A new journal adopts a running Redis server that keeps serving. The data can later be exported to a plain Redis again.
+//! Tests adoption: a new journal copies the data of a running Redis server, which keeps serving. The data can later be exported to a plain
+//! Redis again.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_client::Client;
@@ -296,7 +297,8 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
     }
 }
 
-/// Release candidates of Redis 5.0 left streams whose stored length differs from their number of entries. All later servers load them.
+/// Release candidates of Redis 5.0 could write streams whose stored length differs from their number of entries. All later servers load
+/// such streams.
 #[tokio::test]
 async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     let dir = tempfile::tempdir().unwrap();
@@ -355,7 +357,7 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     journal.assert_exports(&server, "wrong-length.rdb").await;
 }
 
-/// Only the server holds the writes that it received after the adoption stopped.
+/// Writes that the server receives after the adoption has stopped exist only on that server, so no proxy may overwrite its data.
 #[tokio::test]
 async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
     let journal = Journal::start().await;

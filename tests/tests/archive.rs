@@ -1,4 +1,4 @@
-//! When no journal node is left, any moment can be restored from the archive alone.
+//! Tests that any moment can be restored from the archive alone, when no journal node is left.
 
 use redoubt_tests::{
     Aside, ClientProgram, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_restored,

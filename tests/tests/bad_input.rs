@@ -7,13 +7,14 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(10);
 
 /// How much a process may grow beyond its size under the load alone. A client's connection gets at most 0.4 MB of buffers, and a replica's
-/// gets a few MB. A declared length never reserves memory.
+/// connection gets a few MB. A length that a request declares never reserves memory.
 const GROWN_MAX: u64 = 64 << 20;
 
-/// The number of replicas that never read. It is large enough that each journal node serves some.
+/// The number of replicas that never read. It is large enough that each journal node serves some of them.
 const DEAF_REPLICAS: u64 = 24;
 
-/// The memory that the replay may use for each such replica: its tail's window and prefetch, one entry, and allocator overhead.
+/// The memory that the replay may use for each replica that never reads. It covers the flow-control window and the prefetch of the
+/// replica's tail, one entry, and allocator overhead.
 const DEAF_REPLICA_MAX: u64 = 6 << 20;
 
 /// Returns pseudo-random bytes for a seed (splitmix64).
@@ -234,7 +235,8 @@ async fn a_replica_of_what_no_history_holds_gets_a_full_sync_and_one_that_talks_
     let mut master = connect(abused.cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     let nobody = "0123456789abcdef0123456789abcdef01234567";
-    // Offsets beyond the confirmed end, before the beginning (PSYNC asks for the first byte as 1), and of another history.
+    // Ask for an offset beyond the confirmed end, for offsets before the beginning (PSYNC counts the first byte as 1), and for other
+    // histories.
     for (replid, from) in [
         (replid.as_str(), "9223372036854775807"),
         (replid.as_str(), "0"),

@@ -227,7 +227,7 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
         let status = answers.message().await.expect_err("it is too large");
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
     }
-    // Send corrupt entries of the largest accepted size, more than any window holds.
+    // Send corrupt entries of the largest accepted size. Together they are larger than any flow-control window.
     let mut wrong = asked.right().await;
     pay(&mut wrong, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED]);
     entry(&mut wrong).payload_crc ^= 1;

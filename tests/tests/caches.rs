@@ -1,4 +1,4 @@
-//! Client-side caching: once a write is acknowledged, no cache shows the old value.
+//! Tests client-side caching: once a write is acknowledged, no cache shows the old value.
 
 use redoubt_tests::{DevCluster, Marker, Options, Raw, assert_catches};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Tests capture between a real redis-server and a real journal node. The journal gets the same bytes wherever the link is cut. Capture
-//! never reads from another server and never skips a gap.
+//! Tests capture (the proxy's reading of the replication stream) between a real redis-server and a real journal node. The journal gets the
+//! same bytes wherever the link is cut. Capture never reads from another server and never skips a gap.
 
 #[expect(dead_code, reason = "the proxy's own tests use the rest")]
 #[path = "../../redis-proxy/tests/lab/server.rs"]
@@ -237,7 +237,7 @@ async fn h12_the_master_is_never_told_that_more_is_held_than_is_committed() {
     effects_of(&mut writer, 2).await;
     let after = station.offset().await;
     assert!(committed < after);
-    // Wait long enough for several periodic ACKs. None may pass the committed offset.
+    // Wait long enough for several periodic ACKs. No ACK may exceed the committed offset.
     for _ in 0..25 {
         let acked = station.acked_offset().await;
         assert!(
@@ -337,7 +337,7 @@ async fn h16_the_overlap_is_compared_with_the_journals_own_bytes() {
     .await
     .unwrap();
     assert_eq!(overlap::compare(env, client, &mut link, from, end).await, Ok(()));
-    // Another server's bytes at the same offsets.
+    // Compare the journal with another server's bytes at the same offsets.
     let stranger = Server::start(env).await;
     let there = target(env, &stranger).await;
     let mut control = stranger.control(env).await;

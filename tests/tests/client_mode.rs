@@ -1,4 +1,5 @@
-//! Client mode keeps a plain server that does not allow REPLICAOF equal to the journal, even if processes are killed (docs/client-mode.md).
+//! Tests client mode, in which a replay writes to a *target* server as an ordinary client, without REPLICAOF. The target must stay equal to
+//! the journal, even if processes are killed (docs/client-mode.md).
 
 use crate::feed::{Feed, KEY, field_times, let_short_times_end, write};
 use redis::aio::MultiplexedConnection;
@@ -13,7 +14,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(20);
 /// How often the replay is killed. CLIENT_MODE_KILLS overrides it.
 const KILLS: u64 = 20;
-/// The most kills between two comparisons of the targets.
+/// The maximum number of kills between two comparisons of the targets with the master.
 const KILLS_UNCOMPARED_MAX: u64 = 40;
 
 async fn cluster() -> DevCluster {
@@ -92,8 +93,8 @@ struct Seen {
     parts: usize,
 }
 
-/// Feeds one target from the start of the journal's history, and another from bases that are made during the round. Kills each replay, and
-/// finally compares both targets with the master.
+/// Feeds one target from the start of the journal's history, and another target from bases that are made during the round. Kills each
+/// replay soon after its start, and finally compares both targets with the master.
 async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
     let first = Feed::new(cluster, Server::start(&[]).await);
     let late = Feed::new(cluster, Server::start(&[]).await);
@@ -106,9 +107,10 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
         if kill == kills / 5 {
             run(&mut client, "FLUSHALL").await;
         }
-        // Compact twice in the middle of the stream. A target with part of the earlier base continues with that base.
+        // Compact twice in the middle of the stream. A target that has loaded part of the first base continues with that base.
         if kill == kills / 4 {
-            // The random commands flush often, and leave few keys. A slow replay needs longer for this base than it lives.
+            // The random commands flush often and leave few keys. Add enough keys that a slowed replay is killed before it has loaded this
+            // base.
             commands += writers.stop().await;
             let keys: Vec<_> = (0..1000).map(|n| (format!("filler:{n}"), n)).collect();
             exec(&mut client, ("MSET", keys)).await;
@@ -129,7 +131,7 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
             args = vec!["--max-commands-per-second", "400"];
         }
         let replay = feed.start(&args);
-        // This replay must find the part of the base before it is killed, however slowly it starts.
+        // Don't kill this replay before it has found the partly loaded base on the target, however slowly it starts.
         if from_base && (kill / 2) % 3 == 1 {
             let starts = |log: &str| {
                 log.matches("giving it the journal's base").count() + log.matches("following into it").count()
@@ -176,7 +178,7 @@ async fn a_target_equals_the_master_however_often_replay_is_killed() {
     let mut cluster = DevCluster::start(options).await;
     let (began, mut all, mut left) = (std::time::Instant::now(), Seen::default(), kills);
     while left > 0 {
-        // A FLUSHALL erases earlier mistakes, so compare the targets regularly.
+        // Compare the targets regularly, because a later FLUSHALL would hide earlier mistakes.
         let now = left.min(KILLS_UNCOMPARED_MAX);
         let seen = round(&cluster, &mut dice, now).await;
         left -= now;
@@ -313,7 +315,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         let (content, log) = feed.run(&["--until-tail"]).await;
         assert!(content, "{name}: {log}");
         assert_eq!(field_a(&feed).await, Some(6), "{name}");
-        // Repeat with random commands, which are applied both during and after the writes.
+        // Repeat the check with random commands. The replays apply them both while the clients write and afterwards.
         let writers = Writers::start(&cluster, seed(), true);
         for _ in 0..5 {
             let replay = feed.start(&[]);
@@ -366,7 +368,7 @@ async fn only_one_program_moves_a_targets_position() {
     }
     has(&feed, "k", "49").await;
     has(&feed, "n", "50").await;
-    // One replay detects the other and stops. Either may be the one that stops.
+    // One of the two replays detects the other and stops. It can be either of them.
     wait_for_log("another program moves its position", SOON, || second.log()).await;
     drop((first, second));
     feed.assert_equal_at_the_end(&cluster).await;
@@ -448,7 +450,8 @@ async fn a_target_that_holds_something_else_is_left_as_it_is() {
     let (content, log) = feed.run(&[]).await;
     assert!(!content && log.contains("function libraries"), "{log}");
 
-    // The replay stops before a user's key with the name of the position key, and explains how to continue.
+    // A user writes a key with the same name as the replay's position key. The replay stops before that write, and explains how to
+    // continue.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     run(&mut client, "SET before 1|SET redoubt:position users|SET after 1").await;
     let (content, log) = feed.run(&[]).await;

@@ -1,4 +1,4 @@
-//! Client mode reaches its target with a password, an ACL user, TLS or a Unix socket (docs/client-mode.md).
+//! Tests that a replay in client mode reaches its target server with a password, an ACL user, TLS or a Unix socket (docs/client-mode.md).
 
 use crate::feed::Feed;
 use redoubt_tests::{

@@ -1,4 +1,4 @@
-//! In client mode, an empty target starts from the journal's base if the journal has been trimmed (docs/client-mode.md).
+//! Tests that, in client mode, an empty target server starts from the journal's base if the journal has been trimmed (docs/client-mode.md).
 
 use crate::feed::{Feed, KEY, field_times, let_short_times_end};
 use redoubt_tests::{DevCluster, Options, Server, connect, eventually, query, run, stock, write_all_types};
@@ -24,7 +24,7 @@ async fn cluster(server: Option<PathBuf>) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Compacts the journal and waits until it is trimmed. The padding is needed because the log is trimmed at a boundary between editlogs.
+/// Compacts the journal and waits until it is trimmed. It first writes padding, because the log is trimmed only between two editlogs.
 async fn fold(cluster: &DevCluster) {
     let mut client = connect(cluster.port("proxy-1")).await;
     for _ in 0..20 {
@@ -146,7 +146,7 @@ async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_
     let (content, log) = feed.run(&["--let-go"]).await;
     assert!(!content && log.contains("a part of the journal's base"), "{log}");
 
-    // That base is gone when the replay resumes, so the replay must remove the partly loaded data.
+    // A new compaction replaces that base before the replay resumes, so the replay must remove the partly loaded data.
     run(&mut client, "DEL k7 s|FUNCTION FLUSH|SET new 1").await;
     fold(&cluster).await;
     let (content, log) = feed.run(&["--until-tail"]).await;

@@ -1,4 +1,5 @@
-//! Client mode handles effects whose form a server accepts only from its master, and binary names and values.
+//! //! Tests client mode, in which the replay writes to a target server as an ordinary client. It must handle binary names and values, and
+//! also effects that a server normally accepts only from its master.
 
 use crate::feed::{Feed, field_times};
 use redis::aio::MultiplexedConnection;

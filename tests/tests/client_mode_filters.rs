@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// The included key prefixes. The random commands never derive these keys from excluded keys, but they do the reverse.
+/// The included key prefixes. The random commands may derive an excluded key from an included key, but never the reverse.
 const IN: [&str; 5] = ["s", "t", "l", "h", "x"];
 
 /// Starts a cluster with a replica, which compaction needs.
@@ -23,7 +23,6 @@ async fn cluster() -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Removes all keys that the filter excludes.
 async fn leave_only_what_is_in(server: &Server) {
     let mut conn = server.connect().await;
     for db in 0..4 {
@@ -63,7 +62,7 @@ async fn the_keys_that_are_in_are_as_on_the_master() {
         ),
         Feed::new(&cluster, Server::start(&[]).await),
     ];
-    // One target gets the stream from its first byte, and the other starts from a base.
+    // The target `first` gets the stream from its first byte. The target `late` starts from a base.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (content, log) = first.run(&only).await;
     assert!(content && !log.contains("journal's base"), "{log}");
@@ -80,7 +79,7 @@ async fn the_keys_that_are_in_are_as_on_the_master() {
         let (content, log) = feed.run(&["--let-go"]).await;
         assert!(content, "{log}");
         run(&mut feed.server.connect().await, &format!("DEL {KEY}")).await;
-        // Redis and Valkey dump functions in different format versions.
+        // This comparison allows for Redis and Valkey, which dump functions in different format versions.
         let (mut one, mut other) = (all.server.connect().await, feed.server.connect().await);
         let found = differences_but_in_time(&mut one, &mut other).await.unwrap();
         assert!(found.is_empty(), "{found:#?}");

@@ -11,7 +11,7 @@ use tokio::process::Command;
 /// The variable that makes the test regenerate the reference in docs/configuration.md.
 const WRITE: &str = "REDOUBT_WRITE_DOCS";
 
-/// The programs, with their tables.
+/// Each program, with the name of its table in the configuration file.
 const PROGRAMS: [(&str, &str); 6] = [
     ("redoubt-journal", "node"),
     ("redoubt-proxy", "proxy"),
@@ -87,7 +87,7 @@ async fn the_reference_is_what_the_programs_print() {
     for (program, table) in PROGRAMS {
         let sample = sample(program).await;
         let at = sample.find(&format!("\n[{table}]\n")).expect("its table");
-        // Only one program is needed here, since redoubt-replay has all shared keys.
+        // Take the shared keys from the sample of redoubt-replay, which has all of them.
         if program == "redoubt-replay" {
             let shared = sample.find("\n# For all programs").expect("keys that are shared");
             reference.insert_str(0, sample[shared..at].trim_start());
@@ -142,7 +142,7 @@ async fn a_flag_wins_over_a_variable_and_a_variable_over_the_file() {
     assert!(said.contains(&of_variable) && !said.contains(&of_file), "{said}");
     let (_, said) = run("redoubt", &["status", "--endpoints", &of_flag], &variables).await;
     assert!(said.contains(&of_flag) && !said.contains(&of_variable), "{said}");
-    // A directory is verified although the file names nodes.
+    // `verify` checks the given directory, although the file names nodes.
     let (_, said) = run("redoubt", &["verify", "/nonexistent"], &variables).await;
     assert!(
         said.contains("/nonexistent") && !said.contains("cannot be used"),

@@ -1,6 +1,6 @@
-//! docs/deploy.md alone leads from the package to a cluster with TLS, to a backup and back, and through an upgrade.
+//! A reader who follows only docs/deploy.md can install a cluster with TLS, back it up, restore it and upgrade it.
 //!
-//! The commands come out of the page. None is tried twice: the test waits only where the page tells its reader to.
+//! The test takes its commands from that page. It never retries a command, and it waits only where the page tells its reader to wait.
 
 mod chart;
 mod compose;
@@ -41,12 +41,12 @@ async fn five_clean_hosts_are_set_up_backed_up_restored_and_upgraded_by_the_page
     page.assert_nothing_left();
 }
 
-/// Returns the elements of a JSON array, or none if it is missing.
+/// Returns the elements of a JSON array. A missing array counts as empty.
 fn each(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
-/// Whether a status shows three nodes in their roles, a cell that serves, and one that could take over.
+/// Whether a status shows a leader, two followers, a cell that serves, and a cell that could take over.
 fn is_whole(status: &Value) -> bool {
     let nodes = |role: &str| each(&status["nodes"]).filter(|node| node["role"] == role).count();
     let stands_by = |cell: &Value| cell["writes"] == false && cell["unfit"].is_null();
@@ -113,7 +113,7 @@ async fn back_up(site: &Site, page: &mut Page) {
         .map(|block| block.with("my-bucket", "archive"));
     let stand_in = format!("http://{STORE}\nAWS_ALLOW_HTTP=true");
     site.follow(&configure.with("https://s3.us-east-1.amazonaws.com", &stand_in));
-    // One key is in the base, and this key is only in the stream after it.
+    // The base holds the first key. This second key exists only in the stream after the base.
     assert_eq!(site.host("a").run("redis-cli set later too"), "OK");
     let tail = whole(site).await["tail"].as_u64();
     site.shows("status", "an archive up to the tail", |status| {
@@ -138,7 +138,7 @@ async fn restore(site: &Site, page: &mut Page, bootstrap: &Block) {
         |listed| listed["to"].as_u64() >= old["tail"].as_u64(),
     )
     .await;
-    // Every host loses its data. Only the store has it now.
+    // Every host loses its data. Only the object store still has it.
     for name in HOSTS {
         site.host(name)
             .run("systemctl stop 'redoubt-*' redis-server && rm -rf /var/lib/redoubt/* /var/lib/redis/*");

@@ -20,7 +20,8 @@ async fn client(cluster: &DevCluster) -> Raw {
 
 #[tokio::test]
 async fn a_read_of_an_unacknowledged_write_is_held_until_the_quorum_returns() {
-    // The lease outlasts the outage, so only the commit holds the replies. Its lapse would also close the subscriber (H30).
+    // The lease outlasts the outage, so the replies wait only for the commit. If the lease lapsed, the proxy would also close the
+    // subscriber (H30).
     let args = vec![("proxy", "--lease-ms=60000".to_owned())];
     let mut cluster = DevCluster::start(Options {
         args,
@@ -89,9 +90,9 @@ async fn past_the_deadline_the_reader_is_closed_and_shown_nothing() {
     cluster.down().await;
 }
 
-/// The number of reads in a hunt of the normal suite. `make hunt` sets its own number.
+/// The number of reads in one search for dirty reads in the normal test suite. `make hunt` sets its own number.
 const READS: u64 = 100_000;
-/// The number of faults in such a hunt.
+/// The number of faults that such a search injects.
 const BLOWS: u64 = 7;
 
 fn plan(shared: bool) -> Plan {

@@ -1,4 +1,4 @@
-//! A proxy that is asked to stop first answers every executed command, and releases its lease.
+//! Before a proxy stops on request, it answers every executed command and releases its lease.
 
 use crate::standby::{Standby, unserved};
 use redoubt_env::Env;
@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(30);
 const CLIENTS: usize = 8;
-/// How many commands a client sends ahead of its replies. It is so many that some are always in flight.
+/// How many commands a client sends ahead of its replies. The number is large, so that some commands are always in flight.
 const AHEAD: usize = 5_000;
 const OK: &[u8] = b"+OK\r\n";
 
@@ -35,7 +35,7 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
             let name = format!("{key}:{n}");
             let command = format!("*3\r\n$3\r\nSET\r\n${}\r\n{name}\r\n$1\r\nx\r\n", name.len());
             if write.write_all(command.as_bytes()).await.is_err() {
-                // Only the reading side ends the client.
+                // Keep waiting after a failed write. The client ends only when its reading half ends.
                 std::future::pending::<()>().await;
             }
         }
@@ -64,7 +64,7 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
     }
 }
 
-/// The number of repetitions. A proxy that does not wait could pass once by chance.
+/// How often each test stops a proxy. A proxy that does not wait for its clients could pass a single run by chance.
 const STOPS: usize = 2;
 
 async fn stopped_under_load(shared: bool) {

@@ -1,5 +1,5 @@
-//! Service resumes automatically after a master is killed, alone or with its proxy. The server is fed to the journal's tail and promoted
-//! under a new epoch. No write that was acknowledged or read is lost.
+//! Service resumes automatically after a master is killed, alone or with its proxy. The restarted server receives the journal up to its
+//! tail and is promoted under a new epoch. No write that was acknowledged or read is lost.
 
 use redoubt_client::Description;
 use redoubt_tests::{
@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
-/// The time allowed for restart, feeding and promotion on two shared cores.
+/// The time allowed for a server to restart, receive the journal and be promoted, on two shared cores.
 const AGAIN: Duration = Duration::from_secs(60);
 
 async fn described(cluster: &DevCluster) -> Description {
@@ -30,7 +30,7 @@ async fn run_id(cluster: &DevCluster) -> String {
     info_field(&mut master, "server", "run_id").await
 }
 
-/// Measures the longest time without an acknowledgement, from the call of `began` on.
+/// Measures the longest time without an acknowledged write.
 struct Gap {
     stop: Arc<AtomicBool>,
     longest: tokio::task::JoinHandle<Duration>,
@@ -112,7 +112,7 @@ async fn take_quorum(cluster: &DevCluster, tokens: &Tokens, lasting: Duration) -
     followers
 }
 
-/// Kills the victim under load, and waits until clients are served again under a new epoch. Returns the outage.
+/// Kills the victim under load, and waits until clients are served again under a new epoch. Returns the length of the outage.
 async fn kill_and_wait(
     cluster: &DevCluster,
     tokens: &Tokens,
@@ -176,8 +176,8 @@ async fn kill_and_wait(
     outage
 }
 
-/// Stops the load. Asserts that every acknowledged or read token is on the master, on the replica, and in a server rebuilt from the journal
-/// alone.
+/// Stops the load. Asserts that every token (a unique value that a client wrote) that was acknowledged or read is on the master, on the
+/// replica, and in a server rebuilt from the journal alone.
 async fn nothing_is_missing(cluster: &DevCluster, tokens: Tokens) {
     let outcome = tokens.stop().await;
     println!(
@@ -340,7 +340,7 @@ fn random_rounds(seed: u64, count: usize) -> Vec<Round> {
     (0..count).map(|_| round()).collect()
 }
 
-/// `REDOUBT_TEST_SEED` repeats a run.
+/// Set `REDOUBT_TEST_SEED` to repeat a run.
 #[tokio::test]
 async fn a_random_mix_of_kills_loses_nothing() {
     let given = std::env::var("REDOUBT_TEST_SEED").ok();

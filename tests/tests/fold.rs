@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
-/// The time allowed for one compaction under load. A replica forks and sends its RDB, a scratch server is fed, and three nodes receive the
-/// base.
+/// The time allowed for one compaction under load. During it, a replica forks and sends its RDB, a temporary scratch server receives the
+/// journal, and three nodes receive the new base.
 const ONE_FOLD: Duration = Duration::from_secs(90);
 /// The number of bytes after which a compaction is due.
 const FOLD_AT: u64 = 2 << 20;
@@ -36,7 +36,7 @@ fn options(retain: &str) -> Options {
             journal(retain),
             journal(&format!("--fold-at-bytes={FOLD_AT}")),
             journal("--segment-bytes=262144"),
-            // Otherwise each compaction waits for more replicas that could share the RDB.
+            // Without this, each compaction would wait while the replica delays its RDB for further receivers.
             ("replica", "--repl-diskless-sync-delay".to_owned()),
             ("replica", "0".to_owned()),
         ],
@@ -251,7 +251,8 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
     }
     wait_equal(&mut servers[0], &mut replayed).await;
     outcome.assert_kept_by(&mut replayed).await;
-    // The bound covers the retained history, the next base, the stream until a compaction is due, and the writes during a compaction.
+    // The size limit allows for the retained history, the next base, the stream until a compaction is due, and the writes during a
+    // compaction.
     let most = sizes.iter().max().unwrap();
     assert!(*most < 8 * FOLD_AT, "nodes have {sizes:?} bytes");
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
@@ -316,7 +317,7 @@ async fn assert_bases_are_whole(cluster: &DevCluster) {
     }
 }
 
-/// Returns the number of kills, as [`rounds`] does for compactions.
+/// Returns how many processes the test kills. The variable `FOLD_KILLS` overrides the default.
 fn kills() -> u32 {
     env_number("FOLD_KILLS").map_or(5, |n| n as u32)
 }
@@ -337,7 +338,7 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
     for round in 0..kills() {
         let last = base(&cluster).await.map(|b| b.name);
         folded.extend(last);
-        // Request a compaction, to skip the pause after the last failure.
+        // Request a compaction, so that it starts without the pause that follows a failed compaction.
         let _unless_no_leader = journal.compact(SOON).await;
         eventually("a fold that runs", ONE_FOLD, || async {
             match scratch(&cluster) {
@@ -449,7 +450,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     for i in 0..40 {
         run(&mut proxy, &format!("SET k{i} v")).await;
     }
-    // The replay that compacts feeds no replica.
+    // The replay that compacts is not the replay that feeds the replica.
     let dir = cluster.dir.join("replay-2");
     std::fs::create_dir(&dir).unwrap();
     let args = format!("--listen 127.0.0.1:0 --name replay-2 --endpoints {endpoints}");
@@ -474,7 +475,7 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     let address = cluster.component("replica-1").address;
     assert_eq!(code, 1, "{out}{err}");
     assert!(err.contains(&address) && err.contains("differs"), "{err}");
-    // The replica's link is down while it loads the base, and a server is only promoted with its link up.
+    // The replica can't be promoted while it loads the base: its link is down then, and promotion requires the link to be up.
     let alarm = format!("{address} DIFFERS");
     for (what, differs, state) in [
         ("an alarm while it takes the base", true, " sync "),
@@ -511,7 +512,7 @@ fn begins_in(cluster: &DevCluster, node: &str) -> Option<u32> {
         .max()
 }
 
-/// The lease is renewed constantly, and each renewal adds an entry to the log.
+/// The log gets entries even without writes, because the proxy keeps renewing its lease.
 #[tokio::test]
 async fn a_journal_that_nobody_writes_to_does_not_grow() {
     let cluster = DevCluster::start(Options {
@@ -519,7 +520,7 @@ async fn a_journal_that_nobody_writes_to_does_not_grow() {
             ("journal", "--segment-bytes=8192".to_owned()),
             ("journal", "--retain-seconds=0".to_owned()),
             ("proxy", "--lease-ms=1000".to_owned()),
-            // The master's pings to its replicas would be journalled too.
+            // Turn off the master's pings to its replicas, because they would also enter the journal.
             ("master", "--repl-ping-replica-period".to_owned()),
             ("master", "3600".to_owned()),
             ("replica", "--repl-diskless-sync-delay".to_owned()),

@@ -1,5 +1,6 @@
-//! Tests which servers the proxy accepts. It refuses a foreign server and leaves it unchanged, and it refuses a version that is too old. It
-//! feeds a stale server before it serves clients. It does not promote a server whose load failed.
+//! Tests which servers the proxy accepts. It refuses a *foreign* server, whose data is not from the journal, and leaves it unchanged. It
+//! refuses a version that is too old. It brings a stale server up to date before it serves clients. It does not promote a server that
+//! failed to load a full sync.
 
 use crate::standby::{Interposed, Mode, Standby};
 use redis::aio::MultiplexedConnection;
@@ -11,7 +12,7 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-/// The proxy's log messages for these steps.
+/// Parts of the messages that the proxy logs at each step of a takeover.
 const DEMOTES: &str = " a replica of the replay";
 const ACQUIRES: &str = "next: acquire the next epoch";
 const PROMOTES: &str = "next: promote the server";
@@ -130,7 +131,7 @@ async fn a_server_with_data_that_is_not_the_journals_is_refused_and_left_as_it_i
     assert!(err.contains(&server.address()) && err.contains("keys"), "{err}");
     assert_equal(&mut server.connect().await, &mut copy.connect().await).await;
 
-    // Follow the proxy's advice: an empty server, started as it says, is served.
+    // Follow the advice in the proxy's log: start an empty server as a replica of the replay. The proxy accepts that server.
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
     let empty = Server::start(&["--replicaof", host, port]).await;
@@ -154,7 +155,7 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
     let mut cluster = journal_without_a_writer().await;
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
-    // Only the version keeps this server from being served.
+    // This server is acceptable in every way except for the version that it will appear to have.
     let server = Server::start(&["--replicaof", host, port]).await;
     let mut conn = server.connect().await;
     let version = info_field(&mut conn, "server", "redis_version").await;
@@ -284,8 +285,8 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
     };
     eventually("a server that is fed to the tail", SOON, || fed("up", 1)).await;
 
-    // The proxy has inspected the server and asks for an epoch, which it gets only after the load has failed. The full sync has then
-    // emptied the server. The server still reports the tail's offset, and REPLICAOF NO ONE would succeed.
+    // The proxy inspects the server and asks for an epoch. The nodes are suspended, so it gets the epoch only after the load has failed. By
+    // then the full sync has emptied the server. But the server still reports the tail's offset, and REPLICAOF NO ONE would succeed.
     let journals = cluster.of_kind("journal");
     for node in &journals {
         cluster.signal(&node.name, Signal::STOP);
@@ -316,7 +317,7 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
         "it is no longer what this test is about"
     );
 
-    // After a successful sync, the server is served.
+    // After a successful sync, the proxy promotes the server and serves clients.
     replay.lead_to(Mode::Through(cluster.port("replay-1")));
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
     cluster.wait_equal_to(&server, "replica-1").await;

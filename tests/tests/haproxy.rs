@@ -1,4 +1,4 @@
-//! HAProxy in front of two cells, with the configuration that docs/high-availability.md gives.
+//! Tests HAProxy in front of two cells, with the configuration from docs/high-availability.md.
 
 use redoubt_tests::{DevCluster, Options, Program, ensure, eventually, free_port, try_connect, try_query};
 use std::time::Duration;

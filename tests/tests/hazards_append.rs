@@ -10,7 +10,7 @@ use redoubt_types::{HolderId, WallTime};
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
 
-/// How many bytes of a transaction are journalled when its writer is killed. This is more than a writer's window.
+/// How many bytes of a transaction are in the journal when the test kills its writer. This is more than a writer may have in flight.
 const MIDWAY: u64 = 8 << 20;
 
 async fn position(cluster: &DevCluster) -> Position {
@@ -33,7 +33,7 @@ async fn until_midway(cluster: &DevCluster, start: u64) {
     }
 }
 
-/// Asserts that the journal holds the killed writer's fragments, and serves none of them.
+/// Asserts that the journal holds the fragments of the killed writer's unfinished transaction, and serves none of them to readers.
 async fn assert_unfinished(cluster: &DevCluster) {
     let position = position(cluster).await;
     let bytes = served(&cluster.journal()).await;
@@ -44,8 +44,8 @@ async fn assert_unfinished(cluster: &DevCluster) {
     assert_eq!(bytes.len() as u64, position.tail.get());
 }
 
-/// Ends every h03 test. Asserts that the master, the replica and a server rebuilt from the journal alone are equal and hold all
-/// acknowledged tokens.
+/// Asserts that the master, the replica and a server rebuilt from the journal alone are equal and hold all acknowledged tokens. Every h03
+/// test ends with this check.
 async fn assert_all_kept(cluster: &DevCluster, tokens: Tokens) {
     let outcome = tokens.stop().await;
     assert!(outcome.acked_count() > 0);
@@ -148,7 +148,7 @@ fn catches_a_transaction_that_is_served_in_part() {
     );
 }
 
-/// Lets sixteen writers request the epoch at the same time. Returns those that got it.
+/// Lets sixteen writers request the epoch at the same time. Returns the writers that got it.
 async fn race(cluster: &DevCluster, lease: Duration) -> Vec<(HolderId, Grant)> {
     let askers = (1..=16).map(|n| {
         let journal = cluster.journal();

@@ -1,4 +1,5 @@
-//! Tests H11 and H25 with real processes: a blocked barrier delays replies but does not end the session.
+//! Tests H11 and H25 with real processes. A busy server can't answer the proxy's barrier (`INFO replication`). That delays replies, but
+//! does not end the session.
 
 use redoubt_tests::{
     DevCluster, Options, Raw, Tokens, assert_catches, config_set, connect, contains, eventually, info_field,
@@ -19,7 +20,7 @@ async fn quickly_busy() -> DevCluster {
     quickly_busy_with(Options::default()).await
 }
 
-/// Starts such a cluster, with a dedicated connection for each client.
+/// Starts a cluster with a short busy threshold and a dedicated connection for each client.
 async fn quickly_busy_with_their_own() -> DevCluster {
     quickly_busy_with(Options::default().arg("proxy", "--shared-upstream=false")).await
 }
@@ -154,7 +155,8 @@ async fn h11_no_client_can_pause_kill_or_fail_over_the_server() {
             "{text}"
         );
     }
-    // The proxy pauses its clients without involving the server. So the barrier, and with it the reply, is not delayed.
+    // The proxy pauses its clients without involving the server. The server therefore still answers the barrier, and the reply is not
+    // delayed.
     client.send(&[b"CLIENT", b"PAUSE", b"100000", b"WRITE"]).await;
     client.expect("+OK\r\n", SOON).await;
     client.send(&[b"SET", b"k", b"v"]).await;

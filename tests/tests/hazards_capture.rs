@@ -1,4 +1,5 @@
-//! Tests H13 with real processes: a cut capture link, and the recovery when capture can't continue.
+//! Tests H13 with real processes. The capture link is the connection on which the proxy reads the master's stream. The tests cut that link,
+//! and check the recovery when the proxy can't resume the stream.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{

@@ -10,7 +10,7 @@ use std::time::Duration;
 const WRITERS: usize = 8;
 const SOON: Duration = Duration::from_secs(20);
 
-/// Starts a cluster with a planted disk fault. The fault affects each process whose id is in the returned file.
+/// Starts a cluster with a simulated disk fault. The fault affects each process whose id the test writes into the returned file.
 async fn with_bad_disks(bug: &str) -> (DevCluster, PathBuf, tempfile::TempDir) {
     with(bug, &[]).await
 }
@@ -128,7 +128,8 @@ async fn a_leader_whose_disk_is_slow_holds_nobody_up_and_gives_the_leadership_aw
     tokens.progress(200, SOON).await;
     let leader = cluster.leader().await;
     std::fs::write(&switch, ids(&cluster, &[&leader])).unwrap();
-    // Each of the leader's syncs takes 700 ms, and its disk counts as slow after 3 s. Until then, the majority commits without it.
+    // Each of the leader's syncs takes 700 ms, and its disk counts as slow after 3 s. Until then, the two followers commit without the
+    // leader's disk.
     let begun = std::time::Instant::now();
     tokens.progress(500, SOON).await;
     println!("500 writes with a slow leader took {:?}", begun.elapsed());
@@ -147,12 +148,12 @@ async fn a_leader_whose_disk_is_slow_holds_nobody_up_and_gives_the_leadership_aw
     cluster.down().await;
 }
 
-/// Counts `told` in a node's log.
+/// Returns how often `told` occurs in a node's log.
 fn said(cluster: &DevCluster, node: &str, told: &str) -> usize {
     cluster.log(node).matches(told).count()
 }
 
-/// Calls `meanwhile` repeatedly until the node's log contains `told` more often than `before`.
+/// Calls `meanwhile` repeatedly until the node's log contains `told` more than `before` times.
 async fn says_again(
     cluster: &DevCluster,
     node: &str,

@@ -1,5 +1,6 @@
-//! Tests H9 and H25 with real processes: a barrier's offset must come from the session's server, as a master. No reply that was held when
-//! the server changed is released.
+//! Tests H9 and H25 with real processes. The proxy holds a reply until the journal has committed the offset that a barrier (`INFO
+//! replication`) returns. That offset must come from the session's server, while it is a master. If the server changes, the proxy releases
+//! none of the replies that it holds.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -91,7 +92,7 @@ async fn h09_a_server_told_replicaof_and_no_one_from_outside_releases_nothing() 
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
-    // The barrier alone must detect the change. The role change also cuts capture's link, so hold capture back.
+    // The barrier alone must detect the change. The role change also cuts the capture link, so keep the proxy from reconnecting that link.
     fence.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
@@ -164,7 +165,8 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     }
     attach.let_go();
 
-    // The server now holds foreign data, so the proxy refuses it and leaves it unchanged. After a restart it is fed.
+    // The server now holds data that is not from the journal, so the proxy refuses it and leaves it unchanged. After a restart, the server
+    // receives the journal again.
     wait_for_log_with_all(
         &["the journal knows neither replid", "--replicaof"],
         AGAIN,
@@ -247,7 +249,8 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         Marker::new("pause_before_fence"),
         Marker::new("pause_before_attach"),
     );
-    // The master will also connect to the proxy. On another thread, the proxy's refusal could end the failover before the client's barrier.
+    // During the failover, the master connects to the proxy, which refuses it. If another thread handled that connection, the refusal could
+    // end the failover before the client's barrier is sent.
     let one_thread = vec![("proxy", "--threads=1".to_owned())];
     let mut cluster = cluster_with(&[&fence, &attach], one_thread).await;
     let mut client = cluster.client_with_key(SOON).await;
@@ -259,8 +262,8 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
     client
         .stays_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
-    // Send FAILOVER directly, since the proxy refuses it. The master picks capture as its up-to-date replica. It then acts as a replica of
-    // capture, keeps its replid, and retries an address that never answers.
+    // Send FAILOVER directly, since the proxy refuses it. The master picks the proxy's capture link as its up-to-date replica and tries to
+    // become a replica of the proxy. It keeps its replid, and keeps retrying an address that never answers.
     exec(&mut master, "FAILOVER").await;
     eventually("the shape of a replica", SOON, || async {
         let mut master = master.clone();

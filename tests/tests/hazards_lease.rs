@@ -41,7 +41,8 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     let (proxy, stopped) = (cluster.signal("proxy-1", Signal::STOP), Instant::now());
     assert!(reader.send(&[b"GET", b"k"]).await);
     take_over_and_write(&cluster.journal(), b"k", b"new").await;
-    // Suspend the nodes, so that the proxy can't learn that it is fenced. It must hold the read because it can't be sure.
+    // Suspend the nodes, so that the proxy can't learn that a higher epoch has fenced it. It must hold the read, because it can't be sure
+    // that it is still the writer.
     let journals = cluster.of_kind("journal");
     for node in &journals {
         cluster.signal(&node.name, Signal::STOP);
@@ -128,7 +129,7 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
     let config = ClientConfig {
         endpoints: vec![cluster.component(&leader).address],
         journal: JournalName::default(),
-        // Without the id, the client would wait for a quorum to confirm one, and never ask.
+        // Without the cluster id, the client would first wait for a quorum to confirm the id, and would never send the request.
         cluster: Some(described.cluster),
     };
     let alone = Client::new(Env::real(), config);

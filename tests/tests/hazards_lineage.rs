@@ -43,7 +43,7 @@ async fn written_and_fed(cluster: &DevCluster, key: &str) {
     );
 }
 
-/// Kills the master and waits until it serves again. It only reads meanwhile, so the offset does not move.
+/// Kills the master and waits until it serves again. This function only reads meanwhile, so the offset does not move.
 async fn promoted_again(cluster: &DevCluster, replids: usize) {
     cluster.kill_all(&["master-1"]).await;
     eventually("another replid that serves", AGAIN, || async {
@@ -74,7 +74,7 @@ fn syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
 
 #[tokio::test]
 async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sync_in_all() {
-    // No PING moves the tail, so an epoch without writes has no bytes.
+    // Turn off the master's pings, which would move the tail. An epoch without writes then has no bytes.
     let quiet = ["--repl-ping-replica-period", "3600"];
     let options = Options {
         args: quiet.map(|arg| ("master", arg.to_owned())).to_vec(),
@@ -99,7 +99,7 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
     written_and_fed(&cluster, "third").await;
     promoted_again(&cluster, before + 3).await;
     written_and_fed(&cluster, "fourth").await;
-    // Nor could it resume after its own restart.
+    // Such a replica could not resume after its own restart either.
     cluster.dev("stop", "replica-1").await;
     written(&cluster, "fifth").await;
     cluster.dev("start", "replica-1").await;

@@ -1,4 +1,5 @@
-//! Tests H12 with real processes: the acknowledgements that capture sends to a master with `min-replicas-to-write`.
+//! Tests H12 with real processes. *Capture*, the proxy's reader of the stream, looks like a replica to the master. These tests check the
+//! acknowledgements that it sends to a master with `min-replicas-to-write`.
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
@@ -34,7 +35,7 @@ async fn is_there(master: &mut MultiplexedConnection, key: &str) -> bool {
     query(master, ("EXISTS", key)).await
 }
 
-/// Returns the offset that the master last received from capture, and its age in seconds.
+/// Returns the offset that capture last acknowledged to the master, and the age of that acknowledgement in seconds.
 async fn heard(master: &mut MultiplexedConnection) -> (u64, u64) {
     let capture = info_field(master, "replication", "slave0").await;
     let field = |name: &str| {
@@ -206,7 +207,8 @@ async fn h12_nothing_is_forwarded_while_capture_is_down() {
     attach.hold();
     exec(&mut master, ("CLIENT", "KILL", "TYPE", "replica")).await;
     wait_for_log("the capture link is cut", SOON, || cluster.log("proxy-1")).await;
-    // If the proxy forwarded the write now, the master would refuse it for lack of replicas, or execute it without capture.
+    // If the proxy forwarded the write now, the master would either refuse it for lack of replicas, or execute it while the proxy can't
+    // capture it.
     writer.send(&[b"SET", b"held-back", b"1"]).await;
     reader.send(&[b"GET", b"k"]).await;
     writer

@@ -57,7 +57,7 @@ async fn assert_no_quorum(cluster: &DevCluster, tokens: &Tokens) {
 struct Fates {
     /// The node that loses its disk and returns.
     wiped: Component,
-    /// The node that misses commits of the other two, and then is alone with the wiped node.
+    /// The node that misses entries which the other two commit. Later, only this node and the wiped node are running.
     lags: Component,
     /// The node that has all entries and dies.
     dies: Component,
@@ -85,15 +85,15 @@ impl Fates {
     }
 }
 
-/// Two nodes commit entries that the third lacks. One of the two returns without its disk, and the other dies. The third then returns, and
-/// `somebody` runs an administrator's attempt at repair.
+/// Runs this scenario: two nodes commit entries that the third lacks. One of the two restarts without its data, and the other dies. The
+/// third node then restarts, and `somebody` tries to repair the cluster as an administrator would.
 async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl AsyncFn(&Fates)) {
     let mut cluster = DevCluster::start(Options::default()).await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "h06");
     tokens.progress(50, SOON).await;
     let fates = Fates::of(&cluster, lags_led).await;
     let (wiped, lags, dies) = (&fates.wiped, &fates.lags, &fates.dies);
-    // A leader that stops in order hands over first, and would not return with a leader's vote.
+    // Kill the node first. A leader that stops cleanly hands over its leadership, so its stored vote would no longer say that it leads.
     cluster.kill(&lags.name);
     cluster.dev("stop", &lags.name).await;
     tokens.progress(100, Duration::from_secs(30)).await;
@@ -248,7 +248,7 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
     }
 }
 
-/// Asserts that the nodes form one journal that begins under `replid`: each node serves a write that was appended once.
+/// Asserts that the nodes form one journal that begins under `replid`. It appends one write, and checks that each node serves it.
 async fn assert_one_journal(addresses: &[String], replid: &str) {
     let of = |endpoints: &[String]| Client::new(Env::real(), client_config(endpoints.to_vec(), "default"));
     let journal = of(addresses);

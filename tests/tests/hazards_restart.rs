@@ -1,4 +1,5 @@
-//! Tests H8 with real processes: a node restarts with less than the journal has served, and this causes no full sync of a replica.
+//! Tests H8 with real processes. A node restarts with fewer bytes than the replicas have already received. This must not cause a full sync
+//! of any replica.
 
 use redoubt_tests::{
     DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, wait_equal, wait_for_link,
@@ -7,7 +8,7 @@ use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// A replica retries every second, and here it waits 5 s for a silent master.
+/// Long enough for several attempts to connect. A replica retries every second, and in this setup it waits 5 s for a silent master.
 const SEVERAL_ATTEMPTS: Duration = Duration::from_secs(7);
 
 async fn start() -> DevCluster {

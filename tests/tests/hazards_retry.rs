@@ -1,4 +1,4 @@
-//! Tests H2 with real processes: an append without a response is stored once, or is neither stored nor acknowledged.
+//! Tests H2 with real processes. If an append gets no response, either it is stored exactly once, or it is neither stored nor acknowledged.
 
 use redoubt_tests::{
     DevCluster, Marker, Options, Raw, assert_catches, connect, contains, ensure, eventually, info_field,
@@ -10,7 +10,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(10);
 /// Longer than a restart, a takeover and a full sync together.
 const AGAIN: Duration = Duration::from_secs(60);
-/// A release deadline longer than any of these tests, so that it never ends a hold.
+/// A release deadline longer than any of these tests, so that the proxy never gives up on a held reply.
 const PATIENT: &str = "--release-deadline-ms=120000";
 
 async fn cluster_with(pause: &Marker, args: &[&str]) -> DevCluster {
@@ -22,7 +22,7 @@ async fn cluster_with(pause: &Marker, args: &[&str]) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Returns a connected client that has pushed `begun`.
+/// Returns a connected client that has pushed the element `begun` to the list.
 async fn client_of(cluster: &DevCluster) -> Raw {
     let mut client = Raw::connect(cluster.port("proxy-1")).await;
     client.send(&[b"RPUSH", b"list", b"begun"]).await;
@@ -140,7 +140,7 @@ async fn h02_what_stands_now_where_a_write_was_to_be_does_not_acknowledge_it() {
     let renewal = Marker::new("pause_before_renewal");
     let mut cluster = cluster_with(&renewal, &[PATIENT, "--lease-ms=6000"]).await;
     let mut client = client_of(&cluster).await;
-    // Hold the lease renewals, so that the proxy can learn only from its append that it is fenced.
+    // Pause the lease renewals. Then only its append can tell the proxy that a higher epoch has fenced it.
     renewal.hold();
     tokio::time::sleep(Duration::from_millis(500)).await;
     let nodes = cluster.of_kind("journal");

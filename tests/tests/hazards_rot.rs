@@ -55,7 +55,7 @@ async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
     assert!(after.starts_with(&before), "the journal serves something else");
     let fresh = cluster.rebuilt().await;
     assert_equal(&mut master, &mut fresh.connect().await).await;
-    // A replica that lost its data is fed from the beginning, so its replay also meets the corrupt records.
+    // A replica that lost its data receives the journal from the beginning, so its replay also reaches the corrupt records.
     cluster.dev("stop", "replica-1").await;
     let dump = cluster.dir.join("replica-1/dump.rdb");
     if dump.exists() {

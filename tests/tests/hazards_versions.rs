@@ -1,7 +1,8 @@
 //! Tests H17, H23 and H24 with real servers of several versions.
 //!
-//! A server that could skip the journal's commands is not promoted, even if it is fully fed. A newer server is promoted. A server that is
-//! too old is refused with the reason. Every version can read the base that starts a full sync.
+//! The proxy does not promote a server that could have skipped some of the journal's commands, even if it has received the whole journal.
+//! It promotes a newer server. It refuses a server that is too old, and logs the reason. Every version can read the base that starts a full
+//! sync.
 
 use crate::standby::Standby;
 use redoubt_client::Session;
@@ -27,7 +28,7 @@ async fn cluster_of(args: &[&str]) -> DevCluster {
     DevCluster::start(options).await
 }
 
-/// Starts a cluster whose journal holds `k`, also in a database that not every server has, and stops its writer.
+/// Starts a cluster, writes `k` to databases 0 and 30, and stops the writer. Not every server has a database 30.
 async fn journal_without_a_writer() -> DevCluster {
     let cluster = cluster_of(&["--databases", "32"]).await;
     run(
@@ -80,7 +81,7 @@ async fn refused(cluster: &DevCluster, server: &Server, words: &str) {
 async fn h17_a_server_that_could_pass_over_the_journals_commands_is_not_promoted() {
     let mut cluster = journal_without_a_writer().await;
     let stock_server = Path::new("redis-server");
-    // This server counts no error: SELECT 30 fails, and the following commands go to database 0.
+    // On this server SELECT 30 fails, and the following commands go to database 0. No error counter shows that.
     let fewer = fed(&cluster, stock_server, &["--databases", "16"]).await;
     refused(&cluster, &fewer, "start it with `--databases 32`").await;
     drop(fewer);
@@ -123,7 +124,7 @@ async fn h17_a_newer_server_is_promoted_and_then_an_older_one_is_not() {
     let endpoints = cluster.endpoints().join(",");
     let (_, status, _) = redoubt(&["status", "--endpoints", &endpoints]).await;
     assert!(status.contains("valkey 9.1.2, 32 databases"), "{status}");
-    // Use the same version, since FUNCTION DUMP contains the version.
+    // Rebuild into a server of the same version, because the comparison uses FUNCTION DUMP, which contains the version.
     let rebuilt = Server::start_debuggable(&stock("valkey-9.1.2"), &["--databases", "32"]).await;
     cluster.rebuild_into(&rebuilt).await;
     wait_equal(&mut newer.connect().await, &mut rebuilt.connect().await).await;

@@ -1,7 +1,8 @@
 //! Runs three journal nodes, two cells and their clients on separate hosts, and injects host and network faults. No acknowledged write is
 //! lost. No reply shows lost data, or data older than an earlier reply.
 //!
-//! The test checks each register's history for linearizability. `make hosts` runs many rounds.
+//! A *register* is a key that all clients read and write. The test checks each register's history for linearizability. `make hosts` runs
+//! many rounds.
 
 mod net;
 mod page;
@@ -335,7 +336,7 @@ async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
         assert_equal_to_the_journal().await;
         println!("  {count} operations, linearizable; the servers equal the journal");
     }
-    // No later fault has undone an earlier round.
+    // Check all rounds again, to show that no later fault has undone the writes of an earlier round.
     let again = || {
         (0..rounds)
             .map(|round| histories.assert_linearizable(round))

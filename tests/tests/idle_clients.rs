@@ -1,4 +1,4 @@
-//! H30 with real processes: clients that only wait are closed when another cell may have taken over.
+//! Tests H30 with real processes: when another cell may have taken over, the proxy closes the clients that only wait for data.
 
 use crate::caches::caching;
 use redoubt_tests::{
@@ -12,7 +12,7 @@ const SOON: Duration = Duration::from_secs(10);
 /// Returns a caching client, a subscriber, a blocked client and an ordinary client.
 async fn clients(cluster: &DevCluster) -> [Raw; 4] {
     let (port, mut master) = (cluster.port("proxy-1"), connect(cluster.port("master-1")).await);
-    // The append of a PING would renew the lease.
+    // Turn off the master's pings, because appending a PING to the journal would renew the lease.
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
     let (mut subscriber, mut blocked, mut ordinary) =
         tokio::join!(Raw::connect(port), Raw::connect(port), Raw::connect(port));

@@ -159,7 +159,7 @@ async fn a_named_journal_is_read_archived_and_deleted_beside_its_neighbour() {
         )
         .await;
 
-    // A cell's host names its own journal and that journal's cluster.
+    // On a cell's host, the environment names that cell's journal and the cluster id of that journal.
     let status = shell
         .until("status --journal shard-2", |s| s["writer"]["name"] == "proxy-2")
         .await;
@@ -376,7 +376,7 @@ async fn all_journals_of_a_directory_are_verified_and_recovered() {
     shell
         .says("journal quota default --disk-quota 20GiB", 0, "20 GiB")
         .await;
-    // One endpoint leads to all nodes.
+    // A single endpoint is enough to find all nodes.
     let one = Shell::at(&[nodes.address("n1")]);
     let is_whole =
         |j: &Value| j["troubles"] == json!([]) && j["copies"][2]["node"] == "n3" && j["members_done"] == true;

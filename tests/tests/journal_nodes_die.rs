@@ -79,7 +79,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_d
     tokens.progress(500, SOON).await;
     cluster.kill("journal-1");
     cluster.kill("journal-2");
-    // Writes that were in flight to a majority may still be acknowledged. No later write may be.
+    // Writes that were already on their way to a majority may still be acknowledged. A later write must not be acknowledged.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let acked = tokens.acked();
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -176,8 +176,9 @@ async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_it
 
 #[tokio::test]
 async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() {
-    // The long deadline closes no connection, so all sent data is still pending when the quorum returns. The limit on uncommitted bytes and
-    // the server's buffer for capture are an eighth of the defaults, so that even a slow machine can exceed them.
+    // With the long deadline the proxy closes no connection, so all sent data is still pending when the quorum returns. The test also cuts
+    // two limits to an eighth of their defaults, so that even a slow machine can exceed them: the proxy's limit on uncommitted bytes, and
+    // the server's buffer for the capture link.
     let args = [
         "--release-deadline-ms=60000".to_owned(),
         format!("--uncommitted-bytes-max={}", UNCOMMITTED_BYTES_MAX / 8),
@@ -194,7 +195,7 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     let kept = (BACKLOG_BYTES / 8).to_string();
     let mut master = redoubt_tests::connect(cluster.port("master-1")).await;
     config_set(&mut master, "repl-backlog-size", &kept).await;
-    // The effective limit is never below the backlog size, whatever this sets.
+    // The server raises this limit to the backlog size if it is lower.
     let output = format!("replica {kept} {kept} 60");
     config_set(&mut master, "client-output-buffer-limit", &output).await;
     let full_syncs = cluster.full_syncs();

@@ -1,4 +1,4 @@
-//! One set of nodes carries many journals, and each keeps its guarantees whatever happens to the others.
+//! One set of nodes carries many journals. Each journal keeps its guarantees, even when other journals are in trouble.
 
 mod catalog;
 mod cells;

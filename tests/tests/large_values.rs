@@ -1,4 +1,4 @@
-//! H4 with real processes: a journal whose editlogs all begin inside a transaction stays within its disk quota.
+//! Tests H4 with real processes: a journal stays within its disk quota even if all its editlogs begin inside a transaction.
 
 use redoubt_tests::{Cell, NodeSet, ensure, eventually, try_connect};
 use redoubt_types::Quota;

@@ -1,5 +1,5 @@
-//! One client's large value or transaction blocks no other client. By default, a server disconnects a replica that is more than 256 MB
-//! behind, and capture is a replica.
+//! One client's large value or transaction blocks no other client. The risk is that a server by default disconnects a replica that is more
+//! than 256 MB behind, and the proxy captures the stream as a replica.
 
 use redoubt_tests::{DevCluster, Options, Raw, Tokens, assert_catches, connect, info_field, wait_equal};
 use std::time::{Duration, Instant};

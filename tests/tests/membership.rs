@@ -344,7 +344,7 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
         .are(&left.iter().map(String::as_str).collect::<Vec<_>>())
         .await;
 
-    // Removing a running node would leave no majority.
+    // With one of the three nodes dead, removing a running node would leave no majority.
     let leader = nodes.leader().await;
     let mut others = left.iter().filter(|name| **name != leader);
     let (dies, stays) = (others.next().unwrap(), others.next().unwrap());
@@ -415,7 +415,7 @@ async fn h06_a_copy_of_a_members_directory_is_not_the_member() {
     nodes.are(&["n1", "n2", "n3"]).await;
 }
 
-/// A paused node does not answer the check whether it still runs.
+/// A copy asks whether the original node still runs, but a paused node does not answer.
 #[tokio::test]
 async fn h06_of_a_paused_leader_and_its_copy_one_ends() {
     // One pause is shorter than an election, and one is longer.
@@ -434,7 +434,7 @@ async fn h06_of_a_paused_leader_and_its_copy_one_ends() {
             assert!(tokio::time::Instant::now() < until, "both run after {pause:?}");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        // The process that remains serves, whichever it is.
+        // The remaining process serves, whether it is the original or the copy.
         Writer::start(&nodes.endpoints()).await.progress().await;
     }
 }

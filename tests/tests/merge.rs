@@ -64,7 +64,7 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     })
     .await;
     let tokens = Tokens::start(cluster.port("proxy-1"), 4, "merge");
-    // The kills follow a merge, and must meet writes in flight.
+    // The test kills nodes only after a merge. The writers must still be running then, so that each kill interrupts writes.
     tokens.full_speed_for(6 * SOON);
     tokens.progress(100, SOON).await;
     merges(&cluster, 8).await;

@@ -39,7 +39,7 @@ async fn node_with_certificate(dir: &Path, flag: &str, host: &str) -> (Program, 
 async fn a_program_without_tls_is_told_which_variables_to_set() {
     let dir = tempfile::tempdir().unwrap();
     let (node, address) = node_with_certificate(dir.path(), "--node", "127.0.0.1").await;
-    // The node's alert races with the client's writes.
+    // The node's TLS alert races with the client's writes, so the test repeats the request.
     for _ in 0..30 {
         let config = client_config(vec![address.clone()], "default");
         let answer = Client::new(Env::real(), config).identify(&address).await;

@@ -10,7 +10,7 @@ async fn scrape(cluster: &DevCluster, name: &str) -> Scrape {
     Scrape::of(&at).await.unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Waits until the metrics of `name` satisfy `holds`.
+/// Waits until the metrics of the component `name` satisfy `holds`.
 async fn until(cluster: &DevCluster, name: &str, what: &str, holds: impl Fn(&Scrape) -> bool) -> Scrape {
     let at = cluster.component(name).metrics.expect("it has metrics");
     eventually(what, SOON, || async {
@@ -46,7 +46,7 @@ async fn metrics_follow_writes_folds_and_kills() {
     let leader = cluster.leader().await;
     let replica = cluster.component("replica-1").address;
 
-    // Writes.
+    // Write some keys.
     let before = scrape(&cluster, &leader).await;
     write(&cluster, 100).await;
     let after = scrape(&cluster, &leader).await;

@@ -4,10 +4,10 @@ use redoubt_tests::{DevCluster, Options, Outcome, Tokens, assert_catches, connec
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// Longer than restarts, an election, the dead proxy's lease and a takeover together.
+/// This is longer than the restarts, an election, the dead proxy's lease and a takeover together.
 const AGAIN: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 3;
-/// The journal is killed first, so any later acknowledgement was sent without it.
+/// The journal nodes are killed first, so the proxy could send a later acknowledgement only by not waiting for the journal.
 const JOURNAL_AND_PROXY: [&str; 4] = ["journal-1", "journal-2", "journal-3", "proxy-1"];
 
 /// Returns the master's run_id and replid.
@@ -20,7 +20,7 @@ async fn history(cluster: &DevCluster) -> (String, String) {
     )
 }
 
-/// Asserts that every acknowledged token exists exactly once, on the master and in a server rebuilt from the journal alone.
+/// Asserts that every acknowledged write exists exactly once, on the master and in a server rebuilt from the journal alone.
 async fn assert_kept(cluster: &DevCluster, outcome: &Outcome) {
     println!(
         "{} acknowledged, longest gap {:?}, {} connections broken",

@@ -1,7 +1,7 @@
-//! Measures how long writes stop after a fault. It uses two cells and a client that knows both, and injects one fault at a time.
+//! Measures how long writes stop after a fault. The test uses two cells and a client that knows both, and injects one fault at a time.
 //!
-//! `make outages` runs many rounds and prints a table. The normal suite runs a few of each kind, to show that no write is lost and the
-//! other cell serves.
+//! `make outages` runs many rounds and prints a table. The normal suite runs a few rounds of each fault, to show that no write is lost and
+//! that the other cell serves.
 
 use redoubt_client::Writer;
 use redoubt_tests::{DevCluster, Options, eventually, succeeded};
@@ -17,7 +17,7 @@ const SOON: Duration = Duration::from_secs(60);
 /// The fault of one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
-    /// `redoubt failover`.
+    /// A planned handover by `redoubt failover`.
     Planned,
     /// The serving redis-server is killed.
     Server,
@@ -110,8 +110,8 @@ impl Counter {
         pairs.max().unwrap_or_default()
     }
 
-    /// Stops the client and returns the number of acknowledgements. Asserts that each value is higher than the previous one, so none was
-    /// lost or seen too early.
+    /// Stops the client and returns the number of acknowledgements. Asserts that each value is higher than the previous value. This shows
+    /// that no increment was lost, or seen before it was durable.
     fn end(self) -> usize {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().unwrap();

@@ -48,8 +48,8 @@ pub(crate) fn package(system: &System, kind: &str) {
 fn further_node(machine: &Machine, name: &str) {
     let unit =
         std::fs::read_to_string(machine.path("/usr/lib/systemd/system/redoubt-journal.service")).unwrap();
-    // Change both its configuration and its directory. The proxy and the replay start only after the packaged unit, so add the same order
-    // here.
+    // Give the copy its own configuration and directory. The proxy and the replay are ordered after the packaged unit, so order them after
+    // the copy too.
     let unit = unit
         .replace("redoubt/journal", &format!("redoubt/{name}"))
         .replace("redoubt/redoubt.toml", &format!("redoubt/{name}.toml"))
@@ -88,7 +88,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         assert!(said.contains("required arguments were not provided"), "{said}");
     }
 
-    // Use the sample's examples, all on one host. The nodes' certificate is set in their own table.
+    // Use the example values of the sample configuration, all on one host. The nodes' certificate is set in the `[node]` table.
     machine.run(
         "redoubt certs certs --node 127.0.0.1 --cell 127.0.0.1 && cp certs/cell-*/* /etc/redoubt/tls \
          && cp -r certs/node-* /etc/redoubt/tls/node && chown -R redoubt /etc/redoubt/tls/*",

@@ -59,7 +59,7 @@ fn every_hazard_on_the_page_has_a_test_and_no_test_names_another() {
     assert_eq!(listed, tested);
 }
 
-/// The first cell of a row holds messages, with `…` for the variable parts.
+/// The first cell of each table row on that page quotes messages, with `…` for their variable parts.
 #[test]
 fn the_messages_that_troubleshooting_explains_are_said() {
     let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();

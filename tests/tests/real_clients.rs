@@ -4,7 +4,7 @@
 use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, connect, exec, wait_equal};
 use std::time::Duration;
 
-/// How long a client program may be silent.
+/// How long a client program may print nothing.
 const SILENCE: Duration = Duration::from_secs(60);
 /// How long 1,000 jobs may take after the last kill, on a busy machine.
 const WORK: Duration = Duration::from_secs(150);

@@ -1,5 +1,5 @@
-//! Most of the journal's nodes are lost permanently. A surviving node becomes a new cluster, with every write that was acknowledged while
-//! it took part. Lost nodes that return do not affect that cluster.
+//! Most of the journal's nodes are lost permanently. A surviving node becomes a new cluster. It has every write that was acknowledged while
+//! the node took part in the old cluster. Lost nodes that return do not affect the new cluster.
 
 use crate::membership::{Nodes, SOON, Writer, assert_holds, client_of};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason};
@@ -30,7 +30,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
         .await
         .unwrap()
         .cluster;
-    // From here on nothing is acknowledged without n3.
+    // From here on, every acknowledged write must have reached n3.
     let first = nodes.kill("n1").await;
     writer.progress().await;
     let second = nodes.kill("n2").await;

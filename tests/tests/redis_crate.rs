@@ -42,7 +42,7 @@ async fn shared_by_many(conn: &MultiplexedConnection) {
     assert_eq!(conn.clone().get::<_, u64>("shared").await.unwrap(), 3200);
 }
 
-/// Checks that refusals by the server and the proxy have the right error kinds, and leave the connection usable.
+/// Checks that errors from the server and from the proxy have the right error kinds, and that the connection stays usable.
 async fn errors(conn: &mut MultiplexedConnection) {
     conn.set::<_, _, ()>("text", "x").await.unwrap();
     let wrong: RedisResult<u64> = conn.lpush("text", 1).await;
@@ -176,7 +176,7 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
     let config = ConnectionManagerConfig::new()
         .set_push_sender(sender)
         .set_automatic_resubscription()
-        // By default, a manager whose first retry comes before the restart waits a minute for its second.
+        // By default, if the manager's first retry comes before the proxy has restarted, it waits a minute before its second retry.
         .set_max_delay(1000)
         .set_response_timeout(Duration::from_secs(30));
     let mut manager = ConnectionManager::new_with_config(client(port, true), config)

@@ -18,7 +18,7 @@ async fn hang_up(service: &Service, last: &str) -> String {
     .await
 }
 
-/// Whether the service logs a bad request, which it does only at the level debug.
+/// Sends a bad request and returns whether the service logs it. The service does that only at the log level `debug`.
 async fn logs_debug(service: &Service) -> bool {
     let before = service.program.log().len();
     ask(&mut connect_from(LOCAL, &service.metrics).await, "?\r\n\r\n").await;

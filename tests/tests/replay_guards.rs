@@ -69,7 +69,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     };
     tokio::join!(gets_no_password, cluster.fold());
 
-    // The port gave the stranger the data, which the server's password should guard.
+    // The replay's port gave the stranger the data, although the server's password should protect that data. The replay must warn of this.
     let warning = "every user of this host can read all data";
     let (_, status, _) = cluster
         .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
@@ -145,7 +145,7 @@ async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
     let journal = cluster.journal();
     let replid = journal.describe(SOON).await.unwrap().lineage.last().replid;
 
-    // This replay sends the empty base, and none of the history after it.
+    // The test acts as a replay that sends the empty base, and none of the history after it.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let replay = listener.local_addr().unwrap().port();
     let server = Server::start(&["--replicaof", "127.0.0.1", &replay.to_string()]).await;

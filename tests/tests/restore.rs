@@ -72,9 +72,9 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
         bases.iter().map(|b| b.at()).collect::<Vec<_>>()
     );
     let dir = tempfile::tempdir().unwrap();
-    // The points range from before the first base to after the last one.
+    // The restore points range from before the first base to after the last base.
     assert_any_moment_is_restored(&cluster, &aside, 0, dir.path(), &mut Dice::new(seed, 0)).await;
-    // Restore into a server, which is detached at that offset.
+    // Restore into a running server. The restore detaches the server when it has reached the requested offset.
     let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let (end, _) = groups[groups.len() / 2];
     let args = [

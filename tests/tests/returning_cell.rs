@@ -1,4 +1,4 @@
-//! A former master is fed again, after the proxy has saved the writes that never reached the journal.
+//! A former master becomes a replica again, after the proxy has saved the writes that never reached the journal.
 
 use redoubt_tests::{DevCluster, Options, Raw, Server, connect, eventually, stock, wait_equal};
 use rustix::process::Signal;
@@ -16,7 +16,7 @@ async fn run(port: u16, line: &str) -> redis::Value {
 
 #[tokio::test]
 async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fails() {
-    // This server writes a field's time to live only for a replica that names its version.
+    // This server sends a hash field's time to live only to a replica that has announced its version.
     let valkey = stock("valkey-9.1.2");
     let cluster = DevCluster::start(Options {
         cells: 2,
@@ -75,7 +75,7 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
     let journal = cluster.journal();
     let former = journal.describe(SOON).await.unwrap().writer.holder_name;
     eventually("a standby that is fit", SOON, || journal.hand_over(None, SOON)).await;
-    // A handover demotes the former master without a full sync, so it keeps its own state of the group.
+    // A handover demotes the former master without a full sync, so that server keeps its own state of the consumer group.
     let former = cluster.component(&former.replace("proxy", "master")).address;
     eventually("a former master that is the only replica", SOON, || async {
         let nodes = journal.status().await.into_iter();
@@ -96,7 +96,7 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
     assert!(!logs.contains("differs"), "{logs}");
 }
 
-/// Takes about 10 s, because a barrier waits 5 s before the release deadline begins to count.
+/// Takes about 10 s, because the proxy waits 5 s for a barrier's reply before the release deadline starts to run.
 #[tokio::test]
 async fn a_master_that_computes_is_replaced_only_after_the_release_deadline() {
     let options = Options::default()

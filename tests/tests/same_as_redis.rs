@@ -31,7 +31,7 @@ fn teach(generator: &mut Generator, both: &mut Both) {
         both.ask(&words(&["FUNCTION", "LOAD", library]));
         let dump = both.ask(&words(&["FUNCTION", "DUMP"]));
         generator.learned.libraries.push(dump.bytes().to_vec());
-        // Keep one library per dump, because several would appear in hash table order.
+        // Keep one library per dump, because several libraries would appear in hash table order, which differs between servers.
         both.ask(&words(&["FUNCTION", "FLUSH"]));
     }
     for (key, make) in [
@@ -68,8 +68,8 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
     teach(&mut generator, &mut both);
 
     let mut master = connect(cluster.port("master-1")).await;
-    // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Only an access
-    // happens at the same point of the program on both servers.
+    // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Turn active
+    // expiry off, because only an access happens at the same point of the program on both servers.
     for server in [&mut asked, &mut master] {
         let mut never_look = redis::cmd("DEBUG");
         never_look.arg("SET-ACTIVE-EXPIRE").arg(0);
@@ -86,7 +86,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
             _ => generator.step(&both.states(), |c| both.may_send(c)),
         };
         let connection = step.connection;
-        // If a swap makes several keys ready at once, hash table order decides which one serves a blocked client.
+        // Skip this `SWAPDB`. If it makes several keys ready at once, hash table order decides which key serves a blocked client.
         let swaps = step.commands.iter().any(|sent| sent.name == "swapdb");
         if swaps && (!blocked.is_empty() || both.states()[connection].in_multi) {
             continue;
@@ -165,7 +165,7 @@ async fn while_a_script_runs_every_command_is_answered_as_by_a_plain_server() {
     }
 }
 
-/// Tests the data comparison itself. It ignores an expired key, however long the server keeps it, and it detects a different value.
+/// Tests the data comparison itself. It must ignore an expired key that the server still stores, and it must detect a different value.
 #[tokio::test]
 async fn a_key_that_is_over_is_no_difference_and_a_value_is() {
     let (one, other) = (Server::start(&[]).await, Server::start(&[]).await);

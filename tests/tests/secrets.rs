@@ -10,7 +10,7 @@ use redoubt_tests::{
 use std::fs;
 use std::path::Path;
 
-/// Every secret of these tests contains this, right or wrong.
+/// Every secret in these tests contains this string. The deliberately wrong passwords contain it too.
 const SECRET: &str = "hunter2";
 
 fn assert_clean(what: &str, text: &str) {

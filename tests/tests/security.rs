@@ -38,7 +38,7 @@ async fn refused(cluster: &DevCluster, tls: &ClusterTls) -> String {
     refused.expect_err("a stranger was answered").to_string()
 }
 
-/// Whether the node accepts entries in frames from a client with the certificate `tls`.
+/// Whether the node accepts Raft entries in frames (its transport without HTTP/2) from a client with the certificate `tls`.
 async fn takes_frames(node: &str, tls: &ClusterTls) -> bool {
     const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
     let env = tls.towards_nodes(&Env::real()).unwrap();
@@ -86,7 +86,7 @@ async fn a_certificate_stays_in_its_directory_and_replaces_none_of_another_role(
     assert_ne!(admins_key(), before, "a renewal replaces the key");
 }
 
-/// Returns a loopback certificate that the authority in `dir` signed `days_ago`, valid for one day.
+/// Returns a certificate for 127.0.0.1 that is valid for one day. The authority in `dir` signed it `days_ago` days ago.
 fn signed(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     let authority = Authority::open(&Pem {
@@ -134,7 +134,7 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
         let why = acquired.expect_err("it may not write").to_string();
         assert!(why.contains(whose) && why.contains("the role writer"), "{why}");
     }
-    // An agent has a cell's certificate. It reads the operator's journal, and only an admin writes it.
+    // An agent has a cell's certificate. It may read the operator's journal, but only an admin may write to that journal.
     let state = JournalName::parse("operator").unwrap();
     let created = cluster
         .journal()
@@ -168,7 +168,7 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     let expired = signed(&dir, Role::Admin, 3);
     let why = refused(&cluster, &expired).await;
     assert!(why.to_lowercase().contains("expired"), "{why}");
-    // The refusal races with the client's first request, and must win every time.
+    // The node's refusal races with the client's first request. The client must report the refusal every time.
     let node = cluster.endpoints().remove(0);
     for _ in 0..50 {
         let asked = client(vec![node.clone()], &expired).identify(&node).await;

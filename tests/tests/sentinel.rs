@@ -1,4 +1,4 @@
-//! Applications that find their master through Sentinel work unchanged over two cells, whichever serves.
+//! Applications that find their master through Sentinel work unchanged with two cells, no matter which cell serves.
 
 mod compare;
 mod libraries;

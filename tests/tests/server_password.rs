@@ -1,5 +1,4 @@
-//! Tests a server that requires a password. The proxy's own connections use their own user, and clients authenticate as with the plain
-//! server.
+//! Tests a server that requires a password. The proxy logs in as a separate user, and clients authenticate as they would without the proxy.
 
 use crate::standby::{Standby, unserved};
 use redis::aio::MultiplexedConnection;
@@ -88,7 +87,7 @@ async fn cells_whose_servers_have_passwords_serve_and_fail_over() {
         try_query::<String>(&mut client, ("ACL", "WHOAMI")).await,
         Ok("default".to_owned())
     );
-    // The proxy forwards changes to the server's users, except to its own user.
+    // The proxy forwards commands that change the server's users, unless they change the proxy's own user.
     let setuser = |name: &'static str| {
         redis::cmd("ACL")
             .arg(&["SETUSER", name, "on", ">pw", "~a*", "+get", "+set", "+ping"])

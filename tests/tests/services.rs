@@ -11,7 +11,7 @@ pub(crate) const SERVICES: [&str; 3] = ["redoubt-journal", "redoubt-proxy", "red
 /// The host that programs connect from.
 pub(crate) const LOCAL: &str = "127.0.0.1";
 
-/// A service whose peers are at free ports, where nothing answers.
+/// A service whose peer addresses are unused ports, so no peer ever answers.
 pub(crate) struct Service {
     pub(crate) program: Program,
     pub(crate) listen: String,
@@ -70,7 +70,7 @@ pub(crate) async fn connect_from(host: &str, address: &str) -> TcpStream {
 
 /// Sends `request` and returns the start of the reply, which is empty if the connection is closed.
 pub(crate) async fn ask(conn: &mut (impl AsyncReadExt + AsyncWriteExt + Unpin), request: &str) -> String {
-    // A port may refuse before it has read everything.
+    // The service may close the connection before it has read the whole request, so a failed write is ignored.
     let _ = conn.write_all(request.as_bytes()).await;
     let mut reply = Vec::with_capacity(64 * 1024);
     let _ = tokio::time::timeout(SOON, conn.read_buf(&mut reply))

@@ -24,7 +24,7 @@ async fn single_cell() -> DevCluster {
 #[tokio::test]
 async fn h19_a_single_cell_compacts_while_it_is_written_to() {
     let cluster = single_cell().await;
-    // This replay never fed the master.
+    // Restart the replay, so that the running replay process has never fed the master.
     cluster.dev("stop", "replay-1").await;
     cluster.dev("start", "replay-1").await;
     let mut client = connect(cluster.port("proxy-1")).await;
@@ -44,7 +44,7 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
         () = cluster.fold() => {}
         () = writes => {}
     }
-    // This reply follows the last write of the loop.
+    // The loop's last write may still be in flight. This reply arrives only after that write's reply.
     run(&mut client, "SET after 1").await;
     let after = describe().await;
     assert!(after.base.is_some());
@@ -80,7 +80,7 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     assert_eq!(value, Ok("unreplicated".to_owned()));
 }
 
-/// Takes over 10 s, because the journal must fill up before the leader gives a turn to compact.
+/// Takes over 10 s, because the journal must fill up before the leader asks the replay to compact.
 #[tokio::test]
 async fn h19_a_single_cell_whose_journal_is_full_compacts_below_its_uncommitted_write() {
     let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;

@@ -1,5 +1,6 @@
-//! Tests H4 on real file systems of 64 to 128 MiB. Bases, writes and other files fill them while nodes stop, start, compact and trim.
-//! Without any manual change to the nodes' files, acknowledged writes survive, and new writes are accepted as soon as there is space.
+//! Tests H4 (a full disk) on real file systems of 64 to 128 MiB. Bases, writes and other files fill them while nodes stop, start, compact
+//! and trim. Acknowledged writes must survive, and new writes must be accepted as soon as there is space. Neither may need a manual change
+//! to the nodes' files.
 
 mod disks;
 
@@ -15,7 +16,7 @@ const VALUE: usize = 60_000;
 
 async fn on_disks_of(mib: u32) -> DevCluster {
     let options = Options {
-        // Otherwise each compaction waits for more replicas that could share the RDB.
+        // Without this setting, each compaction waits for more replicas that could share the RDB.
         args: ["--repl-diskless-sync-delay", "0"]
             .map(|arg| ("replica", arg.to_owned()))
             .to_vec(),
@@ -24,7 +25,7 @@ async fn on_disks_of(mib: u32) -> DevCluster {
     let cluster = DevCluster::start(options).await;
     for node in NODES {
         give_disk(&cluster, node, mib).await;
-        // Move the next node only after this one has rejoined.
+        // Move the next node only after this node has rejoined the cluster.
         eventually("all nodes", SOON, || async {
             let (_, out, err) = cluster
                 .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])

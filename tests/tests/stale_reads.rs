@@ -67,7 +67,7 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     let (mut answered, mut refused) = ([0, 0], 0);
     for stopped in [false, true] {
         if stopped {
-            // The server gets no more data, and does not notice.
+            // While its replay is frozen, the standby's server gets no more data and does not notice the fault.
             cluster.signal(&replay, Signal::STOP);
         }
         let until = Instant::now() + 3 * AGE_MAX;

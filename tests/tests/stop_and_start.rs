@@ -196,7 +196,7 @@ async fn cluster_json_tells_what_runs() {
     let pids: BTreeSet<u32> = components.iter().filter_map(|c| c.pid).collect();
     assert_eq!(pids.len(), components.len());
 
-    // The file follows a component's stop and its next start.
+    // cluster.json is updated when a component stops, and when it starts again.
     let others = |except: &str| {
         let all = cluster.components().unwrap();
         all.into_iter()

@@ -3,8 +3,8 @@
 //! `stored/format-N.tar.gz` has the data directories of three nodes and an archive, as the first release with format N left them. They hold
 //! values of all types, a base, and a failover after the base. The tarball also has their dataset, as `redoubt export` wrote it then.
 //!
-//! `stored/named-journals.tar.gz` has three nodes with a catalog: `shop` with a quota, a base and writes after it, the deleted `gone`, and
-//! the empty `blog`. `default` was compacted before `blog` was created. The dataset belongs to `shop`.
+//! `stored/named-journals.tar.gz` has three nodes with a catalog of named journals. `shop` has a quota, a base, and writes after the base.
+//! `gone` was deleted, and `blog` is empty. `default` was compacted before `blog` was created. The dataset belongs to `shop`.
 
 use redoubt_client::Client;
 use redoubt_env::Env;

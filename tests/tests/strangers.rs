@@ -1,4 +1,4 @@
-//! H26 with real processes: an address or a setting leads to a program that is not part of the journal.
+//! Tests H26 with real processes: an address or a setting leads to a program that does not belong to this journal (a stranger).
 
 use futures_util::future::join_all;
 use redoubt_tests::{
@@ -70,7 +70,8 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
 #[tokio::test]
 async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_its_lease() {
     let nodes = NodeSet::start(SMALL).await;
-    // An earlier proxy answers a standby as a stock server does, and its holder id has no tag.
+    // A stock server plays the proxy of an earlier release, because both answer a standby in the same way. The holder id of such a proxy
+    // has no tag.
     let (earlier, holder) = (Server::start(&[]).await, HolderId::new(1).unwrap());
     let (journal, address) = (nodes.client("default"), earlier.address());
     let grant = journal

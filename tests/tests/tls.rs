@@ -303,7 +303,7 @@ async fn certificates_of_openssl_work_or_are_refused_with_the_command_that_mends
         new_key("own", "P-256") + " -x509 -out own.crt",
         sign("good", "P-256", extension),
         sign("large", "P-521", extension),
-        // OpenSSL 3.2 and later sign version 1 only on request.
+        // OpenSSL 3.2 and later make an X.509 version 1 certificate only with the option `-x509v1`.
         "v1=$(openssl req -help 2>&1 | grep -o -m1 -e -x509v1 || echo -x509)".to_owned(),
         new_key("old", "P-256") + " -config /dev/null $v1 -CA own.crt -CAkey own.key -out old.crt",
         "cat own.crt >> first.ca".to_owned(),

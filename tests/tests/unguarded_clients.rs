@@ -1,4 +1,5 @@
-//! Tests H27 with real processes: a standby's client never becomes a client of the master that bypasses held replies.
+//! Tests H27 with real processes. A client of a standby must never become a direct client of the master, because its replies would not be
+//! held until they are committed.
 
 use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, try_query};
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Stalled readers cost a node no more than its budget, and delay neither other readers nor the writer.
+//! Stalled readers cost a node no more memory than its budget for readers, and delay neither other readers nor the writer.
 
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{TailRequest, TailResponse};
@@ -39,7 +39,7 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-/// Opens wide windows, and sends `body` in each of `calls` tails. The socket is never read after that.
+/// Opens large HTTP/2 flow-control windows, starts `calls` tail requests, and sends `body` in each. The socket is never read after that.
 async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Raw {
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;
@@ -47,7 +47,7 @@ async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Ra
     const WINDOW_UPDATE: u8 = 8;
     const ACK: u8 = 1;
     const END_HEADERS: u8 = 4;
-    // POST, http, and the path as a literal.
+    // These HPACK headers encode the method POST, the scheme http, and the path as a literal.
     let head = b"\x83\x86\x04\x18/redoubt.v1.Journal/Tail";
     let port = address.rsplit(':').next().unwrap().parse().unwrap();
     let mut connection = Raw::connect_small(port).await;
@@ -104,7 +104,7 @@ impl Loaded {
         assert!(served(&self.nodes.client_at(0, "default")).await.len() > values * VALUE_BYTES);
     }
 
-    /// Checks that the first node has closed connections for its budget, stays small, and serves others.
+    /// Checks that the first node has closed connections to keep within its budget, uses little memory, and serves other clients.
     async fn assert_within_budget(&self) {
         self.writes_and_reads(2).await;
         let grown = self.memory().saturating_sub(self.memory_before) / MIB;

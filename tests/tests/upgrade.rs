@@ -10,7 +10,7 @@ use cluster::{Cluster, SOON, Version};
 use redoubt_tests::{Outcome, Server, Tokens, binary, connect, wait_equal, write_all_types};
 use std::time::Duration;
 
-/// Clients of both cells. The standby forwards its clients, so they cross versions too.
+/// Clients of both cells. The standby forwards its clients to the serving cell, so their traffic also passes between versions.
 struct Load([Tokens; 2]);
 
 impl Load {
@@ -36,7 +36,7 @@ impl Load {
     }
 }
 
-/// Replaces a follower first, so that a leader of the other version has to feed it.
+/// Replaces all three nodes. A follower goes first, so that a leader of the other version has to replicate to it.
 async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
     let leader = cluster.healthy(from).await.leader;
     let [first, last] = [1, 2].map(|n| (leader + n) % 3);

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
-/// The time allowed for a restart, feeding and a promotion.
+/// The time allowed for the server to restart, to get the journal from its replay, and to be promoted.
 const AGAIN: Duration = Duration::from_secs(60);
 
 /// Defines all tests of one server, in a module that is named after it.
@@ -236,7 +236,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     h23_hincrbyfloat(cluster).await;
 }
 
-/// Checks that the proxy warns exactly if the server's HINCRBYFLOAT makes replicas forget the field's time to live.
+/// Checks that the proxy warns if, and only if, this version's HINCRBYFLOAT makes replicas forget the field's time to live.
 async fn h23_hincrbyfloat(cluster: &DevCluster) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     run(

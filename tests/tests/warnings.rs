@@ -7,14 +7,14 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() {
-    // `FUNCTION DUMP` then returns `none`, in which the proxy finds no version that it knows.
+    // `TYPE` is renamed to `FUNCTION`, so `FUNCTION DUMP` returns `none`. The proxy finds no known RDB version in that reply.
     let server =
         "--enable-protected-configs local --rename-command FUNCTION other --rename-command TYPE FUNCTION";
     let mut args: Vec<_> = server
         .split(' ')
         .map(|word| ("master", word.to_owned()))
         .collect();
-    // This is a loopback address too, but the proxy treats it as a host name.
+    // `127.1` is a loopback address, but the proxy treats it as a host name.
     args.push(("proxy", format!("--stale-reads=127.1:{}", free_port())));
     let cluster = DevCluster::start(Options {
         replicas: 0,

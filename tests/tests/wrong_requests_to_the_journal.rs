@@ -12,7 +12,7 @@ use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_ACCEPTED;
 
 type Spoil = Box<dyn Fn(&mut v1::AppendRequest)>;
 
-/// Returns appends that are invalid whatever the load writes meanwhile.
+/// Returns ways to make an append invalid. Each stays invalid even though the background load keeps writing.
 fn wrong_appends() -> Vec<(&'static str, Reason, Spoil)> {
     fn wrong(
         what: &'static str,
@@ -79,7 +79,8 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             assert!(at.pending_end > 0 && at.tail <= at.pending_end);
         }
     }
-    // Bad framing is detected only at the journal's exact end, which keeps moving. So retry after a mismatch.
+    // The journal detects bad framing only in an append that starts exactly at its end. The load keeps moving that end, so retry after a
+    // mismatch.
     let no_stream: [(&str, &[u8]); 6] = [
         ("an empty payload", b""),
         ("garbage", b"\x00\xff\x16\x03\x01garbage"),

@@ -17,8 +17,9 @@ impl Chain {
     /// The chain of no bytes, at [`crate::Offset::ZERO`].
     pub const EMPTY: Chain = Chain(0);
 
-    /// Returns the first chain of a journal that adopted a running server. It applies at the offset of the first base, whose RDB has
-    /// `checksum`. The earlier stream is unknown, so the base represents it, and histories with different beginnings get different chains.
+    /// Returns the first chain of a journal that adopted a running server. The chain belongs to the offset of the first base, whose RDB has
+    /// `checksum`. The stream before that base is unknown, so the checksum stands in for it. Journals that began with different data
+    /// therefore get different chains.
     #[must_use]
     pub fn behind_adopted(checksum: u64) -> Self {
         Chain::EMPTY.extend(&checksum.to_le_bytes())
@@ -37,7 +38,7 @@ impl Chain {
     /// Returns this chain extended by `bytes`.
     #[must_use]
     pub fn extend(self, bytes: &[u8]) -> Self {
-        // A finished CRC is the register xor all ones, so the register continues from its complement.
+        // A finished CRC is the CRC register with all bits inverted. Invert it again to continue the computation.
         let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc64Nvme, !self.0);
         digest.update(bytes);
         Chain(digest.finalize())

@@ -1,32 +1,35 @@
-//! The shared limits, each with its unit and its reason. A limit that a user may set has its default here.
+//! The limits that several crates share, each with its unit and its reason. If a user can set a limit, the constant is its default.
+//!
+//! A *barrier* is the `INFO replication` that the proxy sends after a batch of commands, to learn the offset that their replies depend on.
+//! *Capture* is the proxy's reading of the master's replication stream. A *tail* is a stream of journal bytes from a node to a reader.
 
 use std::time::Duration;
 
-/// The maximum payload of one entry. Coalescing beyond 64 KB lost 26 % in the lab. A larger transaction travels as fragments.
+/// The maximum payload of one journal entry. Larger entries were 26 % slower in the lab. A larger transaction is split into fragments.
 pub const ENTRY_PAYLOAD_BYTES_MAX: usize = 64 * 1024;
-/// The maximum payload that a node accepts in one entry. It exceeds what Redoubt's clients send, so that the two limits can be changed one
-/// after the other.
+/// The maximum payload that a node accepts in one entry. It is higher than the payload that Redoubt's clients send, so nodes and clients
+/// don't have to change their limits at the same time.
 pub const ENTRY_PAYLOAD_BYTES_ACCEPTED: usize = 1024 * 1024;
 /// The maximum number of unanswered entries on an append stream. About eight entries of 64 KB saturated the lab's disks, and small entries
 /// need a few more. It must stay below [`RETRY_BOUNDARIES`].
 pub const APPEND_WINDOW_ENTRIES: usize = 32;
 /// The maximum number of unanswered bytes on an append stream.
 pub const APPEND_WINDOW_BYTES: usize = 4 * 1024 * 1024;
-/// The number of entry boundaries of the current epoch that admission remembers, to recognise a retry.
+/// How many entry boundaries of the current epoch a node remembers, to recognise an entry that the writer sends again.
 pub const RETRY_BOUNDARIES: usize = 1024;
 /// The number of captured, uncommitted bytes at which the proxy stops reading from clients. It is well below the default backlog that the
 /// proxy sets (256 MB) and the replica output limit (256 MB), so the master never has to disconnect capture.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// The `repl-backlog-size` that the proxy sets while its server is still a replica (H13).
 pub const BACKLOG_BYTES: u64 = 256 * 1024 * 1024;
-/// The maximum overlap that is compared when capture begins (H16). Clients wait meanwhile, and each small write costs a message. A megabyte
-/// of such writes would take longer than a whole handover may.
+/// The maximum number of bytes that a new capture reads again and compares with the journal (H16). Clients wait during the comparison, and
+/// each small write costs a message. Comparing a megabyte of small writes would exceed the time allowed for a whole handover.
 pub const OVERLAP_BYTES_MAX: u64 = 64 * 1024;
 
-/// The maximum nesting depth of a RESP value that is decoded rather than only forwarded. A stock server by itself sends at most 7 levels.
+/// The maximum nesting depth of a RESP value that is decoded, not only forwarded. A stock server's own replies have at most 7 levels.
 pub const RESP_DEPTH_MAX: usize = 32;
-/// The maximum nesting depth of a forwarded reply. No script can exceed it, because Lua's stack limits scripts, to 7,995 levels on Redis
-/// 7.0. An open level costs 16 bytes.
+/// The maximum nesting depth of a forwarded reply. A script can't exceed it, because Lua's stack allows only 7,995 levels on Redis 7.0. The
+/// scanner needs 16 bytes for each open level.
 pub const REPLY_DEPTH_MAX: usize = 10_000;
 /// The maximum number of arguments of one command, as in the servers. The scanners keep no state per argument.
 pub const RESP_ELEMENTS_MAX: u64 = i32::MAX as u64;
@@ -36,11 +39,12 @@ pub const BULK_BYTES_MAX: u64 = 8 * 1024 * 1024 * 1024;
 /// The maximum length of an inline command or a header line, as in Redis (`PROTO_INLINE_MAX_SIZE`).
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// The number of bytes of a client's unfinished command that are buffered. Beyond that, the head is passed on and the rest is streamed.
+/// How many bytes of a client's unfinished command are buffered. Of a larger command, the scanner reports the first arguments and streams
+/// the rest.
 pub const REQUEST_HOLD_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of a command's arguments that are inspected. It suffices for the forms of `CLIENT KILL` and `DEBUG`.
 pub const REQUEST_HEAD_ARGS_MAX: usize = 8;
-/// The maximum number of bytes of one argument that are inspected. No refusal depends on a longer word.
+/// How many bytes of one argument are inspected. The proxy never needs a longer word to decide whether it refuses a command.
 pub const REQUEST_HEAD_ARG_BYTES_MAX: usize = 1024;
 /// The maximum number of elements of one aggregate in a reply. Replies are streamed, so this only rejects nonsense: a set of ten million
 /// members is a valid reply.
@@ -58,7 +62,7 @@ pub const RAFT_BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The default duration of a writer's lease. It exceeds a typical pause (a fork, a stall of the page cache), so a healthy proxy hardly ever
 /// loses it. It is also the longest time that another cell waits after the writer dies.
 pub const LEASE: Duration = Duration::from_millis(1500);
-/// The time that the holder subtracts from its lease, to cover the difference in clock rate between two machines.
+/// The writer treats its lease as shorter by this time, because the clocks of two machines may run at different rates.
 pub const LEASE_MARGIN: Duration = Duration::from_millis(150);
 /// The interval between lease renewals. It allows two renewals in a row to be lost.
 pub const LEASE_RENEW_EVERY: Duration = Duration::from_millis(375);
@@ -69,9 +73,9 @@ pub const RELEASE_DEADLINE: Duration = Duration::from_secs(15);
 /// The interval between Raft heartbeats. A heartbeat's response waits for a follower's pending flush, so this must be much longer than an
 /// fsync.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// The minimum Raft election timeout. A node that hears no leader first waits for the maximum timeout, and grants no vote meanwhile. It
-/// then waits for a random time between the minimum and the maximum before it stands for election. So four heartbeats may be lost, and
-/// writes stop for 1.6 s when a leader dies.
+/// The minimum Raft election timeout. A node that gets no message from a leader first waits for the maximum timeout, and grants no vote
+/// meanwhile. It then waits for a random time between the minimum and the maximum, and starts an election. Four heartbeats can therefore be
+/// lost without an election, and writes stop for 1.6 s when a leader dies.
 pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The maximum Raft election timeout. See [`ELECTION_TIMEOUT_MIN`].
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
@@ -80,7 +84,7 @@ pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(800);
 pub const RPC_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a tail may be silent before its reader tries another node. The node sends a mark at least every [`TAIL_MARK_EVERY`].
 pub const TAIL_SILENCE_MAX: Duration = Duration::from_secs(3);
-/// How often a tail without new bytes sends a mark.
+/// How often a node sends a mark (a message without stream bytes) on a tail that has no new bytes.
 pub const TAIL_MARK_EVERY: Duration = Duration::from_millis(1000);
 /// How often `REPLCONF ACK` is repeated (H12); a stock master drops a replica after `repl-timeout`.
 pub const ACK_EVERY: Duration = Duration::from_millis(1000);
@@ -106,8 +110,8 @@ pub const TCP_KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 pub const TCP_KEEPALIVE_PROBES: u32 = 3;
 /// How long a client backs off from a node after its first failure. It doubles with each further failure.
 pub const MASK_MIN: Duration = Duration::from_millis(50);
-/// The longest backoff from a failing node. It is short, because a recovered node may be needed for the quorum, and connections wait for
-/// it.
+/// The longest backoff from a failing node. It is short, because a recovered node may be needed for the quorum, and connections wait until
+/// the backoff ends.
 pub const MASK_MAX: Duration = Duration::from_secs(2);
 /// The first pause between two rounds of trying every node. It doubles with each further round.
 pub const ROUND_PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -116,8 +120,8 @@ pub const ROUND_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long an append stream with unanswered entries may be silent before the client tries another node. An election is over by then. A
 /// shorter time would resend the same bytes at every slow fsync.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_millis(2000);
-/// How long a tail may make no progress before it asks a quorum whether its node is cut off. This is rare enough to cost nothing on an idle
-/// journal.
+/// How long a tail may make no progress before the reader asks a quorum whether its node is cut off from the other nodes. The check is then
+/// rare enough to cost almost nothing on an idle journal.
 pub const TAIL_DOUBT_AFTER: Duration = Duration::from_secs(5);
 /// The maximum number of verified bytes that a tail reads ahead of its consumer.
 pub const TAIL_PREFETCH_BYTES: usize = 1024 * 1024;
@@ -125,33 +129,33 @@ pub const TAIL_PREFETCH_BYTES: usize = 1024 * 1024;
 /// trip, a tail is faster than a replica.
 pub const TAIL_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 
-/// The number of one client's held or unread reply bytes at which the proxy stops reading that client's server connection. A larger reply
-/// passes in pieces, and each piece waits for a barrier. So this is also how much of a large value moves per barrier.
+/// The proxy stops reading a client's server connection once this many of the client's reply bytes are held or unread. A larger reply
+/// passes in pieces, and each piece waits for a barrier. This limit is therefore also the part of a large value that moves per barrier.
 pub const CLIENT_HELD_BYTES_MAX: usize = 256 * 1024;
 /// The maximum number of one client's reply pieces that wait for different barriers. It bounds the cost of tiny pushes.
 pub const CLIENT_HELD_PIECES_MAX: usize = 1024;
-/// The number of reply batches that have a barrier offset and wait for a commit, at which the newest are merged. This keeps memory from
-/// growing during a long outage of the journal, however many clients come and go.
+/// The maximum number of reply batches that know their barrier offset and wait for a commit. At this limit, the newest batches are merged.
+/// Memory therefore does not grow during a long outage of the journal, even if many clients connect and leave.
 pub const HOLD_BATCHES_MAX: usize = 4096;
 /// The maximum size of a reply from which the proxy removes its own commands and connections. A larger reply passes unchanged. `CLIENT
 /// LIST` for 10,000 clients is a quarter of this size.
 pub const REDACTED_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How long the requests after a client's `CLIENT PAUSE` wait for its reply, which starts the pause. It is longer than any such reply
-/// takes. None arrives if the client has turned replies off, or may not pause.
+/// How long a client's later requests wait for the reply to its `CLIENT PAUSE`. That reply starts the pause, and always takes less time. No
+/// such reply arrives if the client has turned replies off, or has no permission to pause.
 pub const PAUSE_ANSWER_MAX: Duration = Duration::from_millis(200);
-/// The number of rounds of reads and writes that one client gets before others have their turn. With the read sizes in this file, that is
-/// about a millisecond.
+/// How many rounds of reads and writes one client gets before the proxy serves other clients. With the read sizes in this file, these
+/// rounds take about a millisecond.
 pub const CLIENT_ROUNDS_MAX: usize = 8;
-/// The number of one client's request bytes that its server has not accepted, at which the proxy stops reading from the client.
+/// The proxy stops reading from a client once this many of the client's request bytes wait to be written to the server.
 pub const CLIENT_OUTBOUND_BYTES_MAX: usize = 64 * 1024;
 /// The initial size of a read from a client or its server connection.
 pub const CLIENT_READ_BYTES_MIN: usize = 16 * 1024;
-/// The maximum size of such a read. The size doubles while reads fill their buffer.
+/// The maximum size of a read from a client or its server connection. The size doubles while reads fill their buffer.
 pub const CLIENT_READ_BYTES_MAX: usize = 128 * 1024;
 /// How long a client may take to read a final error before its connection is closed. Closing with unread input would reset the connection
 /// and lose the text.
 pub const CLIENT_LINGER: Duration = Duration::from_millis(250);
-/// The size of a pipeline batch on a shared connection at which further commands wait for the next batch.
+/// The size at which a pipeline batch on a shared connection is full. Further commands wait for the next batch.
 pub const FLIGHT_BYTES_MAX: usize = 256 * 1024;
 /// The maximum number of pipeline batches whose barrier is unanswered. With two, the server has work while replies are distributed. More
 /// would make the batches smaller, and each would cost another barrier.
@@ -163,26 +167,27 @@ pub const TOUCHED_SLOTS: usize = 64 * 1024;
 /// each reply must be buffered until its pipeline batch is complete.
 pub const GUEST_UNANSWERED_FIRST: usize = 8;
 /// The highest limit on a shared client's unanswered commands, enough for a few pipeline batches. The limit grows by one with each small
-/// reply. If that many replies turn out to be large, they must still be buffered.
+/// reply. The proxy must be able to buffer this many replies, even if they all turn out to be large.
 pub const GUEST_UNANSWERED_MAX: usize = 256;
-/// A larger reply moves its client to a dedicated connection, where the proxy reads from the server no faster than the client reads.
+/// The largest reply after which a client stays on a shared connection. After a larger reply the client moves to a dedicated connection,
+/// where the proxy reads from the server no faster than the client reads.
 pub const GUEST_ANSWER_BYTES_MAX: usize = 64 * 1024;
-/// The default budget for the unread replies of all of a proxy's clients, in bytes: half of the memory that a cell needs beside
-/// its server.
+/// The default budget for the unread replies of all of a proxy's clients, in bytes. It is half of the memory that a cell needs in addition
+/// to its server's memory.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// The limit for all buffered replies, in bytes, including those that clients are reading. It is twice the largest value, so that a
 /// client can read such a value.
 pub const OUTBOXES_BYTES_MAX: usize = 1024 * 1024 * 1024;
-/// How long a shared connection may be blocked before the proxy inspects the commands of the waiting clients. It is longer than an ordinary
-/// pipeline batch, and short for a person who wants to kill a script.
+/// How long a shared connection may be blocked before the proxy inspects the commands of the waiting clients. An ordinary pipeline batch
+/// takes less time, and a person who wants to kill a script hardly notices the delay.
 pub const STALL_AFTER: Duration = Duration::from_millis(20);
 /// The interval between barriers on an idle shared connection, so that a server's `timeout` does not close it.
 pub const SHARED_FENCE_EVERY: Duration = Duration::from_secs(3);
-/// The number of spare connections for clients that will need a dedicated one. There are several, because none can be opened while a script
-/// keeps the server busy. The last is reserved for a client that wants to kill the script.
+/// The number of spare server connections for clients that will need a dedicated connection. The proxy keeps several, because it can't open
+/// any while a script keeps the server busy. The last spare is reserved for a client that wants to kill the script.
 pub const SPARES_MAX: usize = 3;
-/// The number of files that a proxy opens besides the connections from and for its clients. It covers those to the journal, the server and
-/// the replay, even while old ones are closing, and one to refuse a client when there are too many.
+/// The number of file descriptors that a proxy needs in addition to those for its clients. It covers the connections to the journal, the
+/// server and the replay, even while old connections are closing. It also covers one connection for refusing an excess client.
 pub const OTHER_OPEN_FILES: u64 = 100;
 /// The maximum number of clients that wait to be admitted.
 pub const ARRIVALS_MAX: usize = 128;
@@ -200,7 +205,7 @@ pub const UPSTREAM_RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub const FENCE_ANSWER_MAX: Duration = Duration::from_secs(5);
 /// The maximum size of a password file. It far exceeds any real password, so a larger file indicates a wrong path.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
-/// The interval between log messages about the server refusing the proxy's login. Otherwise each new connection would log one.
+/// The minimum interval between log messages that the server refuses the proxy's login. Otherwise each new connection would log it.
 pub const REFUSED_LOGIN_TOLD_EVERY: Duration = Duration::from_secs(10);
 /// How long clients may take to receive their outstanding replies when the proxy is asked to stop. It exceeds a commit and an ordinary slow
 /// command. Even with the later steps (the last captured bytes, the lease), it is well below the time that supervisors give a process to

@@ -1,4 +1,4 @@
-//! The lineage: the replids of one history, and the offset where each began.
+//! The lineage: the replids (Redis' replication ids) that a journal's stream has had, and the offset where each began.
 
 use crate::{Epoch, Offset, ReplId};
 
@@ -7,9 +7,9 @@ use crate::{Epoch, Offset, ReplId};
 pub struct LineageStep {
     /// The replid.
     pub replid: ReplId,
-    /// The offset from which bytes were written under it.
+    /// The offset where the bytes of this replid begin.
     pub from: Offset,
-    /// The writer's epoch that introduced it, or `None` for the replid created at bootstrap.
+    /// The epoch of the writer that introduced the replid, or `None` for the replid created at bootstrap.
     pub epoch: Option<Epoch>,
 }
 
@@ -68,7 +68,7 @@ impl Lineage {
         })
     }
 
-    /// Returns the newest step. Bytes may be appended only under its replid, and every answer to a PSYNC names that replid.
+    /// Returns the newest step. Bytes may be appended only under its replid, and every reply to a PSYNC names that replid.
     pub fn last(&self) -> &LineageStep {
         self.later.last().unwrap_or(&self.first)
     }

@@ -3,15 +3,15 @@
 /// A journal's limits. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
-    /// Editlogs and bases on each node.
+    /// The maximum size of the journal's editlogs and bases on each node.
     pub disk_bytes: Option<u64>,
-    /// Appended bytes of the stream.
+    /// The maximum rate at which stream bytes are appended.
     pub bytes_per_second: Option<u64>,
 }
 
 impl Quota {
     /// The lowest disk quota. A log is trimmed by whole editlogs, so it needs space for several.
     pub const DISK_BYTES_MIN: u64 = 32 * 1024 * 1024;
-    /// The lowest rate. It keeps a number without a unit from stopping a master.
+    /// The lowest rate quota. If a user forgets the unit, the resulting tiny rate would otherwise stop the master.
     pub const BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
 }

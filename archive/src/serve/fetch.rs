@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// A download that yields an object, or `None` if its task panicked.
 pub(super) type Fetched = Shared<BoxFuture<'static, Option<Result<Arc<Stretch>, ArchiveError>>>>;
 
-/// An object's name and the wanted offset in it. The offset selects the piece if the object is in pieces.
+/// An object's name and the wanted offset in it. If the object is split into pieces, the offset selects the piece.
 pub(super) type Wanted = (Offset, Offset);
 
 /// Starts downloads and caches the most recent ones.

@@ -1,7 +1,7 @@
 //! Serves an archive as a read-only journal node.
 //!
-//! Any reader of a journal can read an archive: it gets an environment whose network has a node at [`ENDPOINT`]. No socket is opened, so no
-//! other process on the machine can read the data.
+//! Any reader of a journal can read an archive. The reader gets an environment whose network has an in-process node at [`ENDPOINT`]. No
+//! socket is opened, so no other process on the machine can read the data.
 
 mod fetch;
 mod open;

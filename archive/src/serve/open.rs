@@ -1,7 +1,7 @@
-//! The objects that tails are reading.
+//! Limits how many archive objects the readers keep in memory.
 //!
-//! A tail that is not read would keep its object in memory for ever. So the objects are kept here, and only a few of them. A tail whose
-//! object was dropped fetches it again when it goes on.
+//! If each reader owned its current object, a stalled reader would keep that object in memory for ever. This module therefore owns the
+//! objects, and keeps only a few. A reader whose object was dropped fetches it again when it continues.
 
 use crate::limits::OPEN_OBJECTS;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ impl<T> OpenObjects<T> {
         OpenObjects(Mutex::default())
     }
 
-    /// Keeps `object` while a tail refers to it, and until enough other objects were read since.
+    /// Keeps `object` in memory. It is dropped when no reader refers to it any more, or when enough other objects have been read after it.
     pub(super) fn keep(&self, object: &Arc<T>) -> Weak<T> {
         let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|kept| Arc::weak_count(kept) > 0 && !Arc::ptr_eq(kept, object));

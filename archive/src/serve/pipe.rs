@@ -16,7 +16,7 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 use tonic::transport::Server;
 
-/// Connections that the server has not accepted yet.
+/// The most connections that may wait for the server to accept them.
 const CONNECTIONS_AHEAD: usize = 16;
 
 /// A network that connects the archive's address to an in-process server, and passes on all other addresses. Dropping it stops the server.

@@ -1,4 +1,4 @@
-//! Serves the archived stream in the same events as a journal node.
+//! Serves the archived stream to a reader, with the same events that a journal node sends.
 
 use super::View;
 use super::fetch::{Fetched, Wanted};
@@ -78,7 +78,7 @@ struct Cursor {
     /// The object that is being read, and the index of its next entry.
     open: Option<(Weak<Stretch>, usize)>,
     coming: Option<(Wanted, Fetched)>,
-    /// The offset of the last mark, which told the reader that it is at the end.
+    /// The offset of the last mark. A mark is the event that tells the reader that it has reached the end.
     marked: Option<Offset>,
 }
 

@@ -67,7 +67,7 @@ pub(super) async fn care(
 impl Care {
     async fn look(&mut self, last: &Span) -> Result<(), CareError> {
         let (held, _) = self.client.bases().await?;
-        // A base is useless until the archived stream has reached it, or if it lies in a gap.
+        // Skip a base that the archived stream has not reached yet, or that lies in a gap. A restore could not use it.
         let missing = |base: &&Base| !self.there.contains_key(&base.name) && is_reached(base, last);
         let missing: Vec<_> = held.iter().filter(missing).cloned().collect();
         if !missing.is_empty() || !self.listed {

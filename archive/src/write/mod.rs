@@ -1,8 +1,9 @@
 //! Copies the journal into an archive continuously. This module writes the stream and schedules verification. [`bases`] copies bases and
 //! removes expired objects.
 //!
-//! Any number of writers may run at once without knowing of each other. An object is created only if its name is free. A writer that loses
-//! the race continues from the end of the winner's object.
+//! The stream is stored as a sequence of objects, called *spans*. A span that is too large keeps its entries in further objects, called
+//! *pieces*. Any number of writers may run at once without knowing of each other. An object is created only if its name is free. A writer
+//! that loses the race continues from the end of the winner's object.
 
 mod bases;
 mod next;
@@ -147,7 +148,7 @@ struct Writer {
     newest: Option<Offset>,
     /// Whether another writer won the race for the last object.
     second: bool,
-    /// The time since which the responding nodes lack the next bytes to archive.
+    /// When the writer first found that all responding nodes had trimmed the next bytes to archive.
     trimmed: Option<BootTime>,
     /// The write mode, once the store has been tested.
     put: Option<Put>,
@@ -205,7 +206,8 @@ impl Writer {
     async fn stand_by(&self) {
         let mut told = String::new();
         loop {
-            // After this pause, a replay that started at the same time has reported, and the uploads of a stopped replay have arrived.
+            // The pause gives a replay that started at the same time a chance to report, and lets the last uploads of a stopped replay
+            // arrive.
             self.env.sleep(STANDBY_PAUSE).await;
             let answers = self.client.status().await;
             let heard: Vec<_> = answers
@@ -264,7 +266,7 @@ impl Writer {
             if self.env.now().since(since) < GAP_PATIENCE && !self.all_answer().await {
                 return Err(WriteError::Trimmed);
             }
-            // Choose again: a node that missed the first request may have come back before all nodes responded.
+            // Choose again, because a node that missed the first request may have come back since then, and may have the bytes.
             next = self.choose().await?;
         }
         if next.leaves_gap() {
@@ -299,14 +301,14 @@ impl Writer {
                 self.second = true;
                 return Ok(());
             };
-            // Check first, to avoid uploading a whole object in vain.
+            // Check first whether another writer has won, to avoid uploading a whole object in vain.
             if !self.shelf.spans(self.newest).await?.is_empty()
                 || (put == Put::Over && self.is_lost().await?)
             {
                 self.second = true;
                 return Ok(());
             }
-            // A restore needs to know which server the stream is for. Record the newest session, or else the last known one.
+            // A restore needs to know which server version wrote the stream. Record the newest session, or else the last known session.
             let journal = self.client.describe(RPC_DEADLINE).await.ok();
             let Some(lineage) = tail.lineage() else {
                 continue;

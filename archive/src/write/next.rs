@@ -88,7 +88,7 @@ mod tests {
         let last = span(0, 100);
         let bases = [base(90), base(150), base(200)];
         let next = Next::choose(Some(&last), Offset::new(120), &bases).unwrap();
-        // The name does not depend on the content. So two writers that find different bases can't both write their object.
+        // The object's name does not depend on its content, so two writers that find different bases can't both write their object.
         assert_eq!((next.name, next.start), (last.end.at, Place::of(&bases[1])));
         let gap = Gap {
             from: Offset::new(100),

@@ -1,7 +1,8 @@
 //! A minimal quorum append, which shows the speed that the disk and the kernel allow.
 //!
-//! The leader sends each batch to two followers, and all three write and sync it. The leader acknowledges the entries that two of the three
-//! have on disk. There are no terms, elections, checksums or recovery. The files are filled in advance, so that no sync changes metadata.
+//! The leader sends each batch to two followers, and all three nodes write and sync it. The leader acknowledges an entry when two of the
+//! three nodes have it on disk. There are no terms, elections, checksums or recovery. The files are filled in advance, so that no sync
+//! changes metadata.
 
 use std::collections::VecDeque;
 use std::fs::File;

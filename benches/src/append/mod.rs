@@ -1,7 +1,7 @@
-//! Compares the journal's appends with a bare quorum append. Each runs as three processes.
+//! Compares the journal's appends with a bare quorum append. Each system runs as three processes.
 //!
-//! One driver keeps the same number of identical entries in flight to each. The two take turns, so that a slow minute of the machine
-//! affects both. The table shows the median round.
+//! The driver keeps the same number of identical entries in flight to either system. The systems take turns, so that a period in which the
+//! machine is slow affects both. The table shows the median round.
 
 pub(crate) mod bare;
 

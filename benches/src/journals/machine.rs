@@ -5,7 +5,7 @@ use crate::threads::{Threads, sum};
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-/// Idle processes may take this much of the machine. The busy journals need the rest.
+/// The share of the machine's CPU that idle processes may use. The busy journals need the rest.
 const IDLE_PERCENT_MAX: f64 = 50.0;
 /// Memory and disk space that must stay free.
 const FREE_BYTES_MIN: u64 = 2 << 30;
@@ -49,7 +49,8 @@ pub(super) fn disk_to_spare() -> u64 {
     free_disk().saturating_sub(FREE_BYTES_MIN)
 }
 
-/// Returns once half of the space that must stay free is gone. The amount that an unlimited load writes is not known in advance.
+/// Returns when the free disk space falls below half of `FREE_BYTES_MIN`. This watch is needed because the benchmark cannot know in advance
+/// how much an unlimited load writes.
 pub(super) async fn disk_runs_out() {
     while free_disk() >= FREE_BYTES_MIN / 2 {
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -5,9 +5,9 @@ use futures_util::future::join_all;
 use redoubt_tests::{Cell, NodeSet};
 use std::time::{Duration, Instant};
 
-/// Separate nodes get the editlogs of a named journal. With the defaults, each would take 200 MB of disk.
+/// These flags give separate nodes the same editlog size as a named journal. With the defaults, each node would take 200 MB of disk.
 const FLAGS: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
-/// Disk space of one journal on three nodes: four preallocated editlogs on each, one more for the load, and metadata.
+/// The disk space of one journal on three nodes. Each node needs four preallocated editlogs, one more for the load, and metadata.
 const JOURNAL_BYTES: u64 = 3 * (24 << 20);
 /// The number of node sets, or cells, that start between two checks of the machine.
 const STEP: usize = 10;
@@ -20,7 +20,7 @@ const REST: Duration = Duration::from_secs(8);
 pub(super) enum Layout {
     /// Named journals on one set of nodes.
     Shared,
-    /// One set of nodes for each journal, which is that set's `default`.
+    /// Each journal is the `default` journal of its own set of nodes.
     Separate,
 }
 
@@ -35,7 +35,7 @@ impl std::fmt::Display for Layout {
 
 pub(super) struct Rig {
     pub(super) layout: Layout,
-    /// The cells of the first journals.
+    /// The cells, in the order of `journals`. The last journals may have no cell.
     pub(super) cells: Vec<Cell>,
     /// Why the rig is smaller than requested.
     pub(super) limits: Vec<String>,
@@ -66,7 +66,7 @@ impl Rig {
 
     /// Gives an empty rig `count` journals, or as many as fit on the machine.
     pub(super) async fn add_journals(&mut self, count: usize) {
-        // Nodes preallocate in the background. The free space is therefore divided before the first one starts.
+        // Nodes preallocate disk space in the background, so compute how many journals fit before the first node starts.
         let fit = (disk_to_spare() / JOURNAL_BYTES) as usize;
         assert!(fit >= count.min(2), "the disk is nearly full");
         if fit < count {

@@ -51,8 +51,8 @@ impl Client {
         }
     }
 
-    /// Runs `load` until `end`. Returns the client, still connected: a paced client is done well before the end, and closing hundreds of
-    /// connections then would delay the requests of the others.
+    /// Runs `load` until `end`, and returns the client still connected. A client with a fixed rate may finish well before `end`. Closing
+    /// hundreds of connections at that time would delay the requests of the other clients.
     pub(super) async fn work(
         mut self,
         load: Load,
@@ -68,8 +68,8 @@ impl Client {
                 if pace.next >= end {
                     break;
                 }
-                // If the previous reply made this request late, the system caused the delay and it counts as latency. If the client
-                // overslept, the delay does not count.
+                // If the previous reply made this request late, the system under test caused the delay, so it counts as latency. If the
+                // client itself woke up too late, the delay does not count.
                 if began < pace.next {
                     tokio::time::sleep_until(pace.next.into()).await;
                     began = Instant::now();

@@ -137,7 +137,7 @@ impl Requests {
     }
 }
 
-/// Checks that `input` begins with `wanted`. Returns its length once it is complete.
+/// Checks that `input` begins with `wanted`. Returns the length of `wanted`, or `None` if more input is needed.
 fn exactly(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
     let there = input.len().min(wanted.len());
     if input[..there] != wanted[..there] {

@@ -1,7 +1,8 @@
 //! The load generator. It runs a fixed number of clients, each with a fixed pipeline depth, and records their latencies.
 //!
-//! One thread drives all clients, because the systems under test share the machine's cores with it. A client writes its requests in one
-//! call, and reads all available replies in another. Every reply is checked. A wrong one stops its client and is reported.
+//! One thread drives all clients, because the generator shares the machine's cores with the systems under test. A client writes its
+//! requests in one call, and reads all available replies in another. Every reply is checked. A wrong reply stops its client and is
+//! reported.
 
 mod client;
 mod commands;
@@ -25,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const OVERTIME: Duration = Duration::from_millis(50);
 /// The significant digits of a recorded latency.
 const DIGITS: u8 = 3;
-/// The number of writes in ten operations of a mix.
+/// How many of every ten operations are writes, in a mixed load.
 const WRITES_OF_TEN: u64 = 1;
 
 /// What kinds of operations, on which keys.
@@ -202,8 +203,8 @@ impl Crowd {
         Crowd(self.0.split_off(at))
     }
 
-    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement, and calls `now` at its
-    /// end.
+    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement. Calls `now` when the
+    /// measurement ends, and returns its result too.
     pub(crate) async fn work<T>(
         self,
         load: Load,
@@ -300,7 +301,7 @@ mod tests {
         };
         let closed = Arc::new(AtomicUsize::new(0));
         tokio::spawn(serve(listener, Arc::clone(&closed)));
-        // Only the first client is due within the run.
+        // At this rate, only the first client is scheduled to send before the run ends.
         let load = Load {
             test: Test::Set,
             clients: 3,

@@ -11,7 +11,7 @@ use redoubt_tests::free_base;
 
 /// The goal for one client's SET, as a multiple of a bare quorum append plus a plain SET.
 const SET_MULTIPLE_MAX: f64 = 1.3;
-/// The goal for the p99 of clean GETs, beyond twemproxy's.
+/// The goal for clean GETs: how many µs their p99 may exceed twemproxy's. A clean GET reads a key with no uncommitted write.
 const CLEAN_LATER_US_MAX: f64 = 100.0;
 /// The bytes that the generator's SET takes in the replication stream, besides its value.
 pub(super) const SET_OVERHEAD_BYTES: usize = 44;

@@ -1,4 +1,5 @@
-//! The systems of one part. They take turns round by round, so that a slow moment of the machine affects all of them.
+//! Runs the systems that one part of the benchmark compares. They take turns round by round, so that a period in which the machine is slow
+//! affects all of them.
 
 use super::{Kind, System, median};
 use crate::load::{Crowd, Load, Run, Spell, Test};
@@ -8,7 +9,7 @@ use redoubt_types::Offset;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A cluster whose journal is longer is replaced before the next round. This bounds the disk space.
+/// A cluster whose journal is longer than this is replaced before the next round, to limit the use of disk space.
 const JOURNAL_BYTES_MAX: u64 = 512 << 20;
 /// Time for the previous system to close its connections.
 const SETTLE: Duration = Duration::from_millis(50);

@@ -14,7 +14,7 @@ const PROXY_THREADS: usize = 4;
 const PROXY_US_MAX: f64 = 6.0;
 /// The goal for the throughput at which the first thread saturates, as a multiple of the same figure for a plain server.
 const FULL_AT_MIN: f64 = 2.0;
-/// The table leaves out threads that use less per operation.
+/// The table leaves out threads that use less CPU time per operation than this.
 const SHOWN_US_MIN: f64 = 0.05;
 
 pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {

@@ -1,8 +1,8 @@
 //! Compares Redoubt with stock Redis, in one run on one machine.
 //!
-//! One generator ([`crate::load`]) loads six systems (`systems`). They take turns round by round, so that a slow minute of the machine
-//! affects all alike. The report shows the median round. All processes share the machine's cores, so the report also shows each one's CPU
-//! time per operation.
+//! One generator ([`crate::load`]) puts load on six systems (see `systems`). The systems take turns round by round, so that a period in
+//! which the machine is slow affects all alike. The report shows the median round. All processes share the machine's cores, so the report
+//! also shows the CPU time per operation of each process.
 
 mod report;
 
@@ -63,13 +63,14 @@ impl Wanted {
                     let tests = [Test::Set, Test::Get, Test::Mix];
                     loads.extend(combinations(&tests, &[clients], &[pipeline], bytes, None));
                 }
-                // These loads have no pipeline. In a pipeline, reads would wait for earlier writes, whatever their keys.
+                // These loads use no pipeline. In a pipeline, a read would wait for earlier writes even if they touch other keys.
                 for rate in [None, Some(RATE)] {
                     loads.extend(combinations(&[Test::Clean], &[clients], &[1], bytes, rate));
                 }
             }
         }
-        // A single client does not reach the rate, and has no other client's writes to wait for.
+        // Keep the clean-read loads only for small values and several clients. A single client does not reach the rate, and no other
+        // client's writes can delay it.
         loads.retain(|load| load.test != Test::Clean || (load.clients > 1 && load.bytes == 100));
         loads.retain(|load| self.rows.selects(load) && among(&self.bytes, &load.bytes));
         loads

@@ -10,7 +10,7 @@ use redoubt_client::TailEvent;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A short round that estimates how many operations `redis-benchmark` needs, since it has no time limit.
+/// `redis-benchmark` takes a number of operations, not a time limit. This short round estimates a suitable number.
 const ESTIMATE: Spell = Spell {
     warm_up: Duration::ZERO,
     measured: Duration::from_millis(250),
@@ -125,7 +125,7 @@ impl Rates {
         }
     }
 
-    /// Adds a row. Returns Redoubt's multiple of the baseline.
+    /// Adds a row. Returns Redoubt's throughput divided by the baseline's.
     fn add<T>(&mut self, load: Load, runs: &BTreeMap<Kind, T>, rate: impl Fn(&T) -> f64) -> f64 {
         let baseline = rate(&runs[&self.kinds[0]]);
         let cell = |run| format!("{:.0} ({:.2})", rate(run), rate(run) / baseline);

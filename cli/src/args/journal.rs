@@ -85,7 +85,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// Returns `quota` with these limits in place of its own.
+    /// Returns `quota`, with each limit replaced if the command line sets it.
     pub(crate) fn applied_to(self, quota: Quota) -> Quota {
         Quota {
             disk_bytes: self.disk_quota.map_or(quota.disk_bytes, |limit| limit.0),

@@ -47,15 +47,15 @@ impl Children {
         let log = open_log(&paths.log(part), env, call)?;
         let mut command = Command::new(&call.program);
         for variable in ClusterTls::VARIABLES {
-            // These variables belong to another cluster.
+            // If these variables are set, they name the certificates of another cluster.
             command.env_remove(variable);
         }
         let child = command
             .args(&call.args)
             .current_dir(&folder)
-            // The log is a file.
+            // The output goes to a file, so it must have no color codes.
             .env("NO_COLOR", "1")
-            // The child belongs to this cluster, so it must not inherit the shell's settings for another one.
+            // The shell's settings may describe another cluster, so the child must not inherit them.
             .env_remove(redoubt_config::FILE_VARIABLE)
             .env_remove("REDOUBT_CLUSTER")
             .env_remove("REDOUBT_JOURNAL")
@@ -68,7 +68,8 @@ impl Children {
         let pid = child.id().unwrap_or_default();
         self.running.insert(index, child);
         let program = call.program.file_name().unwrap_or_default().to_string_lossy();
-        // If the supervisor is killed before this line, the child has no record. It is then found by its working directory.
+        // If the supervisor is killed before this line, the child has no pid file. A later run then finds the child by its working
+        // directory.
         if let Some(identity) = proc::identify(files, pid, &program) {
             let record = serde_json::to_vec(&identity).unwrap_or_default();
             plain_files::replace(files, &paths.pid(&part.name), &record)?;
@@ -94,7 +95,7 @@ impl Children {
         )
     }
 
-    /// Whether any process has killed the child, which is not yet reaped.
+    /// Whether the child was killed, by this or another process, and is not yet reaped.
     pub(crate) fn is_dying(&self, env: &Env, index: usize) -> bool {
         let pid = self.running.get(&index).and_then(Child::id);
         pid.is_some_and(|pid| proc::is_dying(env.files().as_ref(), pid))

@@ -1,4 +1,4 @@
-//! The supervisor's socket, `DIR/control.sock`. A connection carries one request and one answer, each a line of JSON.
+//! The supervisor's socket, `DIR/control.sock`. A connection carries one request and one response, each a line of JSON.
 //!
 //! A Unix socket's path is limited to 107 bytes, and DIR may be longer. Both sides therefore open DIR and name the socket through
 //! `/proc/self/fd/N`.
@@ -18,9 +18,9 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
 const FILE: &str = "control.sock";
-/// The maximum size of a request or an answer.
+/// The maximum size of a request or a response.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
-/// The time limit for a client to send its request, or to read its answer.
+/// The time limit for a client to send its request, or to read its response.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum number of queued requests. Further clients wait in the socket's backlog.
 const REQUESTS_MAX: usize = 16;
@@ -60,14 +60,14 @@ impl From<Result<String, String>> for Answer {
     }
 }
 
-/// A connection that waits for its answer.
+/// A connection that waits for its response.
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: UnixStream,
 }
 
 impl Client {
-    /// Sends the answer. Ignores a client that has gone.
+    /// Sends the response. Ignores a client that has disconnected.
     pub(crate) async fn answer(mut self, env: &Env, answer: &Answer) {
         let mut line = serde_json::to_vec(answer).unwrap_or_default();
         line.push(b'\n');
@@ -109,7 +109,7 @@ pub(crate) fn remove(env: &Env, paths: &Paths) {
     drop(plain_files::remove(env.files().as_ref(), &paths.dir().join(FILE)));
 }
 
-/// Reads clients one at a time. There are few, and each read has a time limit.
+/// Accepts clients and reads their requests one at a time. This is enough, because clients are few and each read has a time limit.
 async fn accept(env: Env, listener: UnixListener, sender: mpsc::Sender<(Request, Client)>) {
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
@@ -157,7 +157,7 @@ fn socket_in(dir: &OwnedFd) -> PathBuf {
 /// Sends a request to the supervisor of DIR. Returns `None` if no supervisor runs there.
 ///
 /// # Errors
-/// When the connection fails, or the supervisor exits without an answer.
+/// When the connection fails, or the supervisor exits without a response.
 pub(crate) async fn ask(paths: &Paths, request: &Request) -> Result<Option<Answer>, Failure> {
     let Ok(dir) = open_dir(paths) else { return Ok(None) };
     let mut stream = match UnixStream::connect(socket_in(&dir)).await {

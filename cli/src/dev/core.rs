@@ -1,7 +1,7 @@
 //! Decides when the supervisor starts, restarts, stops and kills each component.
 //!
-//! This is a pure core: it takes events and returns actions. It knows no process, signal, socket, file or clock. The shell in
-//! [`super::supervisor`] performs the actions and reports the results.
+//! This is a pure core: it takes events and returns actions. It knows no process, signal, socket, file or clock. The code in
+//! [`super::supervisor`] performs the actions and reports the results. A `part` is the index of a component.
 //!
 //! Guarantees:
 //! - A component that dies is restarted after the delay, unless it was asked to stop.
@@ -57,8 +57,8 @@ enum State {
 enum Life {
     Starting,
     Healthy,
-    /// The kinds before `stage` in [`Kind::ENDING`] are gone. `replicas_until` is the deadline of the wait for the replicas, once that wait
-    /// has begun.
+    /// The cluster is shutting down. All kinds before index `stage` in [`Kind::ENDING`] have stopped. `replicas_until` is set while the
+    /// shutdown waits for the replicas to catch up, and is the deadline of that wait.
     Ending {
         stage: usize,
         replicas_until: Option<BootTime>,
@@ -193,7 +193,7 @@ impl Core {
             .start_ticket
             .take()
             .map(|ticket| Action::Answer(ticket, runs));
-        // Publish before answering, because the client may read the file at once.
+        // Publish cluster.json before responding, because the client may read the file at once.
         self.publish(todo);
         todo.extend(answer);
         if ending {
@@ -248,7 +248,7 @@ impl Core {
             }
             State::Down | State::Spawning | State::Waiting { .. } => {}
         }
-        // Publish before answering, because the client may read the file at once.
+        // Publish cluster.json before responding, because the client may read the file at once.
         self.publish(todo);
         todo.extend(answer);
         let member = &mut self.members[part];

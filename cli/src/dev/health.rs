@@ -212,8 +212,8 @@ fn judge_journal(description: &Description, address: &str) -> Health {
     Ok(format!("{role}, tail {} confirmed", description.position.tail))
 }
 
-/// A master is healthy only if the session of the current epoch names its process, and its replid is the last of the lineage. This excludes
-/// a server that an earlier epoch or another program promoted.
+/// A master is healthy only if the session of the current epoch names its process, and its replid is the last of the lineage. So a server
+/// is unhealthy if it was promoted in an earlier epoch, or by another program.
 fn judge_master(server: &Server, journal: &Description) -> Health {
     if server.replication.role != Role::Master {
         let link = if server.replication.link_up {

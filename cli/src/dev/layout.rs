@@ -26,7 +26,7 @@ const REPLICAS_MAX: u16 = 80;
 const PORT_SPAN: u16 = 301;
 /// The maximum number of masters.
 const MASTERS_MAX: u16 = 100;
-/// The distance of the tenth cell's ports from the base.
+/// The distance from the base to the first port of the tenth cell.
 const FURTHER_CELLS_FROM: u16 = 400;
 
 /// The kind of a component.
@@ -46,8 +46,8 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// All kinds in shutdown order. Each may still need the later kinds: the master hands its last bytes to the proxy, the proxy appends
-    /// them to the journal, and the replay feeds them to the replicas.
+    /// All kinds in shutdown order. A kind may still need the later kinds while it stops: the master hands its last bytes to the proxy, the
+    /// proxy appends them to the journal, and the replay feeds them to the replicas.
     pub(crate) const ENDING: [Kind; 5] = [
         Kind::Master,
         Kind::Replica,
@@ -96,7 +96,7 @@ pub(crate) struct Part {
     pub(crate) metrics_port: Option<u16>,
     /// Its cell, counted from 1, or `None` for journal nodes.
     pub(crate) cell: Option<u16>,
-    /// The journal that it serves. Journal nodes carry all, and have `default` here.
+    /// The journal that it serves. A journal node carries all journals, and has `default` here.
     pub(crate) journal: JournalName,
 }
 
@@ -220,7 +220,7 @@ impl Layout {
         for cell in 0..self.masters * self.cells {
             let [proxy, master, replay] = cell_ports(cell);
             parts.push(part(Kind::Master, cell, master, None, Some(cell)));
-            // A master's first cell feeds its replicas.
+            // The replay of a master's first cell feeds that master's replicas.
             if cell.is_multiple_of(self.cells) {
                 let first = cell / self.cells * self.replicas;
                 let replicas = first..first + self.replicas;

@@ -1,8 +1,7 @@
 //! `redoubt dev`: runs a whole cluster on one machine.
 //!
-//! [`up`] prepares a directory. [`supervisor`] runs the components that [`layout`] lists, and [`core`] makes its decisions. `busy` ends a
-//! script that keeps a server from stopping. [`control`] carries requests from other processes, and [`leftovers`] stops the processes that
-//! a killed supervisor left behind.
+//! [`up`] prepares a directory. [`supervisor`] runs the components that [`layout`] lists, and [`core`] makes the supervisor's decisions.
+//! [`control`] carries requests from other processes, and [`leftovers`] stops the processes that a killed supervisor left behind.
 
 mod busy;
 mod children;

@@ -153,7 +153,7 @@ pub(crate) fn kill_group(pid: u32) {
 }
 
 fn to_pid(pid: u32) -> Option<Pid> {
-    // Pid 1 and process group 1 are never components, and 0 would mean this process's own group.
+    // No component has pid 1 or process group 1, and a signal to pid 0 would reach this process's own process group.
     i32::try_from(pid).ok().filter(|p| *p > 1).and_then(Pid::from_raw)
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 const EXAMINE_EVERY: Duration = Duration::from_millis(100);
 /// The interval between messages about components that are not ready.
 const SAY_EVERY: Duration = Duration::from_secs(3);
-/// How long the servers' start waits for the replay to listen. A server retries a failed connection only once a second.
+/// The longest time for which the servers are held back until the replay listens. A server retries a failed connection only once a second.
 const REPLAY_WAIT: Duration = Duration::from_secs(2);
 /// The number of log lines that are shown, and the number of bytes that are searched for them.
 const LOG_LINES: usize = 15;
@@ -105,7 +105,7 @@ async fn until_healthy(env: &Env, doctor: &Doctor, until: BootTime) -> Note {
             output::note(&format!("  {}: {what}", doctor.name(part)));
         }
         if health.iter().all(Result::is_ok) {
-            // A replica shows old values until it has caught up (H29).
+            // Wait for the replicas, because a replica shows old values until it has caught up (H29).
             let _late = env
                 .timeout(until.since(env.now()), doctor.replicas_have_all())
                 .await;

@@ -1,7 +1,7 @@
-//! The supervisor's shell. It performs the actions of [`super::core`] and reports the results back.
+//! Runs the supervisor. It performs the actions that [`super::core`] decides on, and reports the results back to the core.
 //!
 //! One task owns all state. Its loop handles children, control requests, signals and timers, so no two decisions overlap. Slow work
-//! (bootstrap, health checks) runs in other tasks, which only send notes.
+//! (bootstrap, health checks) runs in other tasks, which only send messages to the loop.
 
 use super::busy;
 use super::children::Children;
@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The maximum number of queued notes.
+/// The maximum number of queued messages from background tasks.
 const NOTES_MAX: usize = 16;
 
 /// The components to supervise, and their settings.
@@ -156,7 +156,7 @@ impl Supervisor {
         match wake {
             Wake::Exited(part, how) => {
                 let record = self.setup.paths.pid(&self.setup.parts[part].name);
-                // If the file stays, it is later recognized as stale.
+                // A failure is harmless, because a later run recognizes a stale pid file.
                 drop(plain_files::remove(self.env.files().as_ref(), &record));
                 self.handle(Event::Exited { part, how }).await
             }

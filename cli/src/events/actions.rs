@@ -17,7 +17,7 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 /// An action in `--output json`.
 #[derive(Serialize)]
 struct JsonAction<'a> {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<&'a str>,
     time: String,
@@ -64,7 +64,7 @@ impl Actions {
 
     /// Prints the actions as they happen.
     pub(super) async fn follow(&self, env: &Env, reader: &mut AuditReader) -> Infallible {
-        // The past events arrive meanwhile, and the past actions go between them.
+        // Wait first, so that the past events arrive and the past actions are printed between them.
         env.sleep(POLL_EVERY).await;
         self.note_missing();
         loop {

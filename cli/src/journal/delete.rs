@@ -51,7 +51,7 @@ pub(super) async fn run(env: &Env, nodes: &Client, asked: Deletion) -> Result<()
     Ok(())
 }
 
-/// Prints what would be deleted. Returns whether it warned of a writer.
+/// Prints what would be deleted. Returns whether it printed a warning about a live writer.
 fn show(journal: &ListedJournal) -> bool {
     let name = &journal.name;
     let Some(copy) = journal.described() else {
@@ -91,7 +91,7 @@ async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
     Ok((!file.is_empty()).then(|| file.into()))
 }
 
-/// Reads one line. A thread waits for it, so that the connections to the nodes stay alive.
+/// Prints `question` and reads one line. A separate thread waits for the input, so that the connections to the nodes stay alive.
 async fn ask(env: &Env, question: &str) -> Result<String, Failure> {
     let failed = |e: io::Error| Failure::io("read the answer", &e);
     write!(io::stderr(), "{question}").map_err(failed)?;
@@ -105,7 +105,7 @@ async fn ask(env: &Env, question: &str) -> Result<String, Failure> {
     Ok(line.unwrap_or_default().trim().to_owned())
 }
 
-/// Exports the tail. Fails if a writer appeared that the user was not warned of.
+/// Exports the dataset at the journal's tail. Fails if a writer has appeared and the user got no warning about it.
 async fn export_last(
     env: &Env,
     journal: &Client,

@@ -1,7 +1,7 @@
 //! Recovers the named journals in the directories that `redoubt recover` was given.
 //!
-//! Each journal has its own log, so its loss and its most complete directory can differ from the others'. All journals are recovered from
-//! the first directory.
+//! Each journal has its own log. So each may lose a different amount of data, and may be most complete in a different directory. All
+//! journals are still recovered from the first directory.
 
 use super::{Directory, loss, print, read, refuse_damaged, refused};
 use crate::failure::Failure;
@@ -99,7 +99,7 @@ impl NamedJournal {
         NamedJournal {
             name: name.to_string(),
             directories,
-            // A copy that an interrupted run has renewed can't be compared any more.
+            // The comparison fails if an interrupted run has already made one copy a new cluster.
             furthest: furthest(&survivors)
                 .ok()
                 .map(|best| dirs[best].display().to_string()),
@@ -113,12 +113,12 @@ impl NamedJournal {
         }
     }
 
-    /// Returns the first directory's copy, if it still needs the lost nodes.
+    /// Returns the first directory's copy, if it is not yet a new cluster and so still depends on the lost nodes.
     fn pending(&self) -> Option<&(NamedCopy, Survivor)> {
         self.own.as_ref().filter(|(_, survivor)| !survivor.is_alone())
     }
 
-    /// Returns the content of the first directory's copy, if it still needs the lost nodes.
+    /// Returns the content of the first directory's copy, if that copy is not yet a new cluster.
     pub(super) fn survivor(&self) -> Option<&Survivor> {
         self.pending().map(|(_, survivor)| survivor)
     }
@@ -149,7 +149,7 @@ impl NamedJournal {
         })
     }
 
-    /// Returns the losses that need --accept-loss if `first` is recovered.
+    /// Returns the losses that the user must allow with --accept-loss to recover from the directory `first`.
     pub(super) fn losses(&self, first: &str) -> impl Iterator<Item = String> {
         let name = &self.name;
         let base = self.pending().and_then(|(_, survivor)| survivor.lacks_base);

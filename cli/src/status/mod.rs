@@ -14,7 +14,7 @@ use redoubt_types::limits::RPC_DEADLINE;
 use std::time::Duration;
 use view::{Asked, Strays, View};
 
-/// A wiped node looks like a new node.
+/// The warning that follows each suggestion to bootstrap, because a node that has lost its data looks like a new node.
 const IF_WIPED: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
     --endpoints, and run `redoubt member replace`";
 
@@ -35,7 +35,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
             client.journals(Duration::ZERO),
             refuse_unknown(&client)
         );
-        // A slow name server must not make the nodes look unreachable.
+        // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !env.net().finish_look_ups().await {
             break answers;
         }
@@ -68,7 +68,7 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
     verdict(&asked, &view, wanted, &endpoints)
 }
 
-/// Names the next step for an empty node that stands in a member's place.
+/// Prints what to do if an empty node has the name of a member. Such a node has lost its data.
 fn note_wiped(asked: &[Asked]) {
     let answers = || {
         asked

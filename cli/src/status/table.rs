@@ -25,7 +25,7 @@ pub(crate) fn render(view: &View, columns: Option<u16>) -> String {
             open.join(", ")
         ));
     }
-    // With one cell, the writer's line already has everything.
+    // With only one cell, the writer's row already shows everything.
     if view.cells.len() > 1 {
         text.push_str("\n\n");
         text.push_str(&cells(&view.cells, columns));
@@ -61,7 +61,8 @@ fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |v| v.to_string())
 }
 
-/// Returns the word for a missing value. It is "none yet" only if the journal was described or every node answered.
+/// Returns the text for a missing value. It is "none yet" if a node has described the journal or every node has answered, and "unknown"
+/// otherwise.
 fn absent(view: &View) -> &'static str {
     let is_known = view.tail.is_some() || view.nodes.iter().all(|n| n.error.is_none());
     if is_known { "none yet" } else { "unknown" }
@@ -201,7 +202,7 @@ fn disk(disk: &DiskView) -> String {
 /// Returns the state of an adoption that is in progress (H22).
 fn adoption(view: &View) -> Option<String> {
     view.replicas.iter().find_map(|r| match r.state.as_str() {
-        // A report may be older than the base.
+        // A report may still say `adopting` after the journal has received the base.
         ADOPTING if view.base.is_none() => {
             Some(format!("{} is being adopted: NOTHING IS DURABLE YET", r.address))
         }

@@ -86,7 +86,7 @@ impl fmt::Display for Strays {
 /// The state of the cluster. Offsets are in bytes, and fields with `_ms` in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct View {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) journal: Option<String>,
     /// Absent if there are no named journals.
@@ -188,7 +188,7 @@ pub(crate) struct WriterView {
     pub(crate) lease: &'static str,
     /// The time left on the lease, by the leader's clock.
     pub(crate) lease_remaining_ms: Option<u64>,
-    /// The lease's duration from a renewal.
+    /// How long the lease lasts after each renewal.
     pub(crate) lease_ms: u64,
     /// The time since the last renewal. It uses wall clocks, so it is for display only.
     pub(crate) renewed_ms_ago: u64,
@@ -368,8 +368,8 @@ fn cells(answered: &[&NodeStatus], view: &View) -> Vec<CellView> {
     cells
 }
 
-/// Returns the node that claims to lead, or else the leader that the others name. A node that was queried and did not answer counts as a
-/// former leader.
+/// Returns the node that claims to lead, or else the leader that the other nodes name. A named leader is ignored if it was queried and did
+/// not answer.
 fn leader(asked: &[Asked], answered: &[&NodeStatus]) -> Option<String> {
     let itself = answered
         .iter()

@@ -68,7 +68,7 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
         let lines = match &event {
             TailEvent::Entry(entry) if until.is_some_and(|until| entry.captured > until) => return Ok(()),
             TailEvent::Entry(entry) if since.is_some_and(|since| entry.captured < since) => {
-                // Start after it, or the printer would report the skipped bytes as part of a large transaction.
+                // Restart the printer after this entry. Otherwise it would report the skipped bytes as part of a large transaction.
                 let end = entry.start.advance(entry.bytes.len() as u64);
                 printer = Printer::new(from.max(end), output);
                 continue;
@@ -95,7 +95,7 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
     }
 }
 
-/// Returns the offset from which to search for `since`: that of the last base captured before that time, or else `beginning`.
+/// Returns the offset at which the search for `since` starts: the offset of the last base captured before `since`, or else `beginning`.
 async fn before(client: &Client, since: WallTime, beginning: Offset) -> Result<Offset, Failure> {
     let bases = client.bases().await;
     let (bases, _) = bases.map_err(|e| Failure::unanswered("no node says which bases it holds", &e))?;
@@ -105,8 +105,8 @@ async fn before(client: &Client, since: WallTime, beginning: Offset) -> Result<O
     Ok(bases.map(|base| base.at()).max().unwrap_or(beginning))
 }
 
-/// Returns the offset from which to read so that the entry that contains `from` arrives whole. Only a whole entry shows where its commands
-/// begin. The step back is the maximum size of an entry.
+/// Returns the offset from which to read: `from` minus the maximum size of an entry. The entry that contains `from` then arrives whole,
+/// which is necessary to find where its commands begin.
 fn read_from(from: Offset, beginning: Offset) -> Offset {
     let step = ENTRY_PAYLOAD_BYTES_ACCEPTED as u64;
     beginning.max(Offset::new(from.get().saturating_sub(step)))

@@ -125,7 +125,7 @@ impl Printer {
     /// When the bytes are not a replication stream.
     pub(crate) fn entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
         if self.state == State::CutOff {
-            // Only the last fragment ends a transaction, and that fragment holds nothing else.
+            // Only the last fragment ends a transaction, and that fragment contains no other transaction.
             if entry.groups > 0 {
                 self.state = State::Unaligned;
             }

@@ -16,7 +16,7 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
 /// The command's output. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
 struct View {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     whole: bool,

@@ -13,7 +13,7 @@ use std::path::Path;
 /// The command's output. Offsets and sizes are in bytes.
 #[derive(Debug, Default, Serialize)]
 struct View {
-    /// Absent for `default`.
+    /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
     /// Whether there is no damage, including in the named journals.

@@ -17,7 +17,7 @@ const TICK: Duration = Duration::from_millis(200);
 /// If `path` is a named journal's copy within a node's data directory, returns the canonical paths of that directory and of the copy.
 pub(crate) fn as_named_copy(path: &Path) -> Option<(PathBuf, PathBuf)> {
     let copy = path.canonicalize().ok()?;
-    // An ordinary data directory may have such a path too, but it does not lie within another one.
+    // An ordinary data directory may have a path of the same form. The `LOCK` file shows that this path lies within a node's directory.
     let whole = NamedCopy::data_dir_of(&copy).filter(|dir| dir.join("LOCK").exists())?;
     Some((whole.to_owned(), copy))
 }

@@ -27,7 +27,7 @@ use tokio::sync::mpsc;
 pub struct Appender {
     pushes: mpsc::Sender<Pushed>,
     answers: mpsc::Receiver<Result<Appended, AppendError>>,
-    /// The lengths of the entries whose responses the caller has not taken yet. Limiting them keeps both channels from filling.
+    /// The lengths of the entries whose responses the caller has not taken yet. The limit on their number keeps both channels from filling.
     outstanding: VecDeque<usize>,
     outstanding_bytes: usize,
     end: Offset,
@@ -39,7 +39,7 @@ pub struct Appender {
 impl Appender {
     pub(crate) fn new(inner: Arc<Inner>, start: AppendStart) -> Self {
         let (pushes, pushed) = mpsc::channel(APPEND_WINDOW_ENTRIES);
-        // One more than the window, for the final error.
+        // The channel holds one more item than the window, so that the final error fits too.
         let (answered, answers) = mpsc::channel(APPEND_WINDOW_ENTRIES + 1);
         let env = inner.env.clone();
         let task = env.spawn(Pump::new(inner, start, pushed, answered).run());
@@ -55,8 +55,8 @@ impl Appender {
         }
     }
 
-    /// Whether another entry may be pushed. The window holds [`APPEND_WINDOW_ENTRIES`] entries and [`APPEND_WINDOW_BYTES`] bytes; the last
-    /// entry may cross the byte limit. [`Appender::next`] frees space.
+    /// Whether another entry may be pushed. The window of outstanding entries holds [`APPEND_WINDOW_ENTRIES`] entries and
+    /// [`APPEND_WINDOW_BYTES`] bytes; the last entry may cross the byte limit. [`Appender::next`] frees space.
     pub fn has_room(&self) -> bool {
         self.outstanding.len() < APPEND_WINDOW_ENTRIES && self.outstanding_bytes < APPEND_WINDOW_BYTES
     }

@@ -31,7 +31,7 @@ enum Over {
     Fault(Fault),
     /// The node refused. All unanswered entries must be sent again.
     Again(Refused),
-    /// The node refused an entry that may never be admitted. The quorum must be asked.
+    /// The node refused an entry, and the refusal may be permanent. Only the quorum's position can show whether it is.
     Doubtful(Refused),
     /// The append stream ends for good.
     Final(AppendError),
@@ -102,7 +102,7 @@ impl Pump {
                 Over::Fault(fault) => self.client.inner.nodes.failed(node, &fault),
                 Over::Again(refused) => {
                     self.refused(node, &refused);
-                    // One node may lack the journal for a while. The others know whether it was deleted or replaced.
+                    // A single node may lack the journal for a while. Ask the other nodes whether the journal was deleted or replaced.
                     if refused.scope() == Scope::ThisNode
                         && let Err(ClientError::Refused { reason, message }) =
                             self.client.describe(RPC_DEADLINE).await

@@ -1,4 +1,4 @@
-//! Tracks the unanswered entries of an append stream. Decides what to send next and what a response means.
+//! Tracks the *window*: the unanswered entries of an append stream. Decides what to send next and what a response means.
 //!
 //! Every pushed byte is admitted exactly once and in order, however often streams break. This holds because a resent entry is the *same*
 //! entry, with the same epoch, offset, chain and boundaries. Only an `Admitted` response advances `committed`. A refusal also names a tail,
@@ -37,7 +37,7 @@ pub struct Appended {
     pub tail: Offset,
     /// Whether the entry had been admitted before. Its bytes are then committed, but this response does not renew the lease.
     pub duplicate: bool,
-    /// A time at or before the sending of the attempt that got this response.
+    /// When the attempt that got this response was sent. The time may be too early, but never too late.
     pub sent_at: BootTime,
 }
 
@@ -102,11 +102,11 @@ pub(crate) struct Window {
     /// Whether the first unanswered entry got a refusal that may be permanent. The entry is then sent alone until it is admitted, so that
     /// no other entry can cause its next refusal.
     probing: bool,
-    /// The number of consecutive such refusals while the entry was sent alone.
+    /// How many times in a row the first entry got such a refusal while it was sent alone.
     strikes: u32,
 }
 
-/// The number of consecutive refusals of an entry sent alone that ends the stream.
+/// The stream ends when an entry that is sent alone is refused this many times in a row.
 const STRIKES_MAX: u32 = 2;
 
 impl Window {
@@ -151,8 +151,8 @@ impl Window {
         self.sent = 0;
     }
 
-    /// Returns the next entry to send, if any. The caller MUST read `now` before it sends the entry. Replies are released based on this
-    /// time (H14), so an earlier time is safe and a later one is not.
+    /// Returns the next entry to send, if any. The caller MUST read `now` before it sends the entry. The writer uses this time to decide
+    /// whether it may release replies (H14), so an earlier time is safe and a later time is not.
     pub(crate) fn next_to_send(&mut self, now: BootTime) -> Option<Outgoing> {
         if self.probing && self.sent > 0 {
             return None;
@@ -259,8 +259,8 @@ impl Window {
         })
     }
 
-    /// Whether every retry will be refused, given the quorum's `position`. That is so if the position is neither the start of the first
-    /// unanswered entry nor the end of any unanswered entry.
+    /// Whether every retry will be refused, given the quorum's `position`. A retry can succeed only if the position is the start of the
+    /// first unanswered entry, or the end of any unanswered entry.
     pub(crate) fn is_hopeless(&self, position: &Position) -> bool {
         let at = (position.pending_end, position.pending_chain);
         match self.unanswered.front() {

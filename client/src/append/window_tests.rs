@@ -90,9 +90,9 @@ struct World {
     pushed: Vec<u8>,
     /// The current stream's number. Responses on older streams are lost.
     stream: u64,
-    /// Sent and not yet proposed, by stream.
+    /// The requests that were sent and not yet proposed, by stream number.
     requests: BTreeMap<u64, VecDeque<Outgoing>>,
-    /// Proposed and not yet applied.
+    /// The requests that were proposed and not yet applied, each with its stream number.
     log: VecDeque<(u64, Outgoing)>,
     /// The current stream's responses in order. `None` means that the request is not decided yet.
     answers: VecDeque<(u64, Option<Answer>)>,

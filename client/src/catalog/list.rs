@@ -13,7 +13,7 @@ use redoubt_types::{ClusterId, JournalName, Offset, Quota};
 pub struct JournalList {
     /// Whether a quorum confirmed that these are exactly the journals that the caller may read.
     pub confirmed: bool,
-    /// In order of creation, beginning with `default`.
+    /// The journals in order of creation, beginning with `default`.
     pub journals: Vec<ListedJournal>,
     /// The names of the members that did not answer.
     pub silent: Vec<String>,
@@ -39,9 +39,9 @@ pub struct ListedJournal {
     pub copies: Vec<JournalCopy>,
     /// The name of each node whose copy is not open, with the reason.
     pub troubles: Vec<(String, String)>,
-    /// Whether its voters are those of `default`. `None` if the leader of `default` did not say.
+    /// Whether this journal has the same voters as `default`. `None` if the leader of `default` did not report it.
     pub members_done: Option<bool>,
-    /// What its change of members is doing or waiting for.
+    /// The step that this journal's membership change is taking or waiting for.
     pub members_note: String,
 }
 
@@ -67,7 +67,7 @@ pub struct JournalCopy {
     pub node: String,
     /// The journal's own cluster id. `None` until the copy has joined.
     pub cluster: Option<ClusterId>,
-    /// As in [`NodeStatus::role`].
+    /// The copy's Raft role, as in [`NodeStatus::role`].
     pub role: String,
     /// Voters and learners.
     pub members: Vec<Member>,
@@ -77,9 +77,9 @@ pub struct JournalCopy {
     pub writer: Option<Writer>,
     /// The size of the editlogs and bases on this node. `None` from a node of an older version.
     pub disk_bytes: Option<u64>,
-    /// As in [`crate::DiskStatus::condition`].
+    /// The state of the disk, as in [`crate::DiskStatus::condition`].
     pub condition: String,
-    /// Of two copies that claim to lead, the one with the higher term is right.
+    /// The Raft term. If two copies claim to lead, the copy with the higher term is right.
     term: u64,
 }
 

@@ -1,7 +1,8 @@
 //! Detects a node that is alive but cut off from the quorum.
 //!
-//! A follower that has lost its leader keeps sending marks. Only the other nodes know that more has been committed. So a tail that makes no
-//! progress for a while asks a quorum, and leaves its node if that node does not catch up.
+//! A follower that has lost its leader keeps sending marks, the messages that say "there are no more bytes for now". Only the other nodes
+//! know that more has been committed. A reader that makes no progress for a while therefore asks a quorum for the journal's end. If the
+//! reader's node does not catch up with that end, the reader switches to another node.
 //!
 //! This module is pure: it knows no stream or clock.
 
@@ -22,7 +23,7 @@ pub(super) enum Doubted {
 /// Tracks how long a tail has made no progress.
 #[derive(Debug)]
 pub(super) struct Doubt {
-    /// The tail's last known position.
+    /// The reader's last known position.
     at: Offset,
     since: BootTime,
     /// A confirmed tail beyond `at`, and when it was received.

@@ -1,4 +1,4 @@
-//! Reads a verified tail of the journal, and switches nodes when a node fails, falls silent or is damaged.
+//! Reads the journal from an offset as a verified stream, called a *tail*. Switches nodes when a node fails, falls silent or is damaged.
 //!
 //! [`verify`] decides what may be delivered. [`doubt`] decides when to leave a node that seems healthy. The task in [`reader`] does the
 //! I/O.

@@ -38,7 +38,7 @@ enum Over {
     Rejected(Rejected),
     /// The node refused.
     Refused(Refused),
-    /// The tail does not follow, and has reached the confirmed tail.
+    /// The tail was opened without `follow`, and has reached the journal's confirmed end.
     Done,
     /// The consumer is gone.
     Dropped,
@@ -81,11 +81,11 @@ pub(super) struct Reader {
     verifier: Verifier,
     items: mpsc::Sender<Item>,
     room: Arc<Semaphore>,
-    /// Separate from the client's health, because a node with a damaged copy may still be a good leader.
+    /// This task keeps its own record of the nodes' health, because a node with a damaged copy may still be a good leader for the client.
     health: Health,
     hunt: Hunt,
     verdicts: Vec<Option<Verdict>>,
-    /// The position to which the verdicts apply.
+    /// The position at which the problems in `verdicts` were found.
     verdicts_at: Offset,
     /// Whether the current stream has delivered a useful message.
     useful: bool,
@@ -144,7 +144,7 @@ impl Reader {
                 Over::Refused(refused) => self.refused(node, refused).await.map(Item::Failed),
             };
             if let Some(last) = last {
-                // Fails only when the consumer is gone.
+                // The send fails only when the consumer is gone.
                 let _ = self.items.send(last).await;
                 return;
             }
@@ -234,7 +234,7 @@ impl Reader {
             Scope::ThisNode => {
                 self.leave(node, &why);
                 self.judge(node, Verdict::Foreign);
-                // Earlier verdicts may be out of date: a node that lacked the journal may have it by now.
+                // Ask the nodes again, because earlier refusals may be out of date: a node that lacked the journal may have it by now.
                 let described = self.client.describe(RPC_DEADLINE).await;
                 if !matches!(described, Err(ClientError::Refused { .. })) {
                     return None;
@@ -256,8 +256,8 @@ impl Reader {
         self.gone()
     }
 
-    /// Returns an error if the position is trimmed for good. Each node trims independently, so one node's beginning says nothing about the
-    /// others. But the tail does not wait for a silent minority when the rest have trimmed the position.
+    /// Returns an error if no node can serve the position because it was trimmed. Each node trims independently, so every node must have
+    /// been asked. The tail does not wait for a silent minority when the other nodes have trimmed the position.
     fn gone(&self) -> Option<TailError> {
         let (mut earliest, mut silent) = (None::<Offset>, 0);
         for verdict in &self.verdicts {
@@ -271,7 +271,7 @@ impl Reader {
         Some(TailError::BeforeBeginning { beginning })
     }
 
-    /// Handles a refusal of the position that does not say which range the node holds.
+    /// Handles a node that refused the position as out of range, without saying which range it holds.
     async fn out_of_range(&mut self, node: usize, why: &str) -> Option<TailError> {
         let position = self.verifier.position();
         match self.client.describe_at(node, true, RPC_DEADLINE).await {

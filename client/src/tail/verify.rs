@@ -1,7 +1,8 @@
-//! Decides what a tail may deliver.
+//! Decides what a tail, the stream that reads the journal from an offset, may deliver.
 //!
 //! It delivers nothing whose checksum, offset or chain is wrong. It delivers each lineage change once, and before the bytes that follow the
-//! change. The position outlives streams: a stream from another node must exactly continue the delivered bytes, or it is a fork.
+//! change. The verifier keeps its position when the reader switches nodes. The new node's stream must exactly continue the delivered bytes.
+//! Otherwise that node has another history, which is called a *fork*.
 //!
 //! This module is pure: it knows no stream, clock or node.
 
@@ -24,11 +25,11 @@ pub enum TailEvent {
         /// The chain of the stream before `tail`.
         chain: Chain,
     },
-    /// The last event of a tail that does not follow. All bytes up to the confirmed tail have been delivered.
+    /// The last event of a tail that was opened without `follow`. All bytes up to the journal's confirmed end have been delivered.
     End,
 }
 
-/// Verified bytes: whole transactions, or a fragment of a large one.
+/// Verified bytes: whole transactions, or a fragment of a large one. The *untrimmed* entry is the whole entry as the journal stores it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TailedEntry {
     /// Offset of the first byte of `bytes`.
@@ -91,7 +92,7 @@ pub(crate) enum Rejected {
     Forked(String),
 }
 
-/// Whether a mark shows that the node has all delivered bytes.
+/// Whether a mark (a node's message that it has no more bytes for now) shows that the node has all delivered bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marked {
     /// The node has them.
@@ -114,7 +115,7 @@ pub(crate) struct Verifier {
     out: VecDeque<Verified>,
     /// The tail that the current stream's start message named, once that message has arrived.
     started: Option<Offset>,
-    /// Whether nothing on the current stream has been compared with the chain yet.
+    /// Whether the current stream has not yet passed its first comparison with `chain`.
     fresh: bool,
 }
 

@@ -224,7 +224,7 @@ fn h15_each_step_is_passed_on_once_across_nodes_epochs_without_bytes_included() 
     )
     .unwrap();
     v.entry(entry_of(2, 6, 8)).unwrap();
-    // A lagging node again.
+    // The next node lags again.
     reopen(&mut v, &lineage(&[step(1, 4), step(2, 4)])).unwrap();
     v.step(step(3, 8)).unwrap();
     v.step(step(4, 8)).unwrap();
@@ -276,7 +276,7 @@ proptest! {
             if break_here {
                 let seen = if knows { &whole } else { &lineage(&[]) };
                 reopen(&mut v, seen).unwrap();
-                // Entries of this node may begin earlier, but never lie across a step.
+                // This node's entries may begin before the position, but an entry never spans a lineage step.
                 let back = len.min(at - if step_at <= at { step_at.min(at) } else { 0 });
                 if !knows && step_at <= at {
                     v.step(step(1, step_at)).unwrap();

@@ -112,7 +112,7 @@ impl Shared {
     }
 }
 
-/// The faults of one node.
+/// The faults of one node. Each field's comment says what the node does.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Faults {
     /// Refuses appends and writer operations with this reason.

@@ -1,7 +1,8 @@
 //! Looks up host names, so that a slow or dead name server does not stop new connections.
 //!
-//! With a dead first name server, the C library answers after 5 s, and callers give a connection 1 or 2 s. So a look-up outlives its
-//! caller, and the next caller gets its answer. While look-ups are slow or fail, callers get the last good addresses.
+//! If the first name server is dead, the C library needs 5 s for a look-up, but callers allow only 1 or 2 s for a connection. A look-up
+//! therefore continues after its caller gives up, and the next caller gets the result. While look-ups are slow or fail, callers get the
+//! last good addresses.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,9 +11,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// A caller that could use older addresses waits this long for a look-up. A look-up that takes longer is slow.
+/// A look-up that takes longer than this counts as slow. If older addresses are known, a caller waits no longer and uses them.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// A good answer is used again for this long, so a burst of connections needs a single look-up.
+/// A successful look-up is reused for this long, so a burst of connections needs a single look-up.
 const REUSE: Duration = Duration::from_millis(250);
 const NAMES_MAX: usize = 4096;
 /// The texts by which glibc and musl say that a name has no address. The standard library hides the error's code.
@@ -33,7 +34,7 @@ pub(crate) struct Names {
 
 #[derive(Default)]
 struct Name {
-    /// The last good answer. Empty if there was none, or if the name no longer exists.
+    /// The result of the last successful look-up. Empty if there was none, or if the name no longer exists.
     addresses: Vec<SocketAddr>,
     answered: Option<Instant>,
     failure: Option<(io::ErrorKind, String)>,
@@ -98,9 +99,9 @@ impl Names {
         known.entry(address.to_owned()).or_default().clone()
     }
 
-    /// Begins a look-up if none runs and the last answer is old. Returns whether `name` has changed.
+    /// Starts a look-up, unless one is running or the last result is recent. Returns whether `name` has changed.
     ///
-    /// The look-up gets a thread, because the runtime's pool would delay the program's exit until the look-up ends.
+    /// The look-up gets its own thread, because the runtime's pool would delay the program's exit until the look-up ends.
     fn begin(&self, address: &str, name: &mut Name, entry: &watch::Sender<Name>) -> bool {
         if name.running.is_some() || name.answered.is_some_and(|at| at.elapsed() < REUSE) {
             return false;
@@ -142,7 +143,7 @@ impl Name {
             Err(error) => {
                 let text = error.to_string();
                 if NO_SUCH_NAME.iter().any(|sign| text.contains(sign)) {
-                    // Another host may get the old address.
+                    // The name no longer exists. Forget its old address, which may be given to another host.
                     self.addresses.clear();
                 } else if self.failure.is_none() && !self.addresses.is_empty() {
                     tracing::warn!(address, %error, "the name can't be looked up, so its last address is used; check the name servers");

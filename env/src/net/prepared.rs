@@ -11,8 +11,8 @@ use std::io;
 /// A connection, and the peer's address.
 type Peer = (Box<dyn Conn>, String);
 
-/// The handshake that runs before a connection is used. It takes the connection and the peer's address. It returns them, their
-/// replacements, or another value made from them.
+/// The handshake that runs before a connection is used. It takes the connection and the peer's address. It returns the same pair, a new
+/// pair, or another value of type `T`.
 pub type Prepare<T = Peer> = Box<dyn Fn(Box<dyn Conn>, String) -> BoxFuture<'static, io::Result<T>> + Send>;
 
 /// A listener that returns each connection after its handshake.

@@ -61,7 +61,7 @@ pub struct ClientFiles {
 /// The peer's verified certificate, in DER.
 pub type Shown = Option<Vec<u8>>;
 
-/// A further check of a server's certificate.
+/// An additional check of a server's certificate, which it receives in DER.
 pub type Demand = Arc<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
 
 /// The certificates that a [`TlsServer`] or a [`TlsNet`] has loaded.
@@ -76,12 +76,12 @@ pub trait Certificates: Send + Sync {
     fn expiries(&self) -> Vec<Expiry>;
 }
 
-/// The side that accepts. Cheap to clone.
+/// The side of TLS that accepts connections. Cheap to clone.
 #[derive(Clone)]
 pub struct TlsServer(Arc<Credentials<ServerConfig>>);
 
 impl TlsServer {
-    /// Reads the files, and follows their changes from then on.
+    /// Reads the files, and reloads them whenever they change.
     ///
     /// # Errors
     /// When a file is invalid.
@@ -102,13 +102,13 @@ impl TlsServer {
         self.0.clone()
     }
 
-    /// The handshake on an accepted connection. The caller sets the deadline.
+    /// Runs the handshake on an accepted connection. The caller sets the deadline.
     pub fn accept(&self, conn: Box<dyn Conn>) -> BoxFuture<'static, io::Result<Box<dyn Conn>>> {
         let accepting = self.accept_known(conn);
         Box::pin(async move { Ok(accepting.await?.0) })
     }
 
-    /// As [`TlsServer::accept`], and also returns the client's certificate.
+    /// Works like [`TlsServer::accept`], and also returns the client's certificate.
     pub fn accept_known(
         &self,
         conn: Box<dyn Conn>,
@@ -125,7 +125,7 @@ impl TlsServer {
     }
 }
 
-/// A network whose connections are TLS. It listens as the one below does. Cheap to clone.
+/// A network whose outgoing connections use TLS. It leaves listening to the network that it wraps, without TLS. Cheap to clone.
 #[derive(Clone)]
 pub struct TlsNet {
     below: Arc<dyn Net>,
@@ -137,7 +137,7 @@ pub struct TlsNet {
 }
 
 impl TlsNet {
-    /// Adds TLS to `below`. Reads the files, and follows their changes from then on.
+    /// Adds TLS to `below`. Reads the files, and reloads them whenever they change.
     ///
     /// # Errors
     /// When a file is invalid.
@@ -156,17 +156,18 @@ impl TlsNet {
         })
     }
 
-    /// The same network, which also refuses a server whose certificate fails `demand`.
+    /// Makes this network also refuse a server whose certificate fails `demand`.
     #[must_use]
     pub fn demanding(mut self, demand: Demand) -> Self {
         self.demand = Some(demand);
         self
     }
 
-    /// The same, for servers that speak first: `connect` returns once the server's first bytes have arrived.
+    /// Makes `connect` wait for the server's first bytes. Use it only with servers that send first.
     ///
-    /// In TLS 1.3 the client's handshake ends before the server has checked the client's certificate. A refusal is then the first thing
-    /// to read. Waiting for it makes `connect` fail with the reason, which HTTP/2 would report as a closed connection.
+    /// In TLS 1.3 the client's handshake ends before the server has checked the client's certificate. If the server refuses the
+    /// certificate, the client learns this at its first read. By waiting, `connect` fails with the reason. HTTP/2 would report only a
+    /// closed connection.
     #[must_use]
     pub fn awaiting_greeting(mut self) -> Self {
         self.awaits_greeting = true;

@@ -154,7 +154,7 @@ impl SimFile {
         self.alive()
     }
 
-    /// Waits while a hold blocks sync number `number`.
+    /// Waits while a `HeldSyncs` guard blocks the sync with this `number`.
     fn wait_for_disk<'a>(&'a self, mut sim: MutexGuard<'a, Sim>, number: u64) -> MutexGuard<'a, Sim> {
         while sim.life == self.life && sim.is_held(number) {
             sim.waiting += 1;
@@ -187,7 +187,7 @@ impl File for SimFile {
             let keep = sim.faults.below(bytes.len() as u64 + 1) as usize;
             bytes.truncate(keep);
         }
-        // An injected fault wins over a full disk, because `failures` lists it as the call's error.
+        // If the disk is full too, return the injected fault, because `failures` lists that fault as the call's error.
         let written = sim.disk.write(self.inode, pos, bytes);
         verdict.answer.and(written)
     }

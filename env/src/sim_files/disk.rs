@@ -176,7 +176,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Preallocates `len` bytes. If space is short, it fails and the file keeps all free space, as on ext4.
+    /// Preallocates `len` bytes. If space is short, the call fails and the file takes all the free space, as on ext4.
     pub(super) fn allocate(&mut self, inode: u64, len: u64) -> io::Result<()> {
         let reach = self.reach(inode);
         self.inode(inode).allocate(len.min(reach));

@@ -13,7 +13,7 @@ pub(super) struct Inode {
     durable: Vec<u8>,
     now: Vec<u8>,
     unsynced: Vec<Change>,
-    /// The number of changes before those in `unsynced`.
+    /// The number of earlier changes that are no longer in `unsynced`.
     settled: u64,
     /// The number of preallocated bytes.
     allotted: u64,
@@ -132,8 +132,9 @@ impl Inode {
         changes[..first].iter().for_each(|c| c.apply(&mut self.durable));
     }
 
-    /// Keeps each sector with probability `of / out_of`, in its state after a random one of its writes. A page reaches the disk with all
-    /// writes so far, so a write never survives without the earlier writes to the same sector.
+    /// Keeps each sector with probability `numerator / denominator`. A kept sector has the state that it had after one of its writes,
+    /// chosen at random. A page reaches the disk with all writes so far, so a write never survives without the earlier writes to the same
+    /// sector.
     fn keep_sectors(&mut self, changes: &[Change], random: &mut Random, of: u64, out_of: u64) {
         let mut sectors: BTreeMap<u64, Vec<(u64, &[u8])>> = BTreeMap::new();
         for change in changes {

@@ -1,8 +1,8 @@
 //! The journal's state machine, which is a pure function of the log.
 //!
 //! A leader may check an append when it proposes it, but that check is not final. Before the entry is applied, Raft may drop an earlier
-//! proposal, or an earlier claim may raise the epoch (H1). The final decision is made here, in log order. A refused entry stays in the log
-//! and has no effect.
+//! proposal, or another writer's earlier claim for the lease may raise the epoch (H1). The final decision is made here, in log order. A
+//! refused entry stays in the log and has no effect.
 
 use super::verdict::{Frame, Granted, Position, Refused, Session, Standing, Verdict, WriterState};
 use super::{Acquire, Adopt, AppendEntry, Command, Events, Genesis, Happened, NewBase};
@@ -50,10 +50,11 @@ pub struct Admission {
     writer: Option<WriterState>,
     session: Option<Session>,
     renewals: u64,
-    /// The current epoch's start and the ends of its entries, oldest first. They identify a retry.
+    /// The offset and chain at the current epoch's start and at the end of its latest entries, oldest first. They identify a retried
+    /// append.
     boundaries: VecDeque<(Offset, Chain)>,
     base: Option<Base>,
-    /// The stream's first offset and the chain there: zero, or the offset of the adopted base.
+    /// The stream's first offset and the chain there. The offset is zero, unless the journal began with an adopted base.
     begins: (Offset, Chain),
     /// The history that `redoubt events` shows.
     events: Events,
@@ -166,7 +167,7 @@ impl Admission {
         named_once && self.base.is_none() && self.position == Position::default()
     }
 
-    /// Renewals applied so far: grants, renewals, and appends that were not retries.
+    /// Returns how many renewals were applied. Grants count as renewals too, and so do appends that were not retries.
     pub fn renewals(&self) -> u64 {
         self.renewals
     }
@@ -201,8 +202,9 @@ impl Admission {
     }
 
     fn acquire(&mut self, a: &Acquire) -> Result<Verdict, Refused> {
-        // The leader decided from the renewals that it had applied. Since then the log may have gained an append of the old holder, or
-        // another claim. Either gave its sender a lease that is valid now (H1; model: `acquire_no_renewal_check`, `grant_not_renewal`).
+        // The leader found the lease expired, judging by the renewals that it had applied. Since then the log may have gained an append of
+        // the old holder, or another claim. The sender of such an entry has a lease that is valid now, so this claim must fail (H1; model:
+        // `acquire_no_renewal_check`, `grant_not_renewal`).
         if a.seen_renewals != self.renewals && !planted::on("h01_acquire_ignores_renewals") {
             return Err(Refused::LeaseRenewed);
         }
@@ -217,7 +219,7 @@ impl Admission {
             since: a.sent,
             lease: a.lease,
             released: false,
-            // This time never decreases. An epoch that never served must not hide the clock of an earlier writer that did (H10).
+            // Keep the later time. Otherwise an epoch that never served would hide the clock of an earlier writer that did serve (H10).
             renewed_wall: self
                 .writer
                 .as_ref()
@@ -361,8 +363,8 @@ impl Admission {
     /// Starts the journal from a server that already holds data. The stream continues from the base's offset, under the server's replid.
     /// The journal's earlier replid is dropped, since no bytes were written under it.
     ///
-    /// The journal must be untouched, because any acknowledgement belongs to the existing history. Only the writer may adopt, so no other
-    /// process has begun a history since its claim (`h22_…`).
+    /// The journal must be untouched, because an adoption replaces its history and would lose any acknowledged write. Only the writer may
+    /// adopt, so no other process can have begun a history since the writer's claim (`h22_…`).
     fn adopt(&mut self, a: &Adopt) -> Result<Verdict, Refused> {
         let Adopt { epoch, base } = a;
         self.current(*epoch)?;
@@ -452,8 +454,8 @@ impl Admission {
         }
     }
 
-    /// Accepts an append of the current epoch as a retry if both its ends (offset and chain) match boundaries of this epoch's entries. That
-    /// proves that the journal has the same bytes, however they were cut into entries.
+    /// Accepts an append of the current epoch as a retry if its start and its end (offset and chain) both match boundaries of this epoch's
+    /// entries. That proves that the journal has the same bytes, even if they were split into entries differently.
     fn retried(&self, a: &AppendEntry, chain_end: Chain) -> Result<Verdict, Refused> {
         let known = |end: (Offset, Chain)| self.boundaries.iter().any(|b| *b == end);
         if !a.payload.is_empty() && known((a.start, a.chain)) && known((a.end(), chain_end)) {

@@ -93,7 +93,7 @@ pub struct NewBase {
 /// A request to start the journal from a server that already holds data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Adopt {
-    /// The adopter's epoch. While it is current, no other process can begin the journal.
+    /// The epoch of the adopting process. While this epoch is current, no other process can begin the journal.
     pub epoch: Epoch,
     /// The server's dataset at one offset of its stream. The journal begins there.
     pub base: Base,
@@ -124,7 +124,7 @@ pub enum Command {
         /// The sender.
         holder: HolderId,
     },
-    /// The epoch is about to promote this server process.
+    /// Records the server process that the epoch is about to promote.
     Session(Session),
     /// The promoted server took this replid.
     Lineage(LineageStep),
@@ -132,7 +132,7 @@ pub enum Command {
     Base(NewBase),
     /// The journal begins with a base.
     Adopt(Adopt),
-    /// The catalog changes. Only in the log of `default`.
+    /// The catalog changes. This command appears only in the log of the journal `default`.
     Catalog(CatalogChange),
 }
 
@@ -421,7 +421,7 @@ impl Reader {
         let change = Message::decode(bytes.clone())
             .ok()
             .and_then(CatalogChange::from_wire);
-        // A field that this version does not know must not be skipped: nodes would then disagree on the catalog.
+        // Refuse a change that has a field unknown to this version. If it were skipped, nodes would disagree on the catalog.
         let whole = change.filter(|change| change.to_wire().encode_to_vec() == bytes);
         whole.ok_or_else(|| DecodeError("a change of the catalog is malformed".into()))
     }

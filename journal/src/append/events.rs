@@ -13,7 +13,7 @@ const EVENTS_MAX: usize = 1000;
 pub enum Happened {
     /// A cell became the writer.
     Acquired {
-        /// Its name.
+        /// The cell's name.
         cell: String,
         /// The previous writer, if any.
         from: Option<String>,
@@ -22,12 +22,12 @@ pub enum Happened {
     },
     /// The writer released its lease.
     Released {
-        /// Its name.
+        /// The cell's name.
         cell: String,
     },
     /// The writer's server is about to serve.
     Serves {
-        /// Its name.
+        /// The cell's name.
         cell: String,
         /// The server's product and version.
         server: String,
@@ -46,7 +46,7 @@ pub enum Happened {
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Counted from 1 since the journal began.
+    /// The event's number, counted from 1 since the journal began.
     pub number: u64,
     /// The writer's wall clock, as of its last renewal.
     pub at: WallTime,

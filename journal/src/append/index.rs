@@ -3,14 +3,14 @@
 use redoubt_types::{Db, Offset, Txid};
 use std::collections::VecDeque;
 
-/// The facts about an admitted entry that a reader needs and the record doesn't store.
+/// The facts about an admitted entry that a reader needs, but that the entry's log record doesn't store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexEntry {
     /// Offset of its first byte.
     pub start: Offset,
     /// Its log index.
     pub log_index: u64,
-    /// The txid of the first transaction that ends in the entry. If none does, that of the transaction to which the entry belongs.
+    /// The txid of the first transaction that ends in the entry. For a fragment that ends no transaction, the txid of its transaction.
     pub first_txid: Txid,
     /// The number of transactions that end in the entry.
     pub groups: u32,

@@ -2,7 +2,7 @@
 //!
 //! The leader counts a lease from when it *applied* a renewal. The holder counts from when it *sent* the renewal, minus a margin, so the
 //! holder's lease always ends first. A new leader can't know which renewals its predecessor has just acknowledged, so it waits a full lease
-//! from the first entry of its own term. Without either rule the model loses a write (`lease_from_response`, `newleader_no_wait`).
+//! from the first entry of its own term. If either rule is dropped, the model loses a write (`lease_from_response`, `newleader_no_wait`).
 
 use super::WriterState;
 use redoubt_types::{BootTime, HolderId};
@@ -52,7 +52,7 @@ impl LeaseKeeper {
             seen_renewals: self.renewals,
         };
         let Some(writer) = writer else { return free };
-        // The same process may claim again at once, since the replies that it holds are bound to its old epoch.
+        // The holder itself may claim again at once. The replies that it holds belong to its old epoch, and can't leave under the new one.
         if writer.released || writer.holder == asking {
             return free;
         }

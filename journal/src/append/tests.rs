@@ -1,4 +1,4 @@
-//! Tests admission against a model that keeps every byte, and with the interleavings of the hazards.
+//! Tests admission against a model that keeps every byte, and with the orders of commands that the hazards describe.
 
 use super::*;
 use bytes::Bytes;
@@ -346,7 +346,7 @@ enum Step {
     Append(u8),
     /// A repeat of the n-th last command of the log.
     Again(usize),
-    /// An append of an older or never granted epoch.
+    /// An append whose epoch is older than the current epoch, or was never granted.
     OtherEpoch(u64),
     /// An append that is correct except for its offset.
     Shifted(i8),

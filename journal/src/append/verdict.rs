@@ -1,4 +1,4 @@
-//! The results of admission: the journal's position, its writer, and the verdict on each entry.
+//! The results of admission: the journal's position, its writer, and the outcome of each entry.
 
 use super::Events;
 use redoubt_types::{Base, Chain, ClusterId, Db, Epoch, HolderId, Lineage, Offset, RunId, Txid, WallTime};
@@ -41,7 +41,7 @@ pub struct WriterState {
     pub epoch: Epoch,
     /// Its process.
     pub holder: HolderId,
-    /// Its display name. A tab and its address for clients may follow.
+    /// Its display name, optionally followed by a tab and its address for clients.
     pub name: String,
     /// Its wall clock when it asked for the epoch.
     pub since: WallTime,
@@ -65,12 +65,12 @@ impl WriterState {
     }
 }
 
-/// The state on which a new writer bases its decisions, as of its claim's log entry.
+/// The journal's state at the log entry that granted an epoch. The new writer bases its decisions on this state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
     /// The new epoch.
     pub epoch: Epoch,
-    /// The journal's position: final for all earlier epochs.
+    /// The journal's position. No earlier epoch can change it any more.
     pub position: Position,
     /// The lineage.
     pub lineage: Lineage,
@@ -80,18 +80,18 @@ pub struct Granted {
     pub previous: Option<WriterState>,
 }
 
-/// The place of an admitted payload among the transactions.
+/// How an admitted payload lies relative to the boundaries of transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame {
     /// The number of transactions that end in the payload.
     pub groups: u32,
     /// The txid of the first transaction that ends in the payload, or to which the payload belongs.
     pub first_txid: Txid,
-    /// The database selected before it.
+    /// The database that is selected before the payload.
     pub db: Db,
-    /// Whether it begins a transaction.
+    /// Whether the payload begins a transaction.
     pub at_group_start: bool,
-    /// Whether the tail is now at its end.
+    /// Whether the payload ends a transaction, so that the tail is now at the payload's end.
     pub whole: bool,
 }
 
@@ -160,7 +160,7 @@ pub enum Refused {
 /// The result of applying an entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The entry changes nothing here. It is a new leader's first entry, a membership, or a catalog change that had no effect.
+    /// The entry changes nothing here. It is a new leader's first entry, a membership change, or a catalog change that had no effect.
     Blank,
     /// A genesis, renewal, release, session, lineage, base or catalog change succeeded.
     Done,

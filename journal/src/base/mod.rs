@@ -1,10 +1,10 @@
-//! Manages bases. A base replaces all of the journal before an offset.
+//! Manages bases. A base is an RDB file of the whole dataset at one offset, and replaces the journal before that offset.
 //!
-//! Each node receives a base's RDB outside the log. `shelf` stores it, and `store` is the interface for the rest of the node. A log entry
-//! ([`crate::append::NewBase`]) makes it the journal's current base. The leader chooses the replay that makes the next base (`turn`).
-//! `crate::raft` decides how much of the log to trim.
+//! Each node receives a base's RDB outside the log. The module `shelf` stores the file, and `store` is the interface for the rest of the
+//! node. A log entry ([`crate::append::NewBase`]) then makes the base the journal's current base. The leader chooses the replay that makes
+//! the next base (`turn`). `crate::raft` decides how much of the log to trim.
 //!
-//! A node holds a base whole and with matching checksums, or not at all, even after a crash at any step.
+//! A node either has a complete base with matching checksums, or does not have that base at all. This holds even after a crash at any step.
 
 mod retention;
 mod shelf;

@@ -1,4 +1,5 @@
-//! Decides which bases a node keeps. The node also keeps the editlogs after the oldest of them. This module is pure.
+//! Decides which bases (RDB snapshots of the dataset) a node keeps. The node also keeps the editlogs after the oldest kept base. This
+//! module is pure.
 
 use redoubt_types::{Base, Offset, WallTime};
 use std::time::Duration;
@@ -13,7 +14,7 @@ pub struct Retention {
 }
 
 impl Default for Retention {
-    /// A day, within 64 GiB.
+    /// Keeps one day of history, and at most 64 GiB.
     fn default() -> Self {
         Retention {
             age: Duration::from_secs(24 * 3600),

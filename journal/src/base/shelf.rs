@@ -1,4 +1,4 @@
-//! Stores the bases of a data directory under `bases/`. All calls block.
+//! Stores the bases of a data directory under `bases/`. A base is an RDB file with the whole dataset at one offset. All calls block.
 //!
 //! ```text
 //! AT-CHECKSUM.part   an incomplete RDB; a transfer resumes after its last whole chunk
@@ -6,8 +6,8 @@
 //! AT-CHECKSUM.sums   the manifest and a checksum of each chunk; written last, and required for the base to count as held
 //! ```
 //!
-//! A base must never stop the log. The space for an RDB is allocated before its first byte arrives, and an RDB that doesn't fit takes no
-//! space. An abandoned transfer is removed after a while, or at once if the log lacks space ([`Shelf::tidy`]).
+//! A base must never take the space that the log needs. The space for an RDB is allocated before its first byte arrives, and an RDB that
+//! doesn't fit takes no space. An abandoned transfer is removed after a while, or at once if the log lacks space ([`Shelf::tidy`]).
 //!
 //! Storing a base has four steps: write and sync `part`, compare its checksum, rename it to `rdb`, and publish `sums`. After a crash at any
 //! step, the transfer resumes or restarts. Data that no checksum confirms is removed and never served.
@@ -33,14 +33,14 @@ use std::sync::{Arc, Weak};
 
 /// The maximum number of incomplete RDBs. A failed compaction may leave one behind.
 const STRANGERS_MAX: usize = 2;
-/// The calls of [`Shelf::tidy`] after which an abandoned transfer is removed: ten minutes, at one call a second.
+/// An abandoned transfer is removed after this many calls of [`Shelf::tidy`]. That is ten minutes, at one call a second.
 const LEFT_MAX: u32 = 600;
-/// The calls of `tidy` after which a complete base has had enough time to become the journal's base.
+/// After this many calls of `tidy`, a complete base has had enough time to become the journal's base.
 const SETTLED: u32 = 60;
 /// The maximum size of a `sums` file, which is enough for an RDB of 16 TiB.
 const SUMS_BYTES_MAX: usize = 256 * 1024 * 1024 + 64 * 1024;
 
-/// A base that is held whole.
+/// A complete base on this node's disk.
 struct Held {
     base: Base,
     sums: Vec<u32>,
@@ -89,7 +89,7 @@ pub(super) struct Shelf {
     held: BTreeMap<BaseName, Held>,
     /// The size of each RDB that is being received, and a token that lives as long as its transfer.
     taken: BTreeMap<BaseName, (u64, Weak<()>)>,
-    /// For each base that is not being received, the number of successive `tidy` calls that found it so.
+    /// For each base that is not being received, the number of successive `tidy` calls that found it idle.
     idle: BTreeMap<BaseName, u32>,
     /// Bytes that a new RDB has to leave free.
     leaves: u64,
@@ -138,7 +138,8 @@ impl Shelf {
             if let Some((name, "rdb")) = parsed(&file)
                 && !shelf.held.contains_key(&name)
             {
-                // The RDB has no valid `sums`, as after a crash between the two steps. Make it a `part` again, so a transfer can resume.
+                // The RDB has no valid `sums`, for example after a crash just before `sums` was published. Rename it to `part`, so that a
+                // transfer can resume.
                 let (rdb, part) = (shelf.path(name, "rdb"), shelf.path(name, "part"));
                 match shelf.files.rename(&rdb, &part) {
                     Err(e) if is_no_room(e.kind()) => shelf.files.remove(&rdb)?,
@@ -221,7 +222,7 @@ impl Shelf {
             let why = "another manifest of it is held here".to_owned();
             return Err(PutError::Bad { name: base.name, why });
         }
-        // Allow one transfer per file. If one of two finished and published it, the other would go on writing to a held base.
+        // Allow one transfer per file. Otherwise the first transfer could publish the base while the second is still writing to it.
         if self.is_taken(base.name) {
             return Err(PutError::Busy(base.name));
         }
@@ -250,8 +251,8 @@ impl Shelf {
             .is_some_and(|(_, token)| token.strong_count() > 0)
     }
 
-    /// Removes abandoned transfers after a while, or at once if the log lacks space. From now on a new RDB must leave `leaves` bytes free.
-    /// Call this once a second.
+    /// Removes abandoned transfers after a while, or at once if the log lacks space. Call this once a second. From now on, a new RDB is
+    /// accepted only if `leaves` bytes stay free.
     pub(super) fn tidy(&mut self, leaves: u64, log_lacks_room: bool) -> io::Result<ShelfRoom> {
         self.leaves = leaves;
         let names = self.files.list(&self.dir)?;
@@ -309,7 +310,7 @@ impl Shelf {
         Part::open(base, file, path)
     }
 
-    /// Removes the oldest files with this extension, so that one more stays within `STRANGERS_MAX`.
+    /// Removes the oldest files with this extension, so that a new file does not raise their number above `STRANGERS_MAX`.
     fn make_way(&self, ending: &str) -> io::Result<()> {
         let all = self.files.list(&self.dir)?;
         let of = all.iter().filter(|f| parsed(f).is_some_and(|(_, e)| e == ending));

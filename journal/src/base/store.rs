@@ -142,8 +142,8 @@ impl BaseStore {
         self.with(move |shelf| shelf.retain(keep)).await?
     }
 
-    /// Removes abandoned transfers after a while, or at once if the log lacks space. From now on a new base must leave `leaves` bytes free.
-    /// Call this once a second.
+    /// Removes abandoned transfers after a while, or at once if the log lacks space. Call this once a second. From now on, a new base is
+    /// accepted only if `leaves` bytes stay free.
     ///
     /// # Errors
     /// When files can't be removed.

@@ -1,4 +1,5 @@
-//! Schedules compaction. It picks the least loaded replay, runs one compaction at a time, and backs off after a failure.
+//! Schedules compaction, in which a `redoubt-replay` process (a replay) makes a new base. Each replay sends periodic reports, called
+//! offers. The leader assigns one compaction at a time to the least loaded replay, and backs off after a failure.
 //!
 //! The schedule only saves work. The log already makes concurrent compactions safe, because each base names the base that it was made from
 //! ([`crate::append::NewBase`]). So only the leader keeps the schedule, in memory. A new leader trusts a replay that reports a running
@@ -11,21 +12,21 @@ use std::time::Duration;
 
 /// A replay that has been silent this long counts as unavailable.
 const FRESH: Duration = FOLD_OFFER_EVERY.saturating_mul(6);
-/// How long a leader collects offers before it gives the first turn. Otherwise the first replay to report would win.
+/// How long a leader collects offers before it assigns the first compaction. Otherwise the first replay to report would win.
 const LISTEN: Duration = FOLD_OFFER_EVERY.saturating_mul(3);
 /// The pause after a first failure. It doubles with each further failure.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
-/// How long a divergent replica is remembered while no replay feeds it. It may be gone for good. If not, the next compaction finds it
-/// again.
+/// How long a divergent replica is remembered while no replay feeds it. The replica may be gone permanently. If it still exists, the next
+/// compaction finds it again.
 const UNFED_MAX: Duration = Duration::from_secs(3600);
-/// After this many failures in a row, a replay leaves the turn to the others, whatever their load.
+/// After this many failures in a row, the schedule prefers other replays, regardless of their load.
 const TRIES: u32 = 2;
 /// The maximum number of replays that are remembered.
 const OFFERS_MAX: usize = 256;
 
-/// The thresholds for compaction. It is due when either is reached.
+/// The thresholds for compaction. A compaction is due when either threshold is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoldAfter {
     /// Bytes of the stream since the base.
@@ -35,7 +36,7 @@ pub struct FoldAfter {
 }
 
 impl Default for FoldAfter {
-    /// 4 GiB, or 1,024 editlogs of any size. Each editlog is a file to open in a start that reads them all.
+    /// 4 GiB, or 1,024 editlogs of any size. The count is limited because a start that reads the whole log must open every editlog.
     fn default() -> Self {
         FoldAfter {
             bytes: 4 * 1024 * 1024 * 1024,
@@ -54,33 +55,33 @@ impl FoldAfter {
 /// A replay's compaction state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Folding {
-    /// It is ready to compact.
+    /// The replay is ready to compact.
     Idle,
-    /// It is compacting. The text describes its progress.
+    /// The replay is compacting. The text describes its progress.
     Folding(String),
-    /// It has finished, and its base is the journal's base.
+    /// The replay has finished, and its result is now the journal's base.
     Done,
-    /// It failed or can't compact, for this reason.
+    /// The replay failed or can't compact, for this reason.
     Failed(String),
 }
 
 /// A replay's periodic report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
-    /// Its name.
+    /// The replay's name.
     pub replay: String,
-    /// Its process.
+    /// The id of the replay's process.
     pub holder: HolderId,
-    /// The number of replicas that it feeds, or [`Offer::LAST_RESORT`].
+    /// The number of replicas that the replay feeds, or [`Offer::LAST_RESORT`].
     pub load: u32,
     /// Its compaction state.
     pub folding: Folding,
-    /// The divergent live replicas that it found and that other replays feed. Each is reported once.
+    /// The live replicas of other replays in which this replay found divergent data. Each replica is reported once.
     pub differing: Vec<String>,
 }
 
 impl Offer {
-    /// The load of a replay that gets the turn only if no other has offered for a while.
+    /// A replay with this load gets a compaction only if no other replay has offered for a while.
     pub const LAST_RESORT: u32 = u32::MAX;
 }
 
@@ -98,7 +99,7 @@ pub struct Turns {
     offers: BTreeMap<HolderId, (Offer, BootTime)>,
     listens_since: Option<BootTime>,
     wanted: bool,
-    /// The time since which a turn has been waiting for a replay.
+    /// The time since which a due compaction has been waiting for a replay.
     open_since: Option<BootTime>,
     turn: Option<Turn>,
     failures: u32,
@@ -123,7 +124,7 @@ impl Turns {
         self.wanted = false;
     }
 
-    /// Records a replay's offer, and returns whether that replay has the turn. `due` says whether a threshold is reached.
+    /// Records a replay's offer, and returns whether the compaction is assigned to that replay. `due` says whether a threshold is reached.
     pub fn hear(&mut self, offer: Offer, due: bool, now: BootTime) -> bool {
         let holder = offer.holder;
         let since = *self.listens_since.get_or_insert(now);
@@ -157,7 +158,7 @@ impl Turns {
         self.turn.is_some_and(|turn| turn.holder == holder)
     }
 
-    /// Updates the current turn from `offer`.
+    /// Updates the current assignment from `offer`.
     fn settle(&mut self, offer: &Offer, now: BootTime) {
         if let Some(turn) = self.turn
             && turn.holder != offer.holder
@@ -260,8 +261,8 @@ impl Turns {
         self.failures
     }
 
-    /// Forgets `replica` once its own replay reports it as divergent, and so is handling it. Forgetting it earlier is unsafe, since a
-    /// response may be lost.
+    /// Forgets `replica`. Call this when the replay that feeds it reports it as divergent, which shows that the replay is handling it.
+    /// Forgetting it earlier is unsafe, since the response that notifies the replay may be lost.
     pub fn heard_differing(&mut self, replica: &str) {
         self.differing.remove(replica);
     }
@@ -314,7 +315,7 @@ mod tests {
         let unable = |n| offer(n, 0, Folding::Failed("too old".into()));
         assert!(!turns.hear(unable(1), true, at(0)) && !turns.hear(unable(1), true, at(5)));
         assert_eq!((turns.state(), turns.last()), ("failed", ("replay-1", "too old")));
-        // Another replay can compact, so it gets the turn.
+        // Another replay can compact, so it gets the assignment.
         turns.hear(idle(2, 9), false, at(5));
         assert_eq!((turns.state(), turns.failures()), ("idle", 0));
         assert!(turns.hear(idle(2, 9), true, at(6)) && !turns.hear(unable(1), true, at(6)));

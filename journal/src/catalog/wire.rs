@@ -1,4 +1,4 @@
-//! The catalog's messages, in the log, in checkpoints and between nodes.
+//! Converts the catalog to and from the protobuf messages that are used in the log, in checkpoints and between nodes.
 
 use super::{Catalog, CatalogChange, CatalogEntry};
 use crate::raft::MEMBERS_MAX;

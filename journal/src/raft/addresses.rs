@@ -1,7 +1,7 @@
 //! Tracks the members' addresses. A member is known by its identity, so it stays the same member when its address changes.
 //!
 //! Suppose journal-2 restarts with another `--listen`. Its peers would keep calling the old address, and it would wait for them for ever.
-//! So it calls them (`Meet`) with its identity and its new address:
+//! So it calls each peer (`Meet`) with its identity and its new address:
 //!
 //! 1. The peer calls back at the new address, and accepts that address only if the same process answers there.
 //! 2. The peer also calls the old address. If another process answers there under the same identity, the data directory was copied. Two
@@ -9,8 +9,8 @@
 //!    first election, so the caller exits before it becomes a candidate.
 //! 3. From then on the peer uses the new address. Every other request names the node id that it is for, so a wrong address costs time but
 //!    never produces a vote.
-//! 4. A node that keeps its address may have been copied while it was paused, and no peer would call it to check. If it is a follower, it
-//!    then hears no leader and calls its peers. A leader calls them periodically.
+//! 4. A node's directory may have been copied while the node was paused. Its address has not changed, so no peer would check it. If the
+//!    node is a follower, it then hears from no leader and calls its peers. A leader calls its peers periodically.
 //! 5. The leader writes the new address into the membership, for the nodes that got no call. The member stops calling once its own log has
 //!    that entry.
 //!
@@ -42,11 +42,11 @@ use tokio::sync::watch;
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// The minimum time between two different log messages about unreachable members.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// The number of successive checks after which a leader finishes a half-done membership change, because its initiator is gone.
+/// After this many successive checks, a leader assumes that a half-done membership change was abandoned, and finishes it.
 const CUT_AFTER: u32 = 10;
-/// The deadline of a call back.
+/// The deadline of the call that verifies an address.
 const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
-/// The silence after which a process may be paused at an address. A refused connection is not silence.
+/// If an address is silent this long, a paused process may be there. A refused connection does not count as silence.
 const SILENT_AFTER: Duration = Duration::from_millis(900);
 /// The deadline of `Meet`. The other side calls two addresses before it responds.
 const MEET_DEADLINE: Duration = RPC_DEADLINE.saturating_add(CALL_BACK_DEADLINE);
@@ -143,8 +143,8 @@ impl Caller {
         }
     }
 
-    /// Verifies the new address of member `who`, whose known address is `before`. Returns whether `before` was silent, so that a paused
-    /// process may still be there.
+    /// Verifies the new address of member `who`, whose known address is `before`. Returns whether `before` was silent, which means that a
+    /// paused process may still be there.
     ///
     /// # Errors
     /// When the new address is unreachable, or another process has the same identity.
@@ -357,8 +357,8 @@ impl AddressKeeper {
         Ok(())
     }
 
-    /// Whether another member can reach this node at its announced address. A leader can't check that alone. If only it could reach the
-    /// address, the cluster would lose this node at the next leader change.
+    /// Whether another member can reach this node at its announced address. A leader can't check that alone. If no other member could reach
+    /// the address, the cluster would lose this node at the next leader change.
     async fn is_found(&self, caller: &Caller) -> bool {
         let others = self.consensus.other_members();
         let called = others.map(|(id, peer)| async move {
@@ -389,7 +389,7 @@ impl AddressKeeper {
         let called = members.chain(named).map(|(id, name, address)| async move {
             let met = caller.call(&self.peers, id, &address, true).await;
             if let Ok(met) = &met {
-                // Exit at once: the other responses may take long, and an election is near.
+                // Exit at once, because the other responses may take long and this node may soon start an election.
                 self.end_if_twin(met);
             }
             (name, address, met)
@@ -456,7 +456,8 @@ impl AddressKeeper {
                 "{} is of cluster {cluster}, not of {}",
                 caller.name, envelope.cluster_id
             );
-            // The caller lists this node as a member. It may have been one, until it was recovered as a new cluster (`survivor.rs`).
+            // The caller lists this node as a member. This node may have been a member until it was recovered as a new cluster
+            // (`survivor.rs`).
             if envelope.to_node == caller.me.get() {
                 why += ". If that one was given up (redoubt recover), none of its nodes may run on its old directory";
             }

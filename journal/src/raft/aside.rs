@@ -1,11 +1,11 @@
 //! Takes a node out of service while it repairs corruption on its disk.
 //!
-//! Repair needs a directory that nothing writes to. So a running node that finds corruption shuts down cleanly, repairs itself as at a
-//! start, and rejoins. It does so only while the others form a quorum without it. Until then it keeps running, and reads of the corrupt
-//! data return an error. A leader hands over its leadership first.
+//! Repair needs a directory that nothing writes to. So a running node that finds corruption shuts down cleanly, runs the same repair as at
+//! startup, and rejoins. It leaves only while the other nodes form a quorum without it. Until then it keeps running, and reads of the
+//! corrupt data return an error. A leader hands over its leadership first.
 //!
 //! Two nodes may find corruption at the same time. Each waits a random time and then asks the others, and a node under repair does not
-//! respond. If both leave anyway, the quorum returns once they are repaired, which needs no leader.
+//! respond. If both leave anyway, the quorum returns once they are repaired, because a repair needs no leader.
 
 use super::calls::Transport;
 use super::consensus::Consensus;

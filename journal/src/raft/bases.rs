@@ -1,4 +1,5 @@
-//! Checks a base against this node's log, and commits it as the journal's base.
+//! Checks a base (an RDB snapshot of the dataset) against this node's log, and commits it as the journal's base. A node *vouches* for a
+//! base if it holds the RDB and its log confirms the base's manifest.
 
 use super::calls::Transport;
 use super::config::{NodeConfig, ProposeError};
@@ -31,16 +32,16 @@ pub enum BaseDoubt {
         /// Its tail.
         tail: Offset,
     },
-    /// The log no longer reaches back to its offset.
+    /// The log no longer reaches back to the base's offset.
     #[error("this node's log begins at {beginning}")]
     Trimmed {
-        /// Where it begins.
+        /// The offset at which the log begins.
         beginning: Offset,
     },
     /// The manifest contradicts the stream.
     #[error("{0}")]
     Lies(String),
-    /// The log can't be read there.
+    /// The log can't be read at the base's offset.
     #[error("this node's log can't be read there: {0}")]
     Unreadable(#[from] ReadError),
 }
@@ -132,7 +133,7 @@ impl BaseChecker {
             .since(entry.start)
             .and_then(|n| entry.payload.get(..n as usize));
         let before = before.ok_or_else(|| lies("this node's index has another entry"))?;
-        // The transactions that ended before this entry. If the entry begins inside a transaction, that one has not ended yet.
+        // Count the transactions that ended before this entry. If the entry begins inside a transaction, that transaction is not counted.
         let ended = index.first_txid.get() - 1;
         if before.is_empty() && index.at_group_start {
             return Ok(Standpoint {
@@ -288,7 +289,7 @@ impl Compaction {
         self.proposer.propose_if(|_| are_those()).await
     }
 
-    /// Records a replay's offer to compact, and returns whether that replay has the turn.
+    /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     ///
     /// # Errors
     /// When this node does not lead.

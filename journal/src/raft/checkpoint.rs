@@ -1,7 +1,7 @@
 //! A checkpoint saves the journal's state after one log entry. A start, or a read of an old offset, then need not replay the whole log.
 //!
-//! Checkpoints are stored in the metadata, which may lose, corrupt or mix up anything. Consensus must not depend on it, so a checkpoint is
-//! used only under two conditions:
+//! Checkpoints are kept in the metadata store, which may lose, corrupt or mix up any value. Consensus must not depend on that store, so a
+//! checkpoint is used only under two conditions:
 //!
 //! 1. The log has an entry of the checkpoint's term at the checkpoint's index. Two logs that agree in one entry's term and index agree in
 //!    all earlier entries (Raft's log matching), so they produce the same state. The test is
@@ -44,7 +44,7 @@ pub struct CheckpointEvery {
 }
 
 impl Default for CheckpointEvery {
-    /// About 100 ms of replay. That is half a minute of small entries, or a fraction of a second of large ones.
+    /// Limits the replay at a start to about 100 ms. That covers half a minute of small writes, or a fraction of a second of large writes.
     fn default() -> Self {
         CheckpointEvery {
             entries: 32 * 1024,
@@ -110,7 +110,7 @@ impl Checkpoint {
             }
         };
         let found = Self::at_or_before(storage, most, cluster)?;
-        // The key by tail comes from the metadata too, so verify it.
+        // The key that maps a tail to an index is unreliable metadata too, so verify the result.
         let lies_before = match seek {
             Seek::Log(_) => true,
             Seek::Offset(offset) => found.standing.tail <= offset,
@@ -324,8 +324,8 @@ fn event_from(event: v1::JournalEvent) -> Option<Event> {
 /// The size of one read in the search for the log's genesis.
 const FIRST_BYTES: u64 = 4096;
 
-/// Returns the cluster id with which the log began, from the state at its beginning or else from its genesis. The log's checkpoints keep
-/// this id, even after a recovery has given the cluster a new one (`survivor.rs`).
+/// Returns the cluster id with which the log began. It comes from `beginning`, or else from the log's `Genesis` entry. The log's
+/// checkpoints keep this id, even after a recovery has given the cluster a new id (`survivor.rs`).
 pub(super) async fn began_as(beginning: Option<&Checkpoint>, storage: &Storage) -> Option<ClusterId> {
     if let Some(beginning) = beginning {
         return Some(beginning.standing.cluster);

@@ -27,8 +27,8 @@ struct State<S> {
     held: Option<Request>,
 }
 
-/// Returns `input` without the requests that later ones replace. The result may be polled after its end, and never polls `input` after that
-/// has ended.
+/// Returns the requests of `input`, except those that a later request replaces. The returned stream may be polled after its end. It never
+/// polls `input` after `input` has ended.
 pub(super) fn coalesced<S>(env: Env, input: S) -> impl Stream<Item = Request> + Send
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,

@@ -1,11 +1,12 @@
 //! Tracks the condition of each node's disk, which decides whether data is admitted and which node should lead (H4).
 //!
-//! A node reports its condition in every response to the leader. The leader admits data only while a majority, itself counted, has space
-//! for it. So admitted data has the space that its commit needs, and a node that is low on space keeps its reserve for control entries such
-//! as elections and leases.
+//! A node reports its condition in every response to the leader. The leader admits data only while a majority of the nodes, which may
+//! include the leader, has space for it. So admitted data can always be committed, and a node that is low on space keeps its reserve for
+//! control entries such as elections and leases.
 //!
-//! Control entries stop too when a majority is full, days later. The remaining space is for the entry of the next base, since only that
-//! entry frees space. A full node accepts it, and any earlier entries that it lacks, as long as it can write at all.
+//! Days later, when a majority is completely full, control entries stop too. The remaining space is kept for the entry of the next base,
+//! since only that entry frees space. A full node accepts that entry, and any earlier entries that it lacks, as long as it can write at
+//! all.
 
 use super::outlook::Outlook;
 use super::types::carried;

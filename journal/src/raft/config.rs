@@ -26,9 +26,9 @@ const _: () = assert!(RAFT_BATCH_BYTES_MAX <= GRPC_MESSAGE_BYTES_MAX / 2);
 /// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// Its label.
+    /// The node's name.
     pub name: String,
-    /// Where it listens, and peers and clients reach it: `host:port`, no port 0.
+    /// The `host:port` at which the node listens, and at which peers and clients reach it. The port must not be 0.
     pub address: String,
     /// The address and options of its metrics port.
     pub metrics: Option<redoubt_metrics::Place>,
@@ -75,7 +75,7 @@ pub enum NodeError {
     /// Storage failed, and this process can't write any more.
     #[error("storage failed, nothing is written any more: {0}")]
     Storage(String),
-    /// Raft stopped.
+    /// Raft has stopped.
     #[error("Raft stopped: {0}")]
     Raft(String),
     /// Another process acts for the same node.
@@ -114,7 +114,7 @@ impl NodeError {
     }
 }
 
-/// The reason why a proposal was not applied here. Except for `NotLeader`, it may still be applied elsewhere.
+/// The reason why a proposal was not applied here. After any error except `NotLeader`, other nodes may still apply the proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The node has no cluster yet.
@@ -137,7 +137,7 @@ pub enum ProposeError {
         /// The quota.
         bytes: u64,
     },
-    /// No quorum, or the leader has not caught up with its own term yet.
+    /// There is no quorum, or the leader has not caught up with its own term yet.
     #[error("not now: {0}")]
     NotReady(String),
 }
@@ -154,14 +154,14 @@ pub(super) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
     Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: ms(HEARTBEAT_INTERVAL),
-        // Without the ticker this is only the deadline of a vote.
+        // A named journal runs without openraft's ticker, so there this value is only the deadline of a vote request.
         election_timeout_min: if is_named {
             ms(ELECTION_TIMEOUT_MAX) - 1
         } else {
             ms(ELECTION_TIMEOUT_MIN)
         },
         election_timeout_max: ms(ELECTION_TIMEOUT_MAX),
-        // See `pulse.rs`.
+        // Named journals share one heartbeat instead of openraft's ticker (`pulse.rs`).
         enable_tick: !is_named,
         max_payload_entries: RAFT_BATCH_ENTRIES_MAX,
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),

@@ -139,7 +139,8 @@ impl Consensus {
         Ok((raft, term))
     }
 
-    /// Whether this node leads, or a leader has reached it lately. Its own calls prove nothing: the leader may have its former address.
+    /// Whether this node leads, or a leader has reached it recently. This node's own calls to the leader prove nothing, because the leader
+    /// may still use this node's former address.
     pub(crate) fn hears_leader(&self) -> bool {
         self.role() == "leader" || self.book().is_led_since(self.env.now())
     }
@@ -170,7 +171,7 @@ impl Consensus {
         membership.voter_ids().map(voter).collect()
     }
 
-    /// Returns this copy's view of its Raft group. The other fields are left empty.
+    /// Returns this copy's view of its Raft group. The fields of the message that don't concern Raft are left empty.
     pub(crate) fn group(&self) -> v1::JournalCopy {
         let node_id = self.identity().node.get();
         let mut copy = v1::JournalCopy {

@@ -1,18 +1,19 @@
 //! Carries one `Raft.AppendEntries` call over a connection of its own, without HTTP/2.
 //!
-//! gRPC passes each message through two more tasks on either side, and copies it once more. Here the task that has a message writes it
-//! to the socket, and the task that needs one reads it from there. The messages are the same.
+//! gRPC passes each message through two more tasks on either side, and copies it once more. Here the task that produces a message writes it
+//! to the socket, and the task that consumes it reads it from the socket. The messages are the same as in gRPC.
 //!
 //! ```text
-//! leader     GREETING            request  request  keepalive  request           end
-//! follower   SETTINGS  GREETING           answer   answer     keepalive answer       end
+//! leader     GREETING            request  request  keepalive  request             end
+//! follower   SETTINGS  GREETING           response response   keepalive response       end
 //! ```
 //!
-//! The follower's port sends HTTP/2's `SETTINGS` to everybody, since clients with TLS wait for its first bytes. The leader skips them.
+//! The follower's port sends HTTP/2's `SETTINGS` on every connection, since TLS clients wait for the server's first bytes. The leader skips
+//! that frame.
 //!
-//! A frame is its kind (one byte), the length of its body (four bytes, big-endian) and the body.
+//! A frame consists of its kind (one byte), the length of its body (four bytes, big-endian) and the body.
 //!
-//! - Messages arrive whole and in order. A stream that breaks ends with an error, so it never passes for a complete one.
+//! - Messages arrive whole and in order. A broken stream ends with an error, so it is never mistaken for a complete stream.
 //! - Neither side waits for ever on a peer that is gone. A follower whose disk is slow still sends keepalives.
 //!
 //! This module does not look into a message.
@@ -43,9 +44,9 @@ pub(crate) const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
 
 /// The body is a protobuf message.
 const MESSAGE: u8 = 1;
-/// Has no body.
+/// A frame without a body, which shows that the sender is alive.
 const KEEPALIVE: u8 = 2;
-/// The last frame. Its body is empty if the stream is complete, and else says why it is not.
+/// The last frame. Its body is empty if the stream is complete, and otherwise holds the error message.
 const END: u8 = 3;
 const HEADER_BYTES: usize = 5;
 const HTTP2_HEADER_BYTES: usize = 9;
@@ -54,7 +55,7 @@ const HTTP2_HEADER_BYTES: usize = 9;
 const READ_BYTES: usize = 16 * 1024;
 /// How long a leader waits for any frame.
 const FOLLOWER_SILENCE_MAX: Duration = KEEPALIVE_EVERY.saturating_add(KEEPALIVE_TIMEOUT);
-/// How long a follower waits for any frame. It only has a socket to free, so it can wait out a leader's pause.
+/// How long a follower waits for any frame. A timeout would only free a socket, so this is long enough to outlast a leader's pause.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long a follower keeps the connection if it ends the call first. Closing it with unread requests sends a reset, which could overtake
 /// the last response.
@@ -203,7 +204,7 @@ fn begin_frame(frame: &mut Vec<u8>, kind: u8, body_bytes: usize) {
     frame.clear();
     frame.reserve(HEADER_BYTES + body_bytes);
     frame.put_u8(kind);
-    // The reader refuses a length that large.
+    // If the length does not fit, write `u32::MAX`, which the reader refuses.
     frame.put_u32(u32::try_from(body_bytes).unwrap_or(u32::MAX));
 }
 
@@ -266,7 +267,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     async fn fill(&mut self, bytes: usize) -> io::Result<()> {
         while self.buffer.len() < bytes {
             if self.buffer.capacity() < bytes {
-                // Not `reserve`, which may double: a payload keeps its whole allocation alive while it is cached.
+                // Avoid `reserve`, which may double the capacity. A payload keeps its whole allocation alive while it is cached.
                 let mut larger = BytesMut::with_capacity(READ_BYTES.max(bytes + HEADER_BYTES));
                 larger.put_slice(&self.buffer);
                 self.buffer = larger;

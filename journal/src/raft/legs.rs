@@ -1,16 +1,16 @@
 //! Replicates a named journal over the connection that suits its traffic.
 //!
 //! With a connection per journal, the number of open files would grow with the journals. With one connection for all, a journal that
-//! catches up, or whose follower's disk hangs, could fill the window that the others need. So openraft's one long stream is sent as a
-//! series of calls, named *legs*:
+//! catches up, or whose follower's disk hangs, could fill the HTTP/2 window that the others need. So openraft's one long stream is split
+//! into *parts*, and each part is a separate call:
 //!
 //! ```text
 //! idle       renewals only          writes                    idle
 //! (no call)  [shared][shared][sha][dedicated............]     (no call)
 //! ```
 //!
-//! A leg on the shared connection ends before it has carried more than [`LIGHT_BYTES`]. A leg begins only once the previous leg has all its
-//! responses, so requests and responses keep their order.
+//! A part on the shared connection carries at most [`LIGHT_BYTES`]. A part begins only once the previous part has all its responses, so
+//! requests and responses keep their order.
 
 use super::frames::Messages;
 use super::peers::Peers;
@@ -26,15 +26,15 @@ use tonic::Status;
 
 /// Traffic is light if a [`PERIOD`] has no more bytes than this.
 const LIGHT_BYTES: usize = 32 * 1024;
-/// The period over which traffic is measured. A leg also ends after this long without a request.
+/// The period over which traffic is measured. A part also ends after this long without a request.
 const PERIOD: Duration = Duration::from_secs(3);
-/// The time without a response after which a leg is abandoned.
+/// The time without a response after which a part is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-// The shared connection has space for group heartbeats and votes even if every journal's leg is stuck.
+// The shared connection's window has space for heartbeats and votes even if every journal's part is stuck.
 const _: () = assert!(JOURNALS_MAX * LIGHT_BYTES < GRPC_CONNECTION_WINDOW_BYTES as usize);
 
-/// Decides where a leg ends, and what kind comes next. Pure.
+/// Decides where a part ends, and whether the next part gets a dedicated connection. It is pure.
 struct Meter {
     is_dedicated: bool,
     since: BootTime,
@@ -61,7 +61,7 @@ impl Meter {
     }
 }
 
-/// The requests that no leg has carried yet.
+/// The requests that no part has carried yet.
 struct Remainder {
     first: Option<RaftAppendRequest>,
     later: BoxStream<'static, RaftAppendRequest>,
@@ -72,13 +72,13 @@ struct Legs<A> {
     env: Env,
     peers: Peers,
     address: A,
-    /// The current leg sends the remainder when it ends. It drops the sender when there are no more requests.
+    /// The current part sends the remaining requests here when it ends. If there are no more requests, it drops the sender.
     remainder: oneshot::Receiver<Remainder>,
     answers: Option<Messages<RaftAppendResponse>>,
 }
 
-/// Sends `requests` to the peer, and yields its responses. Each leg asks `address` for the peer's current address. An error is the last
-/// item.
+/// Sends `requests` to the peer, and yields its responses. Each part calls `address` to get the peer's current address. An error is the
+/// last item.
 pub(super) fn in_legs(
     env: Env,
     peers: Peers,
@@ -197,7 +197,7 @@ impl Leg {
 mod tests {
     use super::*;
 
-    /// Feeds a leg a request of `bytes` ten times a second. Returns how the leg ends, and how many requests it has carried.
+    /// Feeds a part a request of `bytes` ten times a second. Returns how the part ends, and how many requests it has carried.
     fn end(is_dedicated: bool, bytes: usize) -> Option<(Next, u64)> {
         let mut meter = Meter {
             is_dedicated,

@@ -18,11 +18,11 @@ use tokio::sync::{oneshot, watch};
 /// The journal's state after the entries that this node has applied.
 #[derive(Debug)]
 pub struct JournalState {
-    /// Position, writer, session, lineage.
+    /// The journal's position, writer, session and lineage.
     pub admission: Admission,
     /// The index of all entries since the second-last checkpoint. [`super::pages`] covers older entries.
     pub index: EntryIndex,
-    /// When renewals were applied.
+    /// Records when lease renewals were applied.
     pub lease: LeaseKeeper,
     /// The named journals. Empty except in the journal `default`.
     pub catalog: Arc<Catalog>,
@@ -66,7 +66,7 @@ impl JournalState {
             checkpointed: (next, tail),
             ..beginning
         };
-        // Treat the entry as applied now. The lease then counts as too long, and never as too short (H14).
+        // Treat the checkpoint's entry as applied now. The lease may then last too long, but it never ends too early (H14).
         let term = checkpoint.applied.leader_id.term;
         state
             .lease
@@ -176,7 +176,7 @@ impl JournalState {
     }
 }
 
-/// The values whose changes wake a tail.
+/// A reader that follows the log is woken when one of these values changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The journal's tail on this node.
@@ -187,7 +187,7 @@ pub struct Progress {
     pub(super) applied_end: u64,
 }
 
-/// The values whose changes wake the watchers of the writer.
+/// A watcher of the writer is woken when one of these values changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WriterSummary {
     epoch: Option<Epoch>,
@@ -272,7 +272,8 @@ impl Machine {
     fn publish(&self) {
         let progress = {
             let state = self.state();
-            // The published reference makes every change copy the catalog, so the pointers differ after one.
+            // The channel holds a reference to the catalog, so `Arc::make_mut` copies it on every change. A different pointer thus shows a
+            // change.
             if !Arc::ptr_eq(&self.catalog.borrow(), &state.catalog) {
                 self.catalog.send_replace(state.catalog.clone());
             }

@@ -1,16 +1,17 @@
-//! Adds, removes and moves members, one change at a time, by joint consensus.
+//! Adds, removes and moves members, one change at a time, by Raft's joint consensus. A change of the voters has two halves: one log entry
+//! lists both the old and the new voters, and a second entry lists only the new voters.
 //!
-//! It guarantees:
+//! This module guarantees:
 //!
-//! - **A node votes for nobody before it is a voter** (H6). A joining node knows its cluster but no members. It is a learner until the
+//! - **A node casts no vote before it is a voter** (H6). A joining node knows its cluster but no members. It is a learner until the
 //!   leader's log lists it as a voter.
-//! - **No change leaves the journal without a majority that holds its base** (H19). The log before the base may be trimmed, so a node that
-//!   lacks the base must be able to fetch it.
+//! - **After every change, a majority holds the journal's base** (H19). The log before the base may be trimmed, so a node that lacks the
+//!   base must be able to fetch it.
 //! - **No change costs the quorum.** A majority of the future voters must respond before the first half of the change is written. After
 //!   that, both the old and the new majority are needed, even to undo the change.
 //! - **No acknowledged write is lost.** Between the two halves of a change, every entry needs a majority of both the old and the new
-//!   voters. openraft writes no second change before the first is committed, and this node writes none before it has applied an entry of
-//!   its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes between any two steps.
+//!   voters. openraft writes a second change only after the first is committed. This node writes a change only after it has applied an
+//!   entry of its own term. `model.rs` checks all interleavings for a few nodes, with leader crashes between any two steps.
 //!
 //! The caller repeats its request, and each call takes one step (`plan.rs`).
 
@@ -81,14 +82,14 @@ pub(crate) struct MemberChanges {
 }
 
 impl MemberChanges {
-    /// Takes one step towards `voters`, if the request is meant for this copy and it leads.
+    /// Takes one step towards making `voters` the voters, if the request is addressed to this copy and this copy leads.
     pub(crate) async fn align(
         &self,
         envelope: Option<&v1::RaftEnvelope>,
         voters: Vec<SeedMember>,
     ) -> Result<Changing, String> {
         self.consensus.meant_for_us(envelope)?;
-        // Only one of the initial voters can propose the genesis, so wait for it.
+        // Only an initial voter can propose the journal's first entry (`Genesis`), so keep the voters until that entry is applied.
         if self.consensus.state().admission.lineage().is_none() {
             return Err("the journal has not begun".to_owned());
         }
@@ -236,7 +237,7 @@ impl MemberChanges {
             return goes_on(why);
         }
         if !voters.contains(&me) {
-            // Hand over first. A leader that removed itself would have to lead a group that it doesn't belong to.
+            // Hand over the leadership first. A leader that removed itself would have to lead a Raft group that it doesn't belong to.
             let Some(to) = self.transfer.most_advanced_follower(|id| voters.contains(&id)) else {
                 return goes_on("this node leads, and nobody else can yet".to_owned());
             };

@@ -64,7 +64,7 @@ pub(super) struct Connection {
     target: u64,
     /// The number of consecutive attempts to stream that got no response.
     failures: Arc<AtomicU32>,
-    /// Whether it waits after failed attempts.
+    /// Whether this connection pauses after a failed attempt.
     pauses: bool,
     conditions: Conditions,
     life: u64,
@@ -76,9 +76,9 @@ pub(super) struct Connection {
 const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The longest pause between attempts, and so the longest wait for a node that comes back.
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// openraft's own backoff before another stream, in addition to that pause.
+/// openraft's own backoff before it opens another stream. It is added to the pause after a failed attempt.
 const AGAIN: Duration = Duration::from_millis(10);
-/// The maximum of that backoff for a named journal. It ends as soon as the peer responds to a group heartbeat.
+/// The longest backoff of openraft for a named journal. The backoff ends as soon as the peer responds to a Raft group heartbeat.
 const AGAIN_NAMED_MAX: Duration = Duration::from_secs(2);
 
 /// How long a peer may take to install a snapshot.
@@ -299,7 +299,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             let failures = Arc::clone(&self.failures);
             failures.fetch_add(1, Ordering::Relaxed);
             let (envelope, life) = (self.envelope.clone(), self.life);
-            // A named journal's followers stand for election by rank. If the first one lagged, it would lose and delay the next.
+            // Don't batch for a named journal. Its followers stand for election in a fixed order. If the first follower lagged, it would
+            // lose its election and delay the next candidate.
             let pause = if self.is_named { Duration::ZERO } else { PAUSE };
             let (mut pace, progress) = (Pace::default(), self.progress.clone());
             let requests = pace

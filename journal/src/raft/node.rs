@@ -48,8 +48,8 @@ const GENESIS_EVERY: Duration = Duration::from_millis(100);
 /// The message of a node whose Raft start was interrupted.
 const START_CUT: &str = "its start was cut short; started again, this node goes on from its disk";
 
-/// A guard that is dropped if Raft's start fails or is cancelled. The node must then end, because the interrupted Raft may have voted. A
-/// second start in this process would load the earlier vote, and could vote again in the same term (H5).
+/// A guard that is dropped if Raft's start fails or is cancelled. The node must then exit, because the interrupted Raft may have voted. A
+/// second start in this process would load the vote from before that start, and could vote again in the same term (H5).
 struct Unfinished<'a>(&'a watch::Sender<bool>);
 
 impl Drop for Unfinished<'_> {
@@ -58,7 +58,7 @@ impl Drop for Unfinished<'_> {
     }
 }
 
-/// A node of the journal.
+/// One node's copy of one journal.
 pub struct Node {
     env: Env,
     config: Arc<NodeConfig>,
@@ -111,7 +111,7 @@ impl Node {
         &self.env
     }
 
-    /// Its identity.
+    /// The identity of this copy.
     pub fn identity(&self) -> MutexGuard<'_, Identity> {
         self.consensus.identity()
     }
@@ -155,7 +155,8 @@ impl Node {
 
     /// Where this node's log begins, and the chain there.
     pub fn begins_at(&self) -> (Offset, Chain) {
-        // Read this first. Only an empty journal is adopted, so any trimming point lies after the journal's first offset.
+        // Read the journal's first offset before the trimming point. Only an empty journal can adopt a base, so any trimming point lies
+        // after that first offset.
         let began = self.state().admission.begins();
         let trimmed = self.consensus.machine.beginning();
         trimmed
@@ -177,12 +178,12 @@ impl Node {
         self.storage.bytes()
     }
 
-    /// Rereads and verifies all files, by [`Storage::check`].
+    /// Rereads and verifies all files with [`Storage::check`].
     pub fn check(&self, pace: &mut dyn FnMut(u64) -> bool) -> Checked {
         self.storage.check(pace)
     }
 
-    /// Whether corruption is the disk's only fault. A repair can fix that, so the node need not end for good.
+    /// Whether corruption is the disk's only fault. A repair can fix corruption, so the node need not exit.
     pub fn can_be_repaired(&self) -> bool {
         self.storage.rot().borrow().is_some() && self.storage.failed().borrow().is_none()
     }
@@ -197,7 +198,8 @@ impl Node {
             let Ok(Some(raft)) = raft.wait_for(Option::is_some).await.map(|r| r.clone()) else {
                 return std::future::pending().await;
             };
-            // These metrics end with Raft's core. The full metrics would wake this task several times for each entry.
+            // This metrics channel closes when Raft's core stops. The channel of the full metrics would wake this task several times for
+            // each entry.
             let mut roles = raft.server_metrics();
             while roles.changed().await.is_ok() {}
             match &raft.metrics().borrow_watched().running_state {
@@ -221,7 +223,7 @@ impl Node {
     /// Stops Raft and then the storage. Returns whether both stopped cleanly. Only then may this process open the directory again, since
     /// otherwise a task may still act as the old node.
     pub async fn shutdown(&self) -> bool {
-        // A stalled stream may keep this node in memory. Its upkeep must not touch a directory that is opened again.
+        // A stalled stream may keep this node in memory. Stop its upkeep tasks, so that they can't touch the directory once it is reopened.
         self.stewards
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -444,7 +446,7 @@ impl Node {
         self.space.condition()
     }
 
-    /// Returns the size of the stream after the base, in bytes and in editlogs of this node's size.
+    /// Returns the size of the stream after the base: in bytes, and as a multiple of this node's editlog size.
     pub fn since_base(&self) -> (u64, u64) {
         self.space.since_base()
     }
@@ -515,7 +517,7 @@ impl Node {
     }
 }
 
-/// Proposes the journal's first entry whenever this node leads, until one is applied.
+/// Proposes the journal's first entry whenever this node leads, until such an entry is applied.
 async fn propose_genesis(env: Env, raft: Raft, machine: Machine, genesis: Command) {
     while machine.state().admission.lineage().is_none() {
         if raft.is_leader()

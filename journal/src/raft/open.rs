@@ -9,7 +9,7 @@ use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::sync::Arc;
 
-/// The identity of a named journal, and the resources that its copy shares with the others.
+/// The identity of a named journal, and the resources that its copy shares with the other named journals.
 #[derive(Clone)]
 pub(crate) struct Named {
     pub(crate) name: JournalName,

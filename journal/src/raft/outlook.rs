@@ -1,13 +1,15 @@
 //! Divides a node's disk between the log and the bases (H4).
 //!
-//! Only the next base frees disk space, but it needs space first. So the log leaves that space free if the disk has that much, and
-//! compaction becomes due before the log would have to stop. For example, on a disk of 100 MB with a base of 20 MB:
+//! Only a new base (an RDB snapshot) lets the node trim its log, but that base needs space first. So the log leaves space for the next
+//! base, if the disk has that much, and compaction becomes due before the log would have to stop. The disk is *short* when little more than
+//! that space is free. For example, on a disk of 100 MB with a base of 20 MB:
 //!
 //! ```text
-//! free 60, 10 written since     fine: the next base needs 30 at most
-//! free 38, 25 written since     short: older bases and editlogs are removed despite retention, and compaction is due
-//! free 30, 28 written since     the log allocates no more spare editlogs, and data waits for the compaction
-//! free 12                       others took the space. No base fits, so none is reserved for it and the log may use it
+//! free   written since the base
+//! 60     10    fine: the next base needs 30 at most
+//! 38     25    short: older bases and editlogs are removed despite retention, and compaction is due
+//! 30     28    the log allocates no more spare editlogs, and data waits for the compaction
+//! 12           other files took the space. No base fits, so the log may use the rest
 //! ```
 
 use super::condition::{Condition, Conditions};
@@ -24,15 +26,15 @@ use redoubt_types::{Base, BaseName, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Compaction is due when the free space beyond the next base's falls below this many editlogs.
+/// Compaction is due when fewer than this many editlogs would fit beside the next base.
 const EARLY_EDITLOGS: u64 = 4;
-/// A compaction that only frees space is worthwhile once the stream after the base reaches the base's size divided by this.
+/// A compaction that only frees space is worthwhile once the stream after the base has `1 / GAINED_PART` of the base's size.
 const GAINED_PART: u64 = 8;
 /// An allowance for the small files beside a base's RDB.
 const BESIDES_BYTES: u64 = 1024 * 1024;
 
-/// For each journal of a process, by number, the free space below which it is short. The journals share one disk, so all of them drop their
-/// history when one needs the space.
+/// Records how much free space each journal of a process needs, by journal number. The journals share one disk, so all of them drop their
+/// history when any journal is short of space.
 #[derive(Clone, Default)]
 pub(crate) struct DiskNeeds(Arc<Mutex<Needs>>);
 
@@ -74,8 +76,8 @@ fn short_below(next_base: NextBase, editlog: u64) -> u64 {
 pub(super) struct Outlook {
     /// The space that is kept free for the next base.
     next_base: NextBase,
-    /// Whether little more than that is free, or the quota is near. The history for restores is then dropped first, and compaction is due
-    /// if its base fits.
+    /// Whether little more than `next_base` is free, or the quota is nearly used up. The node then drops the history for restores, and
+    /// compaction is due if the new base fits.
     pub(super) is_short: bool,
     /// Whether the free space covers the next base's minimum size.
     fits: bool,
@@ -119,8 +121,8 @@ impl Outlook {
     }
 }
 
-/// Returns the `settled` bases that may be removed. Any may be removed only if another base was refused for lack of space, and this node
-/// would know if one of them had become the journal's base.
+/// Returns the `settled` bases that may be removed. Removal needs two conditions: another base was refused for lack of space, and this node
+/// would know if a settled base had become the journal's base.
 fn left_over(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) -> BTreeSet<BaseName> {
     match refused > 0 && hears_of_commits {
         true => settled,
@@ -145,7 +147,8 @@ impl DiskSpace {
     pub(super) async fn look_at_room(&self) -> std::io::Result<()> {
         let editlog = u64::from(self.config.storage.segment_bytes);
         let lacks_room = self.storage.is_refused();
-        // A base must not make a log with plenty of space short. If the log is short already, the base is the remedy.
+        // A new base must not take space that a healthy log still needs. If the log is short of space already, the base may take
+        // everything, because it lets the node trim the log.
         let leaves = match lacks_room || self.conditions.board().outlook.is_short {
             true => 0,
             false => 2 * editlog,
@@ -163,7 +166,7 @@ impl DiskSpace {
         let hears_of_commits =
             self.consensus.leading().is_ok() || self.consensus.book().is_led_since(self.env.now());
         let left_over = left_over(shelf.settled, shelf.refused, hears_of_commits);
-        // A refused base may be one that never fits. That must not cost the other journals their history.
+        // Ignore the refused base here. It may be too large ever to fit, and the other journals must not lose their history because of it.
         let usual = Outlook::of(Bases { refused: 0, ..bases }, since, free, editlog, folds_at);
         self.disk_needs
             .note(self.consensus.number, short_below(usual.next_base, editlog), free);
@@ -193,7 +196,7 @@ impl DiskSpace {
         is_near && since >= base / GAINED_PART
     }
 
-    /// Returns the size of the stream after the base, in bytes and in editlogs of this node's size.
+    /// Returns the size of the stream after the base: in bytes, and as a multiple of this node's editlog size.
     pub(super) fn since_base(&self) -> (u64, u64) {
         let (at, tail) = {
             let state = self.consensus.state();

@@ -27,7 +27,7 @@ use std::pin::Pin;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The time of several appends on a fast disk. Readers of a surplus follower see a commit this much later.
+/// The pause lasts about as long as several appends on a fast disk. Readers of a surplus follower see a commit this much later.
 pub(super) const PAUSE: Duration = Duration::from_millis(4);
 
 type Request = AppendEntriesRequest<TypeConfig>;
@@ -42,7 +42,7 @@ pub(super) struct Pace {
 impl Pace {
     /// Records that the follower has the log up to `matched`. The entries before `committed_end` were committed without this response.
     pub(super) fn answered(&mut self, matched: LogId, committed_end: u64) {
-        // The response to a request without entries repeats the previous one.
+        // The response to a request without entries repeats the previous position, so ignore it.
         if self.matched.replace(matched) != Some(matched) {
             let is_surplus = matched.index < committed_end;
             self.is_surplus
@@ -100,7 +100,7 @@ impl<S: Stream<Item = Request>> Paced<S> {
     }
 }
 
-/// Whether `request` has entries, and leaves no committed one for a later request.
+/// Whether `request` has entries, and reaches at least the leader's commit.
 fn brings_up_to_date(request: &Request) -> bool {
     let last = request.entries.last();
     last.is_some_and(|last| Some(last.log_id) >= request.leader_commit)

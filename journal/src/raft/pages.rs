@@ -1,6 +1,6 @@
-//! Rebuilds older parts of the index, for readers that begin in the past.
+//! Rebuilds older parts of the index, which maps offsets to log entries, for readers that begin in the past.
 //!
-//! A page is not stored. It is rebuilt by replaying the log from the checkpoint before the reader's position to the next checkpoint. Those
+//! A *page* is the index between two checkpoints. It is not stored, but rebuilt by replaying the log between those checkpoints. Those
 //! records must be read and verified anyway, and a second copy on disk could disagree with them. A few pages stay in memory, so that
 //! readers at similar positions share them. The rest of the journal takes no memory, however long it is.
 
@@ -18,7 +18,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The maximum number of pages in memory. Each covers [`CheckpointEvery`] entries, so small entries take 12 MiB in all.
+/// The maximum number of pages in memory. Each covers [`CheckpointEvery`] entries, so with small entries the pages take 12 MiB in all.
 const PAGES_MAX: usize = 8;
 /// The longest time that a page stays in memory. A reader that still needs it rebuilds it.
 const PAGES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
@@ -180,7 +180,8 @@ impl Pages {
         ))
     }
 
-    /// Returns the state before the first of the entries `from..=to` that is not inside a transaction, or `None` if all of them are.
+    /// Finds the first of the entries `from..=to` that does not begin inside a transaction, and returns the state before it. Returns `None`
+    /// if there is no such entry.
     ///
     /// # Errors
     /// When the log can't be read up to there, or does not reach back to `from`.

@@ -52,10 +52,10 @@ impl Peers {
         raft_client(channel(&self.env, address))
     }
 
-    /// Sends the first of `requests` to `peer` by gRPC. After its response, the rest go as in [`Peers::replicate`].
+    /// Sends the first of `requests` to `peer` by gRPC. After its response, the other requests are sent as in [`Peers::replicate`].
     ///
-    /// A heartbeat is a stream of one request. So is each of the probes by which a new leader finds the end of a follower's log, and
-    /// nothing commits before the last of them. A handshake for each would lengthen every failover.
+    /// Many streams have only one request: each heartbeat, and each probe by which a new leader finds the end of a follower's log. Nothing
+    /// commits before the last probe, so a new connection for each probe would lengthen every failover.
     pub(super) fn probe_then_replicate(
         self,
         peer: RaftClient<Channel>,

@@ -1,4 +1,4 @@
-//! Proposes commands, and waits for their verdicts.
+//! Proposes commands, and waits for their outcomes.
 
 use super::config::ProposeError;
 use super::consensus::{Consensus, Raft, forward};
@@ -20,10 +20,10 @@ use tokio::sync::oneshot;
 pub struct Proposed(pub(super) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
 impl Proposed {
-    /// Waits for the verdict.
+    /// Waits for the outcome.
     ///
     /// # Errors
-    /// When this node lost the proposal, for example with its leadership. The entry may still be applied elsewhere.
+    /// When this node lost track of the proposal, for example because it lost the leadership. The entry may still be applied elsewhere.
     pub async fn verdict(self) -> Result<Verdict, ProposeError> {
         match self.0.await {
             Ok(Ok(response)) => Ok(response.data),
@@ -78,7 +78,7 @@ impl Proposer {
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<Verdict, R>, ProposeError> {
-        // Wake the group first, so that no wait comes between the decision and the proposal.
+        // Wake the Raft group first, so that no wait comes between the decision and the proposal.
         self.heartbeats.wake().await;
         self.consensus.leading()?;
         let command = match decide(&self.consensus.state()) {

@@ -1,17 +1,17 @@
 //! Replaces the timers and heartbeats of a named journal's Raft group.
 //!
-//! openraft's ticker is off. Instead each node sends each other node one *group heartbeat* for all the journals that it leads, and gets one
-//! response per journal. The code calls them *beat* and *echo*.
+//! openraft's ticker is off. Instead each node sends each other node one *shared heartbeat* for all the journals that it leads, and gets
+//! one response per journal. The protobuf messages are `GroupBeat` and `GroupEcho`.
 //!
 //! | event | reaction |
 //! |---|---|
 //! | the response says that the follower is up to date | none: neither side wakes openraft |
 //! | the follower lags, or follows another leader | the leader sends a Raft heartbeat |
-//! | a follower gets no group heartbeat and no entries | it stands for election (`election.rs`) |
+//! | a follower gets no shared heartbeat and no entries | it stands for election (`election.rs`) |
 //! | an idle leader needs to propose | it first sends a Raft heartbeat, without which openraft refuses |
 //!
-//! Group heartbeats decide only *when* an election happens. No commit, read or lease depends on them, so a wrong one costs time and never
-//! data.
+//! Shared heartbeats decide only *when* an election happens. No commit, read or lease depends on them, so a wrong heartbeat can cost time
+//! but never data.
 
 mod election;
 mod placement;
@@ -37,11 +37,11 @@ use tokio::sync::watch;
 
 type Metrics = RaftMetrics<TypeConfig>;
 
-/// The maximum age of a quorum's last response when the leader proposes. openraft refuses from [`ELECTION_TIMEOUT_MAX`] on.
+/// The maximum age of a quorum's last response when the leader proposes. openraft refuses once that age reaches [`ELECTION_TIMEOUT_MAX`].
 const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTBEAT_INTERVAL);
-/// How long a journal's upkeep continues after the last change.
+/// How long a journal's background tasks (its upkeep) continue after the last change. After that the journal is *quiet*.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
-/// The upkeep of a quiet journal still runs once per this many group heartbeats.
+/// The upkeep of a quiet journal still runs once per this many ticks.
 const STIR_EVERY: u64 = 120;
 
 /// The values that a journal's upkeep depends on. Lease renewals change none of them.
@@ -55,14 +55,14 @@ struct Activity {
     is_disk_short: bool,
 }
 
-/// The state that a copy keeps between group heartbeats.
+/// The state that a copy keeps between shared heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
     beats: u64,
     /// When this copy started, or last led.
     follows_since: Option<BootTime>,
-    /// The term whose leadership this copy has handed over. It sends no more group heartbeats in that term, so an election follows if the
-    /// successor fails.
+    /// The term whose leadership this copy has handed over. The copy sends no more shared heartbeats in that term, so an election follows
+    /// if the successor fails.
     pub(super) abdicated: Option<u64>,
     committed_end: u64,
     election: Option<ElectionTimer>,
@@ -81,8 +81,7 @@ fn is_settled(metrics: &Metrics) -> bool {
         && membership.log_id() == metrics.committed_membership_config.log_id()
 }
 
-/// Queues a trigger, unless the group's queue is full. A full queue must not delay the other groups, and a later group heartbeat tries
-/// again.
+/// Queues a trigger, unless the Raft group's queue is full. A full queue must not delay the other journals, and a later tick tries again.
 fn without_waiting(trigger: impl Future) {
     tokio::task::unconstrained(trigger).now_or_never();
 }
@@ -109,8 +108,8 @@ impl Heartbeats {
         metrics.state.is_leader() && self.pulse().abdicated != Some(metrics.current_term)
     }
 
-    /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and group
-    /// heartbeat. If it stands for election, it decrements `elections_left`.
+    /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and
+    /// heartbeat. If this copy stands for election, it decrements `elections_left`.
     pub(crate) fn beat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
         let Ok(raft) = self.consensus.raft() else {
             return self.set_quiet(true);
@@ -165,7 +164,7 @@ impl Heartbeats {
         before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
     }
 
-    /// Responds to a leader's group heartbeat.
+    /// Responds to a leader's shared heartbeat.
     pub(crate) fn echo(&self, beat: &v1::GroupBeat) -> v1::GroupEcho {
         let Some(raft) = self
             .consensus
@@ -192,7 +191,7 @@ impl Heartbeats {
         }
     }
 
-    /// Handles a follower's response to a group heartbeat.
+    /// Handles a follower's response to a shared heartbeat.
     pub(crate) fn echoed(&self, follower: u64, echo: v1::GroupEcho) {
         let (now, kind, condition) = (self.env.now(), echo.kind(), Condition::from_wire(echo.condition));
         if matches!(kind, Kind::Behind | Kind::Level) {
@@ -207,8 +206,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the denial of a pre-vote, if group heartbeats show that there is a leader. openraft does not see those heartbeats, and would
-    /// let any restarted node depose the leader of an idle journal.
+    /// Returns the denial of a pre-vote, if shared heartbeats show that there is a leader. openraft does not see those heartbeats, and
+    /// would let any restarted node depose the leader of an idle journal.
     pub(super) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
         if !self.is_named {
             return None;
@@ -235,7 +234,8 @@ impl Heartbeats {
         })
     }
 
-    /// Makes an idle leader send a Raft heartbeat, and waits briefly for a quorum. If none responds, openraft refuses the proposal.
+    /// Makes an idle leader send a Raft heartbeat, and waits briefly for a quorum. If no quorum responds, openraft refuses the next
+    /// proposal.
     pub(super) async fn wake(&self) {
         let Some(raft) = self.is_named.then(|| self.consensus.raft()).and_then(Result::ok) else {
             return;
@@ -244,7 +244,7 @@ impl Heartbeats {
             let acknowledged = metrics
                 .last_quorum_acked
                 .map(|at| Instant::elapsed(&at.into_inner()));
-            // With entries in flight the group is slow rather than idle, and a heartbeat would queue behind them.
+            // If entries are in flight, the Raft group is slow rather than idle, and a heartbeat would queue behind those entries.
             metrics.state.is_leader()
                 && metrics.last_log_index < Some(committed_end(metrics))
                 && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)

@@ -1,16 +1,16 @@
 //! Confirms with a quorum that this node still leads, so that its commit covers every earlier acknowledgement.
 //!
 //! The leader first notes its commit, and then asks every voter for its current vote. A leader of a later term needs a majority's votes in
-//! that term before it commits anything. So if a majority report votes of the asking leader's term or earlier, no later leader had
-//! committed anything when the request began. The noted commit then covers all acknowledgements up to that moment (Ongaro's dissertation,
-//! section 6.4).
+//! that term before it commits anything. Suppose that a majority reports votes of the asking leader's term or earlier. Then no later leader
+//! had committed anything when the request began, and the noted commit covers all acknowledgements up to that moment (Ongaro's
+//! dissertation, section 6.4).
 //!
-//! That includes the acknowledgements of earlier leaders only because an entry of this leader's own term is committed. Before then, its
-//! commit may be older than theirs. Noting the commit after the responses would work equally well.
+//! The noted commit covers the acknowledgements of earlier leaders only once an entry of this leader's own term is committed. Before then,
+//! this leader's commit may be older than theirs. Noting the commit after the responses would work equally well.
 //!
 //! openraft's `get_read_log_id` is not used, because it counts responses on the replication stream. In 0.10.0-alpha.37, the response to an
-//! earlier request also settles later requests that carry no entries. It would thus count a voter that has since followed another leader
-//! (H8).
+//! earlier request also settles later requests that carry no entries. openraft would thus count a voter that has since followed another
+//! leader (H8).
 
 use super::calls::Transport;
 use super::config::ProposeError;
@@ -118,9 +118,9 @@ impl QuorumReads {
     /// 3. The leader applies the log up to the noted commit.
     /// 4. It looks up the writer.
     ///
-    /// The noted commit includes every claim that was granted before the call. So no successor of the writer found in step 4 acknowledged
-    /// anything before the call. A lookup before step 2, or on a former leader, would prove nothing, since a claim may be in the other
-    /// nodes' logs. A claim granted during the call may cause an early refusal, but never a wrong one.
+    /// The noted commit includes every epoch that was granted before the call. So if step 4 finds this writer, no later writer acknowledged
+    /// anything before the call. A lookup before step 2, or on a former leader, would prove nothing, since the other nodes' logs may hold a
+    /// newer epoch. An epoch that is granted during the call may cause an early refusal, but never a wrong refusal.
     ///
     /// # Errors
     /// The outer error: this node does not lead, or no quorum confirms within [`RPC_DEADLINE`]. The inner error: another epoch was granted,
@@ -254,10 +254,10 @@ impl QuorumReads {
         }
     }
 
-    /// Checks that this copy votes, and holds all that was acknowledged before the call.
+    /// Checks that this copy votes, and holds everything that was acknowledged before the call.
     ///
     /// # Errors
-    /// The reason, for people.
+    /// When the copy is not ready. The message is for the user.
     pub(crate) async fn check_caught_up(&self) -> Result<(), String> {
         if self.consensus.raft().is_err() {
             return Err(

@@ -6,23 +6,25 @@
 //! **Which records are accepted.** Only one record can ever be committed at an index. A term and an index also identify one record,
 //! committed or not, since a leader writes one record per index. So a peer's record is accepted in two cases:
 //!
-//! - The peer knows that it is committed.
+//! - The peer knows that the record is committed.
 //! - The records before and after the gap have the same term, and the peer's record has that term too.
 //!
-//! The peer must also have the same record before the gap, which proves that all earlier records match. If it has a different one, the lost
+//! The peer must also have the same record before the gap, which proves that all earlier records match. If that record differs, the lost
 //! data included a truncation, and the gap is extended back to where both logs agree.
 //!
-//! A committed record of a later term than the record after the gap proves that the lost records were truncated. It must be committed,
-//! because an isolated leader has records of a later term that no other node will ever have.
+//! The peer's record may have a later term than this node's record after the gap. If the peer's record is committed, it proves that the
+//! lost records were truncated. An uncommitted record proves nothing, because an isolated leader has records that no other node will ever
+//! have.
 //!
 //! **Open-ended gaps.** Sometimes nothing after the gap shows how many records are missing. A majority may have depended on them, and a
-//! leader may still count this node as having them. So the node asks a leader for the end of its log, all of which must be committed. It
-//! then fetches up to that end, or as much as the gap can have held.
+//! leader may still count this node as having them. So the node asks a leader for the end of its log, and the leader responds once all of
+//! that log is committed. The node then fetches up to that end, or as much as the gap can have held.
 //!
 //! **Which nodes are asked.** The node asks the members in its own log, its initial members, the nodes of `--peers`, and all members that
 //! any of them knows. A wrong address costs only a request, since every request names the node id that it is for.
 //!
-//! The reasoning follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18), with marks in place of its identifiers.
+//! The reasoning follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The log's marks (records that note what was
+//! durable) take the place of that paper's identifiers.
 
 mod service;
 
@@ -140,7 +142,7 @@ impl Repair {
         Repair::of(&CopyConfig::of_default(env.clone(), config.clone()))
     }
 
-    /// As [`Repair::open`], for any journal. Blocks.
+    /// Like [`Repair::open`], but for the copy of any journal. Blocks.
     pub(crate) fn of(copy: &CopyConfig) -> Result<Option<Repair>, NodeError> {
         let (env, config, metadata) = (&copy.env, &copy.config, copy.metadata());
         let salvage = Salvage::open(env, &config.dir, &*metadata, &mut |_| {})?;
@@ -212,7 +214,7 @@ impl Repair {
         others.remove(&self.caller.me.get());
     }
 
-    /// Waits until at least one gap is filled, and returns the gaps that were. The directory can be opened again once this `Repair` is
+    /// Waits until at least one gap is filled, and returns the filled gaps. The directory can be opened again once this `Repair` is
     /// dropped.
     ///
     /// # Errors
@@ -278,8 +280,8 @@ impl Repair {
         Err(why.join("; "))
     }
 
-    /// Returns the end of the leader's log at the time of the request, once a quorum has committed all of it. The commit at that time would
-    /// not be enough: this node may have acknowledged a record that is committed later with its acknowledgement.
+    /// Returns the end that the leader's log had at the request, once a quorum has committed all of it. The commit at the time of the
+    /// request would not be enough: this node may have acknowledged a record that the leader commits later, counting that acknowledgement.
     async fn log_end_by_now(&self, others: &Others) -> Result<u64, String> {
         let mut why = Vec::new();
         for (id, peer) in others {
@@ -328,7 +330,7 @@ impl Repair {
 /// The reason why a gap can't be filled yet.
 const ANOTHER_FIRST: &str = "another gap must be closed first";
 
-/// The most bytes of records that a lost file can have held. The node never had any records beyond that.
+/// The maximum size of the records in a lost file. The node can't have lost more than this.
 const LOST_BYTES_MAX: u64 = SEGMENT_BYTES_MAX as u64 + PAYLOAD_BYTES_MAX as u64;
 
 /// The progress of fetching one gap's records.
@@ -337,7 +339,7 @@ struct Wanted {
     /// The end of the leader's log. It limits a gap whose own end is unknown.
     log_end: u64,
     records: Vec<LogRecord>,
-    /// Bytes of their payload.
+    /// The total payload size of `records`.
     bytes: u64,
     /// The number of leading records that are proven to be the missing ones.
     proven: usize,
@@ -379,7 +381,8 @@ impl Wanted {
         self.records.last().map(|r| r.id).or(self.gap.before())
     }
 
-    /// Prepares for another peer. Drops everything that the last peer did not prove, especially a supposed truncation.
+    /// Prepares to ask another peer. Drops everything that the last peer did not prove, including any truncation that its records
+    /// suggested.
     fn next_peer(&mut self, gap: &Gap) {
         if self.proven == 0 {
             *self = Wanted::new(*gap, self.log_end);

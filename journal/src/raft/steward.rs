@@ -41,7 +41,8 @@ impl LeaderTransfer {
         REST
     }
 
-    /// Transfers the leadership, if this node leads and another voter can. It gives up after a while, and leaves the rest to an election.
+    /// Transfers the leadership, if this node leads and another voter can take over. After a timeout it stops waiting, and an ordinary
+    /// election chooses the leader.
     pub(crate) async fn hand_over(&self) {
         let is_well = |id| self.space.conditions.board().is_well(id, self.env.now());
         if let Some(to) = self
@@ -74,7 +75,7 @@ impl LeaderTransfer {
         }
     }
 
-    /// Returns the `suitable` other voter that has the longest log, or `None` if this node does not lead.
+    /// Among the other voters that `suitable` accepts, returns the voter with the longest log. Returns `None` if this node does not lead.
     pub(super) fn most_advanced_follower(&self, suitable: impl Fn(u64) -> bool) -> Option<u64> {
         let raft = self.consensus.raft().ok()?;
         let metrics = raft.metrics();

@@ -1,26 +1,26 @@
-//! Makes a new one-node cluster from a data directory of a cluster that lost its majority for good.
+//! Makes a new one-node cluster from a data directory of a cluster that has permanently lost its majority.
 //!
-//! Suppose journal-1 and journal-2 are destroyed, and the disk of journal-3 remains. Alone it can't elect a leader, which takes two of
-//! three. So an operator declares the other two lost. journal-3 becomes a cluster of its own, and grows by `redoubt member add` as usual.
-//! Writes that the lost nodes acknowledged without it are lost. [`Survivor`] reports how far its log goes, and [`furthest`] picks the
-//! directory that lost least.
+//! Suppose journal-1 and journal-2 are destroyed, and the disk of journal-3 remains. journal-3 alone can't elect a leader, which takes two
+//! of three nodes. So an operator declares the other two lost. journal-3 becomes a cluster of its own, and grows by `redoubt member add` as
+//! usual. Writes that only the lost nodes had are lost. [`Survivor`] reports how far a log goes, and [`furthest`] picks the directory that
+//! lost least.
 //!
 //! **The new cluster has a new id.** The lost nodes may come back. They are a majority of the old cluster, so nothing can stop them from
-//! electing a leader. Every request names the cluster id, which keeps the two apart:
+//! electing a leader. Every request names the cluster id, which keeps the two clusters apart:
 //!
-//! - Each cluster refuses the other's nodes, whatever their term. The old nodes are not made to exit, because they may be a working
+//! - Each cluster refuses the other's nodes, regardless of their term. The old nodes are not made to exit, because they may be a working
 //!   majority that was only believed lost.
 //! - A client that knows its cluster (from `--cluster`, or from the first response) is refused by the other cluster.
 //! - The new cluster has its own archive, since the two histories diverge at the end of this log.
 //!
-//! Two things stay:
+//! Two things stay the same:
 //!
-//! - The node id, which every editlog names. The node votes only in the new cluster, so its votes in the old one don't matter.
-//! - The whole log, including entries not known to be committed, because they may have been. The log's first entry and its checkpoints
-//!   still name the original cluster ([`super::checkpoint::began_as`]).
+//! - The node id, which every editlog names. The node votes only in the new cluster, so its votes in the old cluster don't matter.
+//! - The whole log. This includes entries that are not known to be committed, because they may have been committed. The log's first entry
+//!   and its checkpoints still name the original cluster ([`super::checkpoint::began_as`]).
 //!
-//! **The new term is far above the old ones** ([`TERMS_APART`]). The lost nodes may have reached terms that this node never saw. None of
-//! their records may share a term and index with a record of the new cluster, or a checkpoint of one log would be accepted for the other.
+//! **The new term is far above the old terms** ([`TERMS_APART`]). The lost nodes may have reached terms that this node never saw. If one of
+//! their records shared a term and index with a record of the new cluster, a checkpoint of one log would be accepted for the other.
 //!
 //! There are three writes, each durable before the next:
 //!
@@ -28,9 +28,9 @@
 //! 2. the vote, for this node in the new term;
 //! 3. the membership of this node alone, after the log's last record.
 //!
-//! After an interruption, the node's members are still the old nodes, which refuse its new cluster id. It elects no leader, and the same
-//! command repeats all steps. Its log is still that of the old cluster, so it can be compared with the others ([`furthest`]). If step 3
-//! came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
+//! After an interruption, the node's members are still the old nodes, which refuse its new cluster id. The node elects no leader, and the
+//! same command repeats all steps. Its log is still the old cluster's, so it can be compared with other directories ([`furthest`]). If step
+//! 3 came before step 1, the node would lead the *old* cluster, beside the leader that the lost nodes elect.
 
 mod choice;
 mod pace;
@@ -61,11 +61,11 @@ use std::sync::{Arc, mpsc};
 
 /// Bytes of records that are read at once.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
-/// The distance between the terms of an old cluster and of the new one. No series of elections gets that far.
+/// The distance between the terms of an old cluster and of the new cluster. No series of elections raises the term that much.
 const TERMS_APART: u64 = 1 << 32;
 
-/// The end of a log. Of two logs of one cluster, the one with the greater end has every committed record that the other has. This holds
-/// because the leader of its last term had all earlier commits, and a leader writes one record per index.
+/// The end of a log. If two logs belong to one cluster, the log with the greater end has every committed record that the other has. This
+/// holds because the leader of its last term had all earlier commits, and a leader writes one record per index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Term of the last record.
@@ -87,7 +87,7 @@ pub struct Survivor {
     pub began_as: Option<ClusterId>,
     /// Its log's last record.
     pub end: LogEnd,
-    /// The index after the last record that it knew to be committed. Later records may be committed too.
+    /// The index after the last record that the node knew to be committed. Later records may be committed too.
     pub committed_end: u64,
     /// The journal's position after the whole log.
     pub position: Position,
@@ -101,7 +101,7 @@ pub struct Survivor {
     pub members: Vec<(NodeId, Peer, bool)>,
     /// The journal's base, if the node lacks it.
     pub lacks_base: Option<BaseName>,
-    /// A description of each unreadable part of the log. The other fields cover only the log before the first of them.
+    /// A description of each unreadable part of the log. The other fields cover only the log before the first such part.
     pub damage: Vec<String>,
     /// The named journals that this log records. Only the log of `default` has any.
     pub catalog: Catalog,
@@ -110,7 +110,7 @@ pub struct Survivor {
 /// The reason why a directory can't become a new cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum SurvivorError {
-    /// It can't be read or written.
+    /// The directory can't be read or written.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The node never belonged to a cluster.
@@ -185,7 +185,7 @@ impl Survivor {
         self.renew(env, dir, address, options, metadata)
     }
 
-    /// As [`Survivor::make_new_cluster`], for a named journal's copy.
+    /// Like [`Survivor::make_new_cluster`], but for a named journal's copy.
     ///
     /// # Errors
     /// When the directory has changed, or can't be opened or written. The call is safe to repeat.

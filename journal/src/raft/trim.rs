@@ -1,11 +1,11 @@
-//! Removes the start of a node's log once a base covers it.
+//! Removes the start of a node's log once a base (an RDB snapshot) covers it.
 //!
-//! Each node trims by itself, and only below a base that it holds and has checked against its own log (H19). Other nodes could lose their
-//! copies. So the nodes' logs begin at different places. A node that lacks entries which its leader has trimmed gets the state at the
-//! leader's beginning (openraft's snapshot), and fetches the base from any node that holds it.
+//! Each node trims by itself, so the nodes' logs begin at different places. A node trims only below a base that it holds and has checked
+//! against its own log, because other nodes could lose their copies of the base (H19). A node that lacks entries which its leader has
+//! trimmed gets the state at the leader's beginning (openraft's snapshot), and fetches the base from any node that holds it.
 //!
 //! The log is cut at a file's first boundary between two transactions. Only whole files can be removed, and only the state between two
-//! transactions can be saved (H3). With large values, every file begins inside a transaction.
+//! transactions can be saved (H3). The cut can't simply be at a file's start: with large values, every file begins inside a transaction.
 //!
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
@@ -20,7 +20,7 @@ use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
 use std::sync::Arc;
 
-/// The maximum number of complete bases that are kept although they are newer than the journal's. One may be about to be committed.
+/// The maximum number of complete bases that are kept although they are newer than the journal's base. Such a base may be committed soon.
 const NEWER_MAX: usize = 2;
 
 fn unread(e: &dyn std::fmt::Display) -> String {
@@ -58,7 +58,7 @@ impl Trimmer {
                 Ok(()) => bases.push(base),
                 // The base may be valid, and the log may be readable later.
                 Err(BaseDoubt::Unreadable(e)) => return Err(unread(&e)),
-                // A base that the log doesn't confirm is no starting point, and is removed.
+                // A restore can't start from a base that the log doesn't confirm, so that base is removed.
                 Err(_) => {}
             }
         }

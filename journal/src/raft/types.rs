@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 
-/// The only place that names the runtime under openraft.
+/// openraft's async runtime. No other code names it.
 pub(super) type Runtime = openraft_rt_tokio::TokioRuntime;
 
 /// An application entry: an encoded [`crate::append::Command`]. It reaches the disk and the peers without being encoded again.

@@ -12,9 +12,9 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// A journal that was idle may append this much of its rate at once.
+/// After an idle period, a journal may append at once as many bytes as its rate quota allows in this time.
 const BURST: Duration = Duration::from_millis(250);
-/// The pause between two measurements, as a multiple of how long one takes. A long log has thousands of files.
+/// The pause between two measurements of the disk use, as a multiple of a measurement's duration. A long log has thousands of files.
 const MEASURE_PAUSE_FACTOR: u32 = 50;
 /// The longest such pause.
 const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -26,11 +26,11 @@ pub struct Usage {
     pub quota: Quota,
     /// Appends that had to wait for the rate quota.
     pub throttled: u64,
-    /// Editlogs on this node, as last measured.
+    /// The size of the editlogs on this node, as last measured.
     pub editlogs_bytes: u64,
-    /// Editlogs and bases, as last measured.
+    /// The size of the editlogs and bases, as last measured.
     measured_bytes: u64,
-    /// The pending end when that measurement began.
+    /// The journal's pending end when the last measurement began.
     measured_end: Option<Offset>,
     tail: Offset,
     measure_at: BootTime,
@@ -45,7 +45,8 @@ impl Usage {
         self.measured_bytes.saturating_add(added.unwrap_or(0))
     }
 
-    /// Returns the use once the stream has reached `tail`. An append thus also counts the appends in flight before it.
+    /// Returns the usage at the point where the stream reaches `tail`. The check of an append thus also counts the appends in flight before
+    /// it.
     pub(super) fn at(self, tail: Offset) -> Usage {
         Usage { tail, ..self }
     }
@@ -58,7 +59,8 @@ impl Usage {
         }
     }
 
-    /// Whether the journal has used half of the quota that its newest base leaves. The other half lasts while a compaction runs.
+    /// Whether the journal has used half of the quota that remains beside its newest base. The other half takes the writes during a
+    /// compaction.
     pub(super) fn is_short(&self, base_bytes: u64) -> bool {
         self.quota
             .disk_bytes

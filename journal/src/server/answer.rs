@@ -1,4 +1,4 @@
-//! Converts verdicts and errors to responses.
+//! Converts admission results and errors to gRPC responses.
 
 use crate::append::{Position, Refused, Session, Verdict, WriterState};
 use crate::raft::ProposeError;
@@ -8,7 +8,7 @@ use redoubt_types::Epoch;
 use std::time::Duration;
 use v1::Reason;
 
-/// The retry delay after a brief refusal.
+/// The retry delay after a refusal whose cause is expected to pass quickly.
 const SOON: Duration = Duration::from_millis(50);
 /// The retry delay when an administrator may have to free space.
 const WHEN_FULL: Duration = Duration::from_millis(500);

@@ -1,7 +1,7 @@
-//! Records the administrators' requests that this node serves: one line in its log, and one entry in memory for `redoubt events`.
+//! Records the administrators' requests that this node serves: one line in its text log, and one entry in memory for `redoubt events`.
 //!
-//! The record is no part of the Raft log. An entry of a new kind there would stop nodes of earlier releases, and a read or a refused
-//! request has no entry at all. So the node's log is the durable record.
+//! These records are not part of the Raft log. An entry of a new kind there would stop nodes of earlier releases, and a read or a refused
+//! request has no Raft entry at all. The node's text log is therefore the durable record.
 
 mod history;
 
@@ -90,8 +90,8 @@ impl AuditLog {
         }
     }
 
-    /// Like [`AuditLog::begin_if_admin`], for a request that the operator makes of its own journal all the time. The operator has an
-    /// admin's certificate, so only a command's request is recorded there.
+    /// Like [`AuditLog::begin_if_admin`], for a request that the operator routinely makes to its own journal. The operator has an admin's
+    /// certificate, so for that journal only requests from the command line are recorded.
     pub(super) fn begin_unless_routine<T>(
         &self,
         request: &Request<T>,
@@ -116,7 +116,7 @@ impl AuditLog {
         Ok(())
     }
 
-    /// The actions that the request asks for and that its caller may see.
+    /// Returns the actions that the request asks for and that its caller may see.
     pub(super) fn list(&self, request: &v1::ListActionsRequest, access: &Access) -> v1::ListActionsResponse {
         let (journal, history) = (meant(&request.journal), self.history());
         let is_listed = |entry: &&Entry| {

@@ -194,7 +194,7 @@ async fn begin(
     };
     check(node, &start.cluster_id, &start.journal)?;
     let base = base_of(start.base.as_ref())?;
-    // A base that is not newer than the journal's can never replace it, so skip the transfer.
+    // A base that is not newer than the journal's current base can never replace it, so skip the transfer.
     if let Some(current) = node.state().admission.base()
         && base.at() <= current.at()
         && base.name != current.name
@@ -221,7 +221,7 @@ fn base_of(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     if base.server.len() > TEXT_BYTES_MAX {
         return Err(invalid(InvalidField::new("base.server", "is too long")));
     }
-    // Readers must pass a manifest on unchanged, so they can't escape it as they do other text.
+    // Readers must pass a base's manifest on unchanged, so they can't escape a line break in it as they do in other text.
     if base.server.contains('\n') {
         return Err(invalid(InvalidField::new(
             "base.server",
@@ -231,7 +231,7 @@ fn base_of(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     Ok(base)
 }
 
-/// Makes a base the journal's base.
+/// Makes the base in the request the journal's current base.
 pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
     let base = base_of(r.base.as_ref())?;
@@ -261,7 +261,7 @@ pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), 
     }
 }
 
-/// Handles a replay's offer to compact, and returns whether that replay has the turn.
+/// Handles a replay's offer to compact, and returns whether that replay should compact now.
 pub(super) async fn offer(
     node: &Node,
     board: &ReplicaBoard,
@@ -283,8 +283,8 @@ pub(super) async fn offer(
         v1::FoldState::Done => Folding::Done,
         v1::FoldState::Idle | v1::FoldState::Unspecified => Folding::Idle,
     };
-    // A replay without a replica compares with another replay's replica. If that one listens on loopback, its address would lead the
-    // serving cell's replay to its own master. So such a replay comes last.
+    // A replay without a replica (load 0) compares its result with another replay's replica. If that replica listens on loopback, the
+    // serving cell's replay would reach its own master at that address. A replay without a replica is then chosen last.
     let load = match r.load {
         0 if board.has_one_on_loopback(node.env()) => Offer::LAST_RESORT,
         load => load,

@@ -35,13 +35,13 @@ struct HandOver {
 #[derive(Default)]
 struct Board {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
-    /// A handover that begins once the successor's server has reached this offset. An earlier start would stop writes for as long as its
-    /// replay stalls.
+    /// A handover that begins once the successor's server has reached this offset. If it began earlier, writes would stop for as long as
+    /// the successor's replay stalls.
     catching_up: Option<(HandOver, Offset)>,
     hand_over: Option<HandOver>,
-    /// The epoch whose lease was found free, and the first time that it was.
+    /// The epoch whose lease was found free, and when this was first noticed.
     free: Option<(Epoch, BootTime)>,
-    /// The newest epoch whose holder said that it had ended to serve, and when that was by its wall clock.
+    /// The last epoch and holder that reported the end of their service, and the time of that end by the holder's wall clock.
     ended: Option<((Epoch, HolderId), WallTime)>,
 }
 
@@ -156,12 +156,12 @@ impl Cells {
         planned.is_some_and(|planned| planned.to == asking && planned.epoch == epoch && now < planned.until)
     }
 
-    /// The holder of `epoch` had ended to serve `at` its wall clock.
+    /// Records that `holder` stopped serving in `epoch`. `at` is the time by the holder's wall clock.
     pub(super) fn ends(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
         self.board().ended = Some(((epoch, holder), at));
     }
 
-    /// When the holder of `epoch` had, if it said so to this leader.
+    /// Returns when `holder` stopped serving in `epoch`, if it reported that to this leader.
     pub(super) fn ended(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
         self.board()
             .ended
@@ -169,7 +169,7 @@ impl Cells {
             .map(|(_, at)| at)
     }
 
-    /// Returns how long `asking` must leave the free lease of `writer` to another cell.
+    /// Returns how long `asking` must wait before it takes the free lease of `writer`, because another cell is preferred.
     pub(super) fn yields(&self, asking: HolderId, writer: &WriterState, now: BootTime) -> Option<Duration> {
         let (mut board, epoch) = (self.board(), writer.epoch);
         if let Some(planned) = board.hand_over.filter(|p| p.epoch == epoch && now < p.until) {
@@ -179,7 +179,7 @@ impl Cells {
             // The writer continues with its own server, and no other server is nearer to the tail.
             return None;
         }
-        // A claimant that has reported no server has none that could lag.
+        // A claimant that has sent no report has no server that could lag, so it need not wait.
         let own = board.cells.get(&asking.get())?.0.offset;
         let since = match board.free {
             Some((of, since)) if of == epoch => since,
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST), at(20)), None);
         assert!(cells.yields(id(1), &writer(Epoch::FIRST), at(20)).is_some());
         assert!(cells.yields(id(3), &writer(Epoch::FIRST), at(20)).is_some());
-        // The named cell may have died.
+        // The handover expires, because the named cell may have died.
         assert!(!cells.hands_over(Epoch::FIRST, at(6000)));
         assert_eq!(cells.yields(id(1), &writer(Epoch::FIRST), at(6000)), None);
     }

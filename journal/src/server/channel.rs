@@ -21,16 +21,15 @@ const _: () = assert!(GREETING_BYTES <= frames::GREETING.len());
 
 /// An accepted connection, which breaks in three cases:
 ///
-/// - The run of the node that accepted it ends. The server's tasks outlive the server, and would otherwise respond for a node that has
-///   ended.
-/// - The peer sends no greeting in time. HTTP/2's keepalives begin only after the greeting.
-/// - It is evicted from the lobby, or closed for the readers' budget.
+/// - The node that accepted it stops. The server's tasks outlive the server, and would otherwise respond for a node that has stopped.
+/// - The peer sends no greeting in time. This needs its own deadline, because HTTP/2's keepalives begin only after the greeting.
+/// - It is evicted while it is still unauthenticated, or it is closed to keep the readers within their memory budget.
 pub(super) struct Incoming {
     conn: Box<dyn Conn>,
     peer: Arc<Peer>,
     over: BoxFuture<'static, ()>,
     greeting: Option<Greeting>,
-    /// The destination of the connection if its first byte announces frames. It is `None` after that byte.
+    /// Receives the connection if its first byte announces the nodes' own frame protocol instead of gRPC. `None` after that byte.
     to_frames: Option<mpsc::Sender<Framed>>,
 }
 
@@ -88,7 +87,7 @@ impl Incoming {
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// HTTP/2 may stop reading while a write is blocked, so a blocked write must notice the end too.
+    /// Fails a blocked write if the connection is broken. HTTP/2 may stop reading while a write is blocked, so no read would notice.
     fn unless_over<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_pending() {
             self.check_alive(cx)?;

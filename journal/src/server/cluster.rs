@@ -1,4 +1,4 @@
-//! `redoubt.v1.Cluster`: identity, bootstrap, status.
+//! Serves `redoubt.v1.Cluster`: a node's identity, bootstrap and status.
 
 use super::answer::{invalid, refusal};
 use super::cells::Cells;
@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, mpsc};
 use tonic::{Request, Response, Status};
 use v1::Reason;
 
-/// The maximum number of a check's findings that wait for its caller.
+/// The maximum number of findings that a check queues for its caller.
 const CHECK_EVENTS_AHEAD: usize = 16;
 /// How long `Status` waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ pub(super) struct ClusterService {
     node: Arc<Node>,
     board: Arc<ReplicaBoard>,
     cells: Arc<Cells>,
-    /// The counts from before the node was opened.
+    /// The counts of disk damage and repairs from before this copy was last opened.
     earlier: DiskTally,
     /// A lock that allows one check at a time.
     checking: Arc<Mutex<()>>,
@@ -96,7 +96,7 @@ impl ClusterService {
             address: self.node.config().address.clone(),
             cluster_id: seed.map(|s| s.cluster.to_string()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            // Return the seed that was stored at bootstrap. A node that joined later has no seed to pass on.
+            // Return the seed (the first replid and members) that was stored at bootstrap. A node that joined later has no seed.
             replid: seed
                 .filter(|s| !s.members.is_empty())
                 .map(|s| s.replid.to_string()),

@@ -1,7 +1,7 @@
 //! Authorizes requests by the certificate of their connection.
 //!
-//! Without TLS every request is allowed. With TLS no request passes unless the caller's role covers it. The gate can't see which journal a
-//! request names, so the services check that through [`Access`].
+//! Without TLS every request is allowed. With TLS a request passes only if the caller's role covers it. This layer can't see which journal
+//! a request names, so the services check that through [`Access`].
 
 use super::meter::Meter;
 use super::quota::{Peer, Quotas};
@@ -23,15 +23,15 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
-/// The operator's state. A write there starts servers with any settings on every host, so it needs the role admin.
+/// The journal that holds the operator's state. A write there can start servers with any settings on every host, so it needs an admin.
 pub(super) const OPERATOR_JOURNAL: &str = "operator";
 
-/// A connection that has passed the TLS handshake, if there is one.
+/// An accepted connection. If the node uses TLS, the connection has passed the handshake.
 pub(super) struct Accepted {
     pub(super) conn: Box<dyn Conn>,
     pub(super) peer: Arc<Peer>,
     pub(super) eviction: Eviction,
-    /// Resolves when the readers' budget closes the connection.
+    /// Resolves when the connection must close to keep the readers within their memory budget.
     pub(super) over_budget: BoxFuture<'static, ()>,
 }
 
@@ -131,7 +131,7 @@ impl<S> Layer<S> for Gate {
     }
 }
 
-/// A service behind the gate.
+/// A service that receives only authorized requests.
 #[derive(Clone)]
 pub(super) struct Gated<S> {
     inner: S,
@@ -175,7 +175,7 @@ impl Access {
         caller.is_some_and(|known| known.may_in(Role::Admin, journal))
     }
 
-    /// Whether the caller has the role in `journal`.
+    /// Whether the caller has the needed role in `journal`.
     pub(super) fn covers(&self, journal: &str) -> bool {
         self.peer
             .caller
@@ -183,7 +183,7 @@ impl Access {
             .is_none_or(|known| known.may_in(self.needed, journal))
     }
 
-    /// Refuses unless the caller has the role in the journal that a request's field names.
+    /// Refuses the request unless the caller has the needed role in the journal that the request's field `journal` names.
     pub(super) fn to_journal(&self, journal: &str) -> Result<(), Status> {
         let (needed, journal) = match (self.needed, meant(journal)) {
             (Role::Writer, OPERATOR_JOURNAL) => (Role::Admin, OPERATOR_JOURNAL),
@@ -195,7 +195,7 @@ impl Access {
         )
     }
 
-    /// Refuses unless the caller's role is not limited to some journals.
+    /// Refuses the request unless the caller has the needed role in all journals.
     pub(super) fn to_all(&self) -> Result<(), Status> {
         let needed = self.needed;
         self.demand(

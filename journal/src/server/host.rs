@@ -1,8 +1,9 @@
 //! Hosts the journals of one process.
 //!
-//! Each journal has a [`Slot`], which requests look up, and a task that opens, repairs and closes its copy (`life.rs`). `roster.rs` starts
-//! and ends those tasks according to the catalog, and `beats.rs` sends their group heartbeats. The leader of `default` also gives new
-//! journals their first voters, and keeps the voters of all journals the same (`survey.rs`, `align.rs`).
+//! Each journal has a [`Slot`], which requests look up, and a task that opens, repairs and closes this node's copy of it (`life.rs`).
+//! `roster.rs` starts and ends those tasks according to the catalog, and `beats.rs` sends the heartbeats of their Raft groups. The leader
+//! of the journal `default` also gives new journals their first voters, and keeps the voters of all journals the same (`survey.rs`,
+//! `align.rs`).
 //!
 //! An existing named journal serves without `default`. Only creation, deletion, quotas and membership changes need `default`.
 
@@ -41,7 +42,7 @@ pub(super) struct Host {
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     pub(super) surveys: Surveys,
     pub(super) disk_needs: DiskNeeds,
-    /// The memory of all readers.
+    /// The memory budget that all readers share.
     pub(super) budget: Budget,
     pub(super) audit: AuditLog,
     peers: Peers,

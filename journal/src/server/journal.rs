@@ -1,4 +1,4 @@
-//! `redoubt.v1.Journal`: the calls of writers and readers.
+//! Serves `redoubt.v1.Journal`: the calls of writers and readers.
 
 use super::answer::{self, invalid, not_proposed, refusal, refused, tail_refused, unexpected};
 use super::base::{self, DIFFERING_MAX};
@@ -79,7 +79,7 @@ impl JournalService {
         writes.map_err(not_proposed)?.map_err(|r| refused(&r))
     }
 
-    /// Proposes a command that is either done or refused, and returns the refusal, if any.
+    /// Proposes a command that returns no value. Returns the refusal, or `None` if the command succeeded.
     async fn done(
         &self,
         cluster: &str,
@@ -119,7 +119,7 @@ fn lineage_of(step: Option<&v1::LineageStep>) -> Result<Command, InvalidField> {
     Ok(Command::Lineage(lineage_step_from(step)?))
 }
 
-/// Checks the size limits of a report, since it is kept in memory.
+/// Checks the size limits of a report, since the node keeps the report in memory.
 fn report_of(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
     within("replay", &r.replay, NAME_BYTES_MAX)?;
     if r.replicas.len() > REPLICAS_MAX {
@@ -183,7 +183,7 @@ fn refusal_event(refused: v1::Refusal) -> Result<v1::TailResponse, Status> {
     })
 }
 
-/// The methods of the service. Those whose requests are streams are in `appends.rs` and `base.rs`.
+/// The methods of the service. The methods that receive a stream of requests are in `appends.rs` and `base.rs`.
 impl JournalService {
     pub(super) async fn describe(
         &self,
@@ -258,7 +258,7 @@ impl JournalService {
         if let Ok(Command::Release { epoch, holder }) = &command
             && r.ended_wall_ms > 0
         {
-            // Before it is free: whoever takes it then is told.
+            // Record the end time before the lease is released, so that the next writer gets it with the lease.
             self.cells
                 .ends(*epoch, *holder, WallTime::from_ms(r.ended_wall_ms));
         }

@@ -1,7 +1,8 @@
-//! Charges the calls of readers to the node's [budget](crate::budget).
+//! Charges the memory that readers' calls use to the node's [budget](crate::budget).
 //!
-//! Once a connection has made a call of a writer, an admin or a node, only its tails and base downloads are charged. Our own programs
-//! open a separate connection for each of those, so the budget never closes a connection that carries appends or Raft.
+//! A connection is *privileged* once it has made a call that needs the writer, admin or node role. After that, only its tails and base
+//! downloads are charged. Redoubt's programs open a separate connection for each tail or download, so the budget never closes a connection
+//! that carries appends or Raft messages.
 
 use super::quota::Peer;
 use crate::budget::{Call, Exhausted, Hold};
@@ -65,7 +66,7 @@ impl Meter {
         if self.peer.is_privileged() && !self.is_download {
             return bytes;
         }
-        // The encoder keeps its largest buffer.
+        // The response encoder keeps its largest buffer, so charge that buffer to the call.
         self.call.keeps_buffer(bytes.len());
         let _hold = self.peer.account.hold(bytes.len());
         Bytes::from_owner(Unsent { bytes, _hold })

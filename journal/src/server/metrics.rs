@@ -134,7 +134,7 @@ fn stream(page: &mut Page, node: &Node, leads: bool) {
     let writer = state.admission.writer();
     let epoch = writer.map_or(0, |w| w.epoch.get());
     page.gauge("epoch", "The writer's epoch, 0 before the first", epoch);
-    // Only the leader counts the lease.
+    // Only the leader tracks how much of the lease remains.
     let now = node.env().now();
     let is_held = || writer.is_some_and(|w| !w.released && state.lease.remaining(w, now) > Duration::ZERO);
     page.gauge_if(
@@ -228,7 +228,7 @@ fn replicas(page: &mut Page, node: &Node, board: &ReplicaBoard, tail: Offset) {
         node.state().admission.base().is_none()
             && adopting.into_iter().any(|report| report.state == ADOPTING),
     );
-    // Emit one series per replay and replica, even if it was reported twice.
+    // Emit one series for each pair of replay and replica, even if the pair was reported twice.
     let lags: BTreeMap<_, _> = reports
         .into_iter()
         .filter_map(|status| Some((status.replay, status.report?)))

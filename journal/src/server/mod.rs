@@ -40,7 +40,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The usual size of a named journal's editlogs. A journal takes four editlogs of the disk even while it is empty.
+/// The default size of a named journal's editlogs. Even an empty journal takes the disk space of four editlogs.
 const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
 
 /// How long a node waits for its named journals before it reports that it is ready.
@@ -60,10 +60,10 @@ pub fn run(
     run_with(env, config, None, Box::pin(stop))
 }
 
-/// As [`run`], and sets the size of the named journals' editlogs.
+/// Runs a node like [`run`], and also sets the size of the named journals' editlogs.
 ///
 /// # Errors
-/// As for [`run`].
+/// The same as for [`run`].
 pub fn run_with(
     env: Env,
     config: NodeConfig,
@@ -75,7 +75,7 @@ pub fn run_with(
     let named = Options {
         segment_bytes: editlog,
         reserve_bytes: usual.reserve_bytes.min(2 * u64::from(editlog)),
-        // The log is trimmed by whole files, and a quota needs small ones.
+        // A trim removes only whole files, so a journal needs small files to stay within its quota.
         merge_bytes: usual.merge_bytes.min(editlog.into()),
         ..usual
     };
@@ -131,7 +131,7 @@ async fn run_until(
 /// Runs all tasks of the process except the copy of `default`.
 async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
-    // After that attempt, the directory is known to belong to this node, and no other process holds it.
+    // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
     host.default.first_attempt().await;
     roster.find_copies();
     if host.named().is_empty() {
@@ -147,7 +147,7 @@ async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
     let listener = port::listen(host).await?;
     own_certificate::check(host);
     let announcing = async {
-        // A rolling restart stops the next node once this one is ready.
+        // A rolling restart stops the next node once this node reports that it is ready. So wait for the named journals first.
         let opened = async {
             for slot in host.named() {
                 slot.first_attempt().await;
@@ -200,7 +200,7 @@ async fn tell_metrics(host: &Arc<Host>, place: Place) -> Result<Task<()>, NodeEr
     serving.map_err(|source| NodeError::Listen { address, source })
 }
 
-/// Formats an error with those of its causes that its message does not already include.
+/// Formats an error and its causes. Omits each cause that the text already includes.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

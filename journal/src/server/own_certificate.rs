@@ -1,6 +1,6 @@
 //! Checks that peers will accept this node's own certificate.
 //!
-//! The node only logs a problem. It reads its certificate again while it runs, and callers may know it by another name.
+//! A problem is logged but is not fatal: the node rereads its certificate while it runs, and callers may use another host name for it.
 
 use super::host::Host;
 use redoubt_env::files::read_small;

@@ -1,4 +1,5 @@
-//! The node's one port. It serves gRPC, and [`frames`] to a leader that opens with their greeting.
+//! The node's only port. It serves gRPC. It also serves [`frames`] (Raft entries without HTTP/2) if a leader begins its connection with the
+//! greeting of that protocol.
 
 use super::channel::{Framed, Incoming};
 use super::gate::{Door, Gate};
@@ -31,10 +32,10 @@ use tower::layer::util::{Identity, Stack};
 
 /// How long a connection may be silent before the node pings it.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The deadline of that ping. It lets a briefly paused program keep its connections.
+/// How long the node waits for the response to a ping. It is long enough for a briefly paused program to keep its connections.
 const PING_DEADLINE: Duration = Duration::from_secs(20);
-/// The maximum number of concurrent calls on one connection. A proxy may make one for each Sentinel client, and its lease must not wait
-/// behind them.
+/// The maximum number of concurrent calls on one connection. A proxy may make one call for each Sentinel client, and its lease renewals
+/// must not wait behind those calls.
 const CALLS_MAX: u32 = 8192;
 /// The pause before another attempt to accept, after repeated failures.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -68,8 +69,8 @@ fn incoming(
             let conn = loop {
                 match listener.accept().await {
                     Ok(accepted) => break accepted,
-                    // One failure is harmless: the peer may have left before it was accepted. A second will likely repeat, most often
-                    // because no file descriptor is left while connections are still queued.
+                    // One failure is harmless: the peer may have left before it was accepted. After a second failure, more are likely. The
+                    // usual cause is that no file descriptor is left while connections are still queued.
                     Err(error) => {
                         failures = failures.saturating_add(1);
                         if failures == 2 {
@@ -96,7 +97,7 @@ async fn serve_frames(framed: Framed, gate: Gate, router: Router) {
     let (env, peer) = (router.0.env.clone(), conn.connect_info());
     let served = async {
         frames::expect_greeting(first_bytes.as_slice().chain(&mut conn)).await?;
-        // A refused leader tries gRPC, and gets the reason there.
+        // If the leader is refused here, it retries over gRPC and gets the reason in that response.
         gate.admit(&peer, "/redoubt.v1.Raft/AppendEntries")
             .map_err(io::Error::other)?;
         let answer = |requests| {
@@ -119,8 +120,8 @@ fn server(gate: Gate) -> Server<Stack<Gate, Identity>> {
         .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
         .max_frame_size(GRPC_FRAME_BYTES_MAX)
         .max_concurrent_streams(CALLS_MAX)
-        // A leader cancels its request to one follower once another has responded. With many journals, a slow node finds many cancelled
-        // calls.
+        // A leader cancels its request to one follower once another follower has responded. With many journals, a slow node therefore finds
+        // many calls that were cancelled before it accepted them.
         .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
         .layer(gate)
 }
@@ -135,7 +136,7 @@ pub(super) async fn serve(
     let (health, _telling) = standard::health(host);
     let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let (gate, (to_frames, framed)) = (Gate::new(&host.env), mpsc::channel(LOBBY_MAX));
-    // The lobby and the quotas bound their number.
+    // No limit is needed here: the limits on waiting and admitted connections already bound the number of these tasks.
     let frames = ReceiverStream::new(framed).for_each_concurrent(None, |framed| {
         host.env
             .spawn(serve_frames(framed, gate.clone(), router.clone()))

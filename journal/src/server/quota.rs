@@ -1,7 +1,7 @@
 //! Limits the connections that a node admits.
 //!
-//! Each role has its own quota, so readers can't lock out the writer or other nodes. A connection waits in the lobby until a request gets
-//! it a slot. Its role comes from its certificate. Without TLS it is the role that the request needs.
+//! Each role has its own quota, so readers can't lock out the writer or other nodes. A new connection waits until one of its requests gets
+//! a slot in a quota. The connection's role comes from its certificate. Without TLS, it is the role that the request needs.
 
 use crate::budget::Account;
 use redoubt_env::Env;
@@ -12,10 +12,10 @@ use redoubt_security::{Caller, Role};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The lowest limit that a shortage of open files leads to.
+/// The lower bound of a connection limit that is derived from the limit on open files.
 const FITTED_MIN: usize = 128;
 
-/// The limits on a node's nonessential connections: those of readers, and those in the lobby.
+/// The limits on a node's nonessential connections: those of readers, and those that wait to be admitted.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     readers: usize,
@@ -29,7 +29,8 @@ impl ConnectionLimits {
     /// The least memory in which a few readers can still make progress.
     pub const READER_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
 
-    /// Returns limits that leave enough of a process's open `files` for editlogs, peers and the writer. `readers` overrides the default.
+    /// Returns limits that leave enough file descriptors for editlogs, peers and the writer. `files` is the process's limit on open files.
+    /// `readers` overrides the default number of reader connections.
     pub fn fitting(readers: Option<usize>, files: Option<u64>) -> Self {
         let files = files
             .and_then(|files| usize::try_from(files).ok())
@@ -148,7 +149,7 @@ impl Peer {
         match self.quotas.of(role).admit(&self.address) {
             Ok(slot) => *standing = Standing::Admitted { _slot: slot },
             // Writers, nodes and admins begin with these calls, and without TLS they look like readers at that point. So serve these calls
-            // in the lobby.
+            // even when the readers' quota is full. The connection keeps waiting for a slot.
             Err(_)
                 if certified.is_none()
                     && matches!(

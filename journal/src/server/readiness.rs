@@ -1,7 +1,7 @@
 //! Answers `GET /ready` on the metrics port: whether another node may stop now.
 //!
 //! A node is ready when it votes in every journal, has caught up in each, and hears the leader of `default`. No node is ready without a
-//! quorum, so nothing that the nodes need to find each other may depend on this answer.
+//! quorum. So the nodes must be able to find each other while they are not ready.
 
 mod outage;
 
@@ -13,12 +13,13 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// Named journals that are checked at once.
+/// The maximum number of named journals that are checked at the same time.
 const CHECKS_MAX: usize = 16;
 
 pub(super) struct Readiness {
     host: Arc<Host>,
-    /// The named journals' copies that have passed, by number. A check costs a quorum round, so each passes once after it is opened.
+    /// The copies of named journals that have passed the check, by journal number. A check costs a round trip to a quorum, so a copy needs
+    /// to pass only once after it is opened.
     passed: Mutex<BTreeMap<u64, Weak<OpenCopy>>>,
 }
 
@@ -30,7 +31,7 @@ impl Readiness {
         })
     }
 
-    /// `None` for any other path.
+    /// Answers a request for `/ready`. Returns `None` for any other path.
     pub(super) async fn answer(self: Arc<Self>, path: String, query: String) -> Option<Answer> {
         if path != "/ready" {
             return None;

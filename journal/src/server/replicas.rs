@@ -66,8 +66,8 @@ impl ReplicaBoard {
         }
     }
 
-    /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too: its own replay waits for
-    /// it, while another replay of an earlier release would fail at once.
+    /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too. The replay that feeds it
+    /// waits for it, but another replay of an earlier release would fail at once.
     pub(super) fn has_one_on_loopback(&self, env: &Env) -> bool {
         let mut reports = self.fresh(env).into_iter().filter_map(|status| status.report);
         reports.any(|replica| is_loopback(host_of(&replica.address)))

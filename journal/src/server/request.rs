@@ -40,8 +40,8 @@ pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1:
     }
 }
 
-/// Builds the refusal for a request for `journal` that reached another journal. A cell stops when its journal is reported as unknown, so a
-/// node that may only be lagging must not report that.
+/// Builds the refusal for a request that names `journal` but reached another journal. A cell stops when its journal is reported as unknown.
+/// A node that may only be lagging must therefore give another reason.
 fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
     let (ours, catalog) = (node.journal().as_str(), node.state().catalog.clone());
     let is_listed = catalog

@@ -11,7 +11,7 @@ use tonic_reflection::server::{Builder, Error, v1, v1alpha};
 
 /// The service name for a health check of whether this node can read and write the journal.
 const JOURNAL: &str = "redoubt.v1.Journal";
-/// The interval of that check, and the deadline for a quorum's confirmation.
+/// The interval between health checks, and also the deadline for a quorum's confirmation.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Returns `grpc.health.v1.Health` and the task that updates it, which the caller must keep. The node is healthy while any journal is open.

@@ -20,7 +20,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Returns the next event, or `None` when the watch is over.
+    /// Returns the next event, or `None` when the watch has ended.
     async fn next(&mut self) -> Option<v1::watch_writer_response::Event> {
         use v1::watch_writer_response::Event;
         if self.is_over {
@@ -70,7 +70,7 @@ pub(super) fn writer(node: Arc<Node>) -> BoxStream<'static, Result<v1::WatchWrit
     .boxed()
 }
 
-/// Streams the events after number `behind`. With `follow`, it also streams future events.
+/// Streams the events whose numbers are greater than `behind`. With `follow`, it also streams future events.
 pub(super) fn events(
     node: Arc<Node>,
     behind: u64,

@@ -1,4 +1,4 @@
-//! The leader's part in granting the writer's lease. The log makes the final decision on whether it is free.
+//! Handles requests for the writer's lease on the leader. The final decision on whether the lease is free is made in log order.
 
 use super::answer::{self, invalid, not_proposed, refusal, unexpected};
 use super::journal::JournalService;
@@ -12,9 +12,9 @@ use v1::Reason;
 
 /// The longest lease that is granted. A dead writer blocks all other cells for a whole lease.
 const LEASE_MAX: Duration = Duration::from_secs(600);
-/// The shortest lease that is granted. No holder could keep a shorter one over a network.
+/// The shortest lease that is granted. No writer could renew a shorter lease in time over a network.
 const LEASE_MIN: Duration = Duration::from_millis(100);
-/// How long one request of a handover's successor waits for the lease. It is less than the request's deadline.
+/// How long a request for the lease waits if it comes from the cell that takes over in a handover. It is less than the request's deadline.
 const HAND_OVER_WAIT: Duration = Duration::from_secs(1);
 /// How often a node checks that it still leads while such a request waits.
 const LEADS_STILL_EVERY: Duration = Duration::from_millis(100);
@@ -82,14 +82,14 @@ impl JournalService {
         }
     }
 
-    /// Returns how long `writer` may have served after its last renewal, by its own wall clock (H10). That is the whole lease unless it
-    /// reported when it stopped.
+    /// Returns how long `writer` may have served after its last renewal, by its own wall clock (H10). This is the whole lease, unless the
+    /// writer reported when it stopped.
     fn served_on(&self, writer: &WriterState) -> Duration {
         let ended = self
             .cells
             .ended(writer.epoch, writer.holder)
             .filter(|_| writer.released);
-        // If the end precedes the renewal, the renewal's time came from another cell whose clock was ahead.
+        // If the stop time is earlier than the renewal time, the renewal time came from another cell whose clock was ahead.
         let on = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
         on.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
     }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 const READ_BYTES: usize = 1024 * 1024;
 /// The number of index entries that are read at a time.
 const READ_ENTRIES: usize = 1024;
-/// The factor by which reads shrink while the readers' budget is tight.
+/// The factor by which reads shrink while the readers' memory budget is nearly used up.
 const TIGHT_DIVISOR: usize = 16;
 
 /// An event for a reader.
@@ -31,7 +31,7 @@ pub enum TailEvent {
     Lineage(LineageStep),
     /// All entries up to this tail have been sent.
     Mark(Offset, Chain),
-    /// The confirmed tail was reached, and the reader does not follow.
+    /// The reader has reached the confirmed tail, and did not ask to follow new entries.
     End,
 }
 
@@ -93,13 +93,13 @@ pub struct Cursor {
     seek: Seek,
     at: Offset,
     replids: usize,
-    /// The offset at which a reader that does not follow ends.
+    /// The offset at which the stream ends, or `None` if the reader follows new entries.
     until: Option<Offset>,
     ready: VecDeque<(IndexEntry, AppendEntry)>,
     account: Option<Arc<Account>>,
-    /// The charge for `ready`.
+    /// The memory of `ready`, as charged to the readers' budget.
     read_ahead: Option<Hold>,
-    /// The tail of the last mark, and when the next is due.
+    /// The tail in the last `Mark` event, and the time when the next mark is due.
     marked: Option<(Offset, BootTime)>,
 }
 
@@ -187,7 +187,7 @@ impl Cursor {
                 self.marked = Some((tail, now.plus(TAIL_MARK_EVERY)));
                 return Ok(TailEvent::Mark(tail, chain));
             }
-            // A renewal also wakes this loop without moving the tail, so keep the next mark's original deadline.
+            // A lease renewal also wakes this loop without moving the tail, so keep the next mark's original deadline.
             let wait = self.marked.map_or(TAIL_MARK_EVERY, |(_, due)| due.since(now));
             let env = self.node.env().clone();
             if env
@@ -217,7 +217,8 @@ impl Cursor {
 
     /// Reads more entries. Returns `false` if there are none.
     async fn fill(&mut self) -> Result<bool, TailError> {
-        // The reader may have waited at the start of an empty journal, which an adoption has since made begin at a later offset.
+        // The reader may have waited at the start of an empty journal. If `redoubt adopt` has filled the journal since, it now begins at a
+        // later offset.
         let (beginning, _) = self.node.state().admission.begins();
         if self.at < beginning {
             let from = self.at;

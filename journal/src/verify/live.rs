@@ -122,7 +122,7 @@ impl Live {
                 "the node is at offset {tail} only, not at {until}"
             )));
         }
-        // Start at the log's beginning. A base vouches for the trimmed part.
+        // Start at the log's beginning. The trimmed part can't be read, so trust the base that covers it.
         loop {
             let (from, chain) = self.node.begins_at();
             if from > until {

@@ -53,7 +53,7 @@ pub fn run(name: &str, bytes: &[u8]) {
 
 const DIR: &str = "/node";
 const GENERATION: u64 = 0x1122_3344_5566_7788;
-/// The files that an input holds, in this order.
+/// The files that a fuzz input holds, in this order.
 const FILES: [&str; 7] = [
     "editlog-0000000001",
     "editlog-0000000002",
@@ -99,8 +99,8 @@ fn values(bytes: &[u8]) {
 
 /// Uses `bytes` as the files of a node's directory. Each file is preceded by its 16-bit length.
 ///
-/// With any contents, the directory must either open or be refused. If it opens, it must be readable, and an appended record must survive
-/// reopening.
+/// For any contents, the storage must either open the directory or refuse it. An opened directory must be readable, and a record that is
+/// appended to it must survive reopening.
 fn directory(mut bytes: &[u8]) {
     let files = formatted();
     for name in FILES {
@@ -288,7 +288,7 @@ fn value_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Returns the header of the editlog that follows `bytes`, an editlog that ends with a seal.
+/// Returns the header of the editlog that follows the sealed editlog in `bytes`.
 fn header_behind(before: &SegmentHeader, bytes: &[u8], next_index: u64) -> SegmentHeader {
     let at = |offset: usize| Position {
         segment: before.segment,

@@ -2,8 +2,8 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Locks `mutex` and ignores poisoning. A panic under the lock has already ended its own work, and no assertion here leaves guarded data
-/// half changed.
+/// Locks `mutex` and ignores poisoning. This is safe: a panic under the lock has already ended the work that caused it, and no assertion in
+/// the storage leaves the guarded data half changed.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,14 +17,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A file is closed once it was unused for between one and two of these periods.
+/// The interval between checks for unused files. A file is closed after it was unused for one to two intervals.
 const CLOSE_UNUSED_EVERY: Duration = Duration::from_secs(3);
 
-/// The directory of the named journals. Cheap to clone. It stays locked while a clone, its file system or a view of its metadata exists.
+/// The directory of the named journals. Cheap to clone. The directory stays locked while a clone exists, or any value that `files` or
+/// `metadata` returned.
 #[derive(Clone)]
 pub struct SharedDisk {
     dir: PathBuf,
-    /// Dropped before `files`, which holds the lock.
+    /// This field is dropped before `files`, which holds the directory's lock.
     store: Arc<dyn Metadata>,
     files: Arc<SharedFiles>,
 }

@@ -106,7 +106,7 @@ impl Storage {
         let shared = core.shared.clone();
         let reader = Reader::new(env.files().clone(), dir.to_owned(), shared, Some(summaries));
         let reads = if options.execution == Execution::Threads {
-            // Make the spares before the first append, or a new log would start without reserved space.
+            // Preallocate the spare files before the first append. Otherwise a new log would start without reserved space.
             core.space
                 .complete()
                 .map_err(OpenError::io("make spare segments in", dir))?;
@@ -128,13 +128,13 @@ impl Storage {
     /// Rereads all files to find corruption, and records it as if a reader had found it. A damaged copy of the vote or the identity is
     /// repaired at once. `pace` gets the size of each read and returns whether to continue.
     ///
-    /// Blocks. Do not use it with [`Execution::Manual`], where nothing would process the queue.
+    /// The call blocks. Do not use it with [`Execution::Manual`], where nothing would process the queue.
     pub fn check(&self, pace: &mut dyn FnMut(u64) -> bool) -> Checked {
         background::check(&self.handle.core, pace, || self.work())
     }
 
-    /// Merges one run of small editlogs, if there is one. `pace` gets the size of each read and write, and returns whether to continue.
-    /// Blocks.
+    /// Merges one series of adjacent small editlogs, if there is one. `pace` gets the size of each read and write, and returns whether to
+    /// continue. Blocks.
     pub fn merge(&self, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
         background::merge(&self.handle.core, pace)
     }
@@ -162,7 +162,7 @@ impl Storage {
         self.handle.core.space.room()
     }
 
-    /// Whether `bytes` of entries that free disk space still fit, even at [`Room::None`].
+    /// Whether the log still has `bytes` left for entries that will free disk space. This can be true even at [`Room::None`].
     pub fn has_last_room(&self, bytes: u64) -> bool {
         self.handle.core.space.has_last_room(bytes)
     }
@@ -211,7 +211,7 @@ impl Storage {
         self.work();
     }
 
-    /// Saves the vote. `done` is called once both slots hold it (H5) and all earlier operations are durable.
+    /// Saves the vote. `done` is called once both copies on disk hold it (H5) and all earlier operations are durable.
     pub fn save_vote(&self, vote: Vote, done: Done) {
         self.handle.core.submit(Op::Vote(vote, done));
         self.work();
@@ -253,8 +253,8 @@ impl Storage {
         background::remove_trimmed(&self.handle.core, &mut |_| true)
     }
 
-    /// Notes that everything up to `committed` is committed. This causes no sync: it is written with the next batch, or with the mark of an
-    /// idle log. A restart may therefore find an older value, but never a newer one (H8).
+    /// Notes that everything up to `committed` is committed. This causes no sync, because the value is written with the next batch, or when
+    /// the log becomes idle. A restart may therefore find an older value, but never a newer one (H8).
     pub fn save_committed(&self, committed: LogId) {
         self.handle.core.submit_committed(committed.index + 1);
         self.work();
@@ -295,8 +295,8 @@ impl Storage {
         self.work();
     }
 
-    /// Closes the storage cleanly. When `done` is called, all submitted operations are durable, the log ends with a mark, and the directory
-    /// is unlocked. Later operations fail. On a full disk the mark may be missing.
+    /// Closes the storage cleanly. When `done` is called, all submitted operations are durable and the directory is unlocked. The log then
+    /// ends with a mark (a record that states that it is durable), unless the disk is full. Later operations fail.
     pub fn close(&self, done: Done) {
         self.hurry();
         self.handle.core.submit(Op::Close(done));
@@ -392,8 +392,8 @@ impl Storage {
         self.handle.core.turn()
     }
 
-    /// Writes and syncs an idle log's mark and the file `end`. It is for [`Execution::Immediate`] and [`Execution::Manual`], which have no
-    /// timers.
+    /// Writes and syncs the records of an idle log's durable end: a mark in the log, and the file `end`. Use it with
+    /// [`Execution::Immediate`] and [`Execution::Manual`], which have no timers.
     pub fn idle(&self) {
         self.handle.core.idle();
         self.handle.core.testify(Duration::ZERO);

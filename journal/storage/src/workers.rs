@@ -3,7 +3,7 @@
 //! A job never waits for another job: the pool starts a thread whenever all its threads are busy. So a journal that waits for space or
 //! syncs slowly delays no other journal, and an idle journal has no thread at all.
 //!
-//! [`run`] does one job. A `Duty` is recurring work that never runs twice at once. One timer thread wakes all duties.
+//! [`run`] runs a job once. A `Duty` runs repeatedly, but its runs never overlap. One timer thread wakes all recurring jobs.
 
 mod duty;
 mod pool;
@@ -41,7 +41,7 @@ where
     }
 }
 
-/// No job runs under a lock of this module, so a panic leaves nothing half changed.
+/// Locks `mutex` even if it is poisoned. No job runs under a lock of this module, so a job's panic leaves no data half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -275,8 +275,8 @@ pub fn outcome(answer: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason> {
     }
 }
 
-/// Returns all events that a node serves from `from` to its confirmed tail. Retries while the node is not ready, as it is after a start
-/// until it hears of a leader.
+/// Returns all events that a node serves from offset `from` to its confirmed tail. Retries while the node is not ready. After a start, a
+/// node is not ready until it knows a leader.
 pub async fn tail(node: &RunningNode, from: u64) -> Vec<v1::TailResponse> {
     for _ in 0..200 {
         let request = v1::TailRequest {

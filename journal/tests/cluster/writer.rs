@@ -104,7 +104,7 @@ pub async fn journal(addresses: &[String]) -> Vec<u8> {
     }
 }
 
-/// Pipelines appends until `cut` completes, or the node refuses one or is gone. Records in `written` what was acknowledged.
+/// Pipelines appends until `cut` completes, the node refuses an append, or the node is gone. Records the progress in `written`.
 pub async fn load(address: &str, epoch: u64, written: &mut Written, cut: impl Future<Output = ()>) {
     let Ok(mut client) = JournalClient::connect(format!("http://{address}")).await else {
         return;

@@ -1,7 +1,8 @@
-//! The steps of a client's request: to a cell, perhaps on to the serving cell, and to its server. The reply is held until it may leave.
+//! The steps of a client's request. It goes to a cell, which may forward it to the serving cell, and then to that cell's server. The proxy
+//! holds the reply until it is safe to send.
 //!
-//! A released reply reaches its client at once. A late or forwarded reply would change nothing, because the writes that it must show were
-//! fixed when the request was sent.
+//! A released reply reaches its client at once. Delaying or forwarding the reply would change nothing, because the writes that it must show
+//! were fixed when the request was sent.
 
 use super::servers::SERVER_BYTES_MAX;
 use super::{Steps, Who};
@@ -69,7 +70,8 @@ impl Steps<'_> {
         }
     }
 
-    /// Invalidations keep a cache as new as its cell's last commit. The cell closes the client when the lease lapses (H30).
+    /// Answers a read from a client's cache. Invalidations keep the cache as new as its cell's last commit. The cell closes the client's
+    /// connection when the lease lapses (H30).
     fn read_cache(&mut self, at: usize, request: Request) {
         for proxy in self.state.proxies.iter() {
             if proxy.serves() && (proxy.lease > 0 || self.config.has(Bug::KeepsCachingClients)) {
@@ -83,8 +85,8 @@ impl Steps<'_> {
         }
     }
 
-    /// Sends a request directly to a master, which replies at once, with no gate to hold the reply (H27). A replica is left out: it
-    /// guarantees its direct clients nothing, and refuses their writes.
+    /// Sends a request directly to a master, which replies at once because no proxy holds the reply (H27). Requests to a replica are not
+    /// modelled, because a replica guarantees its direct clients nothing and refuses their writes.
     fn ask_directly(&mut self, at: usize, request: Request) {
         for (number, server) in self.state.servers.into_iter().enumerate() {
             if server.has_client && server.is_master && server.data.len() < SERVER_BYTES_MAX {
@@ -164,7 +166,8 @@ impl Steps<'_> {
         }
     }
 
-    /// The program at the writer's address holds none of this journal's data, and does not know the writer's holder id (H26).
+    /// Adds the fault in which another program answers at the writer's address. That program holds none of this journal's data, and does
+    /// not know the writer's holder id (H26).
     fn meet_stranger(&mut self, at: usize) {
         let Some(mut next) = self.fault(Fault::StrangerAtAddress) else {
             return;

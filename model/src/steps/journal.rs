@@ -57,7 +57,7 @@ impl Steps<'_> {
         if !self.config.has(Bug::AdmitsAtProposal) {
             return true;
         }
-        // With this bug, the only check is here, against the journal as it would be with all proposals applied.
+        // With this bug, this is the only check of an entry. It uses the journal as it would be with all proposals applied.
         let mut expected = *journal;
         for entry in log.iter() {
             expected.apply(entry, self.config);
@@ -157,14 +157,14 @@ impl Steps<'_> {
                 next.proxies[at].phase = Phase::Serving;
                 "hears that its history is named, and serves"
             }
-            // The response to a record that was sent twice.
+            // This is the second response to a record that was sent twice.
             _ => "hears nothing new",
         };
         self.add(Who::Cell(at), what, next);
     }
 
-    /// Handles a success. It extends the lease if the request was recent enough, and confirms the replies that were held when the request
-    /// was sent.
+    /// Handles a successful response. Extends the lease if the request was recent enough, and confirms the replies that were held when the
+    /// request was sent.
     fn keep_lease(&self, at: usize, answer: &Message, next: &mut State) {
         let renewed = match (answer.lease, self.config.has(Bug::LeaseFromAnswer)) {
             (_, true) => self.config.lease,

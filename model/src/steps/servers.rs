@@ -61,8 +61,8 @@ impl Steps<'_> {
         self.outsiders(at);
     }
 
-    /// Adds a replica's next step. Its replay answers a PSYNC with the newest replid, closes a link where a newer replid begins, and sends
-    /// the stream (H15).
+    /// Adds a replica's next step. The replica's replay answers a PSYNC with the newest replid and sends the stream. It closes the link at
+    /// the offset where a newer replid begins (H15).
     fn replica(&mut self, at: usize) {
         let (server, journal) = (self.state.servers[at], &self.state.journal);
         if server.is_unfed {

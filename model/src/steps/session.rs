@@ -156,8 +156,8 @@ impl Steps<'_> {
         self.add_fault(Who::Cell(at), "is asked to hand over", next);
     }
 
-    /// Ends the session at once, because the server is not the one that it was bound to. The proxy still commits the captured bytes before
-    /// it releases the lease.
+    /// Ends the session at once, because the server's process or replid has changed. The proxy still commits the captured bytes before it
+    /// releases the lease.
     pub(super) fn server_changed(&mut self, at: usize, what: &'static str, mut next: State) {
         let proxy = next.proxies[at];
         if proxy.committed == proxy.captured.len() {

@@ -1,7 +1,7 @@
-//! The steps of the one way to become master, from a proxy without an epoch to a proxy that serves.
+//! The steps of a takeover, which is the only way to become master. They lead from a proxy without an epoch to a proxy that serves.
 //!
-//! The proxy's last check before `REPLICAOF NO ONE` is left out. No guarantee may depend on it, because the server can change after the
-//! check.
+//! The model leaves out the proxy's last check before `REPLICAOF NO ONE`. No guarantee may depend on that check, because the server can
+//! change after it.
 
 use super::servers::new_replid;
 use super::{Steps, Who};
@@ -9,8 +9,8 @@ use crate::config::{Bug, Config, Fault};
 use crate::message::Body;
 use crate::state::{Phase, Proxy, Server, State};
 
-/// Whether a live master may continue. The session record `run` must name it. Its replid must be the journal's last, or follow that replid
-/// at the tail.
+/// Whether a running master may continue as master. The last session record must name its process (`run`). Its replid must be the journal's
+/// last replid, or must have replaced that replid exactly at the tail.
 fn may_resume(server: &Server, run: u8, replid: u8, tail: u8, config: &Config) -> bool {
     let is_recorded = run == server.run || config.has(Bug::ResumesAnyProcess);
     let is_next = server.second_replid == replid && server.second_end == tail;
@@ -68,7 +68,8 @@ impl Steps<'_> {
         }
     }
 
-    /// A process keeps its cluster id for life, so it takes only one that a quorum has confirmed (H26).
+    /// Adds the fault in which a restarted proxy first reaches another cluster. A process keeps its cluster id for life, so it accepts only
+    /// an id that a quorum has confirmed (H26).
     fn hear_other_cluster(&mut self, at: usize) {
         let Some(mut next) = self.fault(Fault::NodeOfOtherCluster) else {
             return;

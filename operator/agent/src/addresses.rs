@@ -21,7 +21,7 @@ pub(crate) struct Addresses {
     leaves_addresses: bool,
 }
 
-/// Adds the state of the virtual IPs to the reports for the operator.
+/// Adds the state of the virtual IPs to the agent's reports to the operator.
 pub(crate) struct AddressReporter {
     state: Metrics,
     leaves_addresses: bool,
@@ -37,7 +37,8 @@ impl AddressReporter {
 }
 
 impl Addresses {
-    /// Starts the keeper, which touches no address until [`Addresses::follow`] runs. `dir` must exist.
+    /// Starts the keeper, the task that adds and removes addresses. It touches no address until [`Addresses::follow`] runs. `dir` must
+    /// exist.
     pub(crate) fn start(env: &Env, host: &str, dir: &Path, flags: &AddressFlags) -> io::Result<Addresses> {
         let settings = Settings {
             host: host.to_owned(),
@@ -53,7 +54,8 @@ impl Addresses {
         })
     }
 
-    /// Keeps the addresses of the current workloads, and removes those of all others. Runs for as long as the sender exists.
+    /// Keeps the addresses of the current workloads, and removes those of all other workloads. Runs until the sender of `workloads` is
+    /// dropped.
     pub(crate) async fn follow(&self, mut workloads: watch::Receiver<Vec<Workload>>) {
         workloads.mark_changed();
         while workloads.changed().await.is_ok() {

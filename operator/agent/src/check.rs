@@ -1,7 +1,7 @@
 //! Decides whether this host can run a workload as it is described.
 //!
-//! The checks catch mistakes that would break the agent's guarantees. They are no defence against an admin, who may load a module. A
-//! refusal never quotes the value of a setting, which may be secret.
+//! The checks catch mistakes that would break the agent's guarantees. They don't protect against a malicious admin, who could load a
+//! module. A refusal never quotes the value of a setting, because the value may be secret.
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +11,7 @@ use redoubt_client::parse_address;
 use redoubt_workload::{Cell, Kind, Server, Settings, Workload, check_name};
 use std::ops::Range;
 
-// The agent sets these flags itself, or relies on their defaults.
+// A workload must not set these flags: the agent sets them itself, or relies on their defaults.
 const OWNED_BY_ALL: &str = "name listen config check-config print-config help version";
 const OWNED_PROXY: &str = "endpoints journal advertise metrics peer-listen replay aside-dir \
     upstream upstream-tls upstream-password-file";
@@ -20,7 +20,7 @@ const OWNED_REPLAY: &str = "endpoints journal tls-listen compact-dir fold-dir re
 const OWNED_NODE: &str = "dir";
 const OWNED_ETCD: &str = "data-dir wal-dir config-file";
 
-/// Checks a description. `others` are the descriptions that the host already has.
+/// Checks the description of a workload. `others` are the workloads that the host already has.
 pub(crate) fn check(host: &Host, workload: &Workload, others: &[Workload]) -> Result<(), String> {
     check_name(&workload.name)?;
     if workload.containers != 1 {

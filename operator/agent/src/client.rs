@@ -47,8 +47,8 @@ impl Agents {
         })
     }
 
-    /// Returns a client for the host `name`, whose agent listens at `address`. Does no I/O. An agent with another name refuses every
-    /// request.
+    /// Returns a client for the host `name`, whose agent listens at `address`. Does no I/O. If that agent has another name, it refuses
+    /// every request.
     pub fn site(&self, name: &str, address: &str) -> AgentSite {
         AgentSite {
             agents: self.clone(),

@@ -77,11 +77,11 @@ impl Directory {
         self.workload(name).join(format!("{role}.pid"))
     }
 
-    /// Reads all records. An unreadable record is an error: if the agent skipped it, it would forget a token and report that a member has
-    /// no data.
+    /// Reads all records. An unreadable record is an error. If the agent skipped it, the agent would forget the highest token that it has
+    /// seen for the workload, and would report that a quorum member has no data.
     pub(crate) fn load(&self) -> io::Result<Vec<(String, Record)>> {
         let dir = self.root.join("records");
-        // The last agent may have died between a rename and its sync.
+        // The previous agent may have died after it renamed a record and before it synced the directory.
         self.files().sync_dir(&dir).map_err(failed("sync", &dir))?;
         let mut records = Vec::new();
         for file in self.files().list(&dir).map_err(failed("list", &dir))? {
@@ -108,8 +108,8 @@ impl Directory {
         create_private(self.files(), &self.workload(name).join("data"))
     }
 
-    /// Whether a member has data. An unreadable directory counts as data, because the operator bootstraps a quorum whose members have no
-    /// data.
+    /// Whether a quorum member has data. An unreadable directory counts as having data, because the operator bootstraps a new quorum if no
+    /// member has any.
     pub(crate) fn has_data(&self, name: &str, role: Role) -> bool {
         let (dir, suffix) = match role {
             Role::Node => ("data", ""),
@@ -149,7 +149,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await?
 }
 
-/// Keeps agents out of `root` until the result is dropped. It writes nothing. Fails with `WouldBlock` if an agent runs there.
+/// Prevents any agent from locking `root` until the result is dropped. It writes nothing. Fails with `WouldBlock` if an agent runs there.
 pub(crate) async fn exclude_agent(env: &Env, root: &Path) -> io::Result<OwnedFd> {
     let (env, path) = (env.clone(), root.join("LOCK"));
     blocking(move || {

@@ -16,7 +16,7 @@ use std::time::Duration;
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-agent", version)]
 pub(crate) struct Flags {
-    // Not a clap subcommand, for which the configuration file could not supply the required flags.
+    // This is a positional argument, because the configuration file could not supply the required flags of a clap subcommand.
     /// Do this and exit, instead of running the agent.
     #[arg(value_enum)]
     pub(crate) command: Option<Command>,

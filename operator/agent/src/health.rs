@@ -15,12 +15,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// After a member has run this long, its restart pause is reset to the shortest value.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 
-/// The state of one workload's processes. It is kept only in memory, so a new agent immediately starts every process that it can't adopt.
+/// The state of one workload's processes. It is kept only in memory. So a new agent forgets all restart pauses, and immediately starts
+/// every process that is not still running.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// A process that is missing here is due to start.
     processes: BTreeMap<Role, Condition>,
-    /// The latest restart pause of a member. It doubles while the member keeps ending.
+    /// The latest restart pause of a quorum member. It doubles each time that the member exits soon after its start.
     backoff: Duration,
     pub(crate) has_data: bool,
     /// Why the supervisor's last step failed.

@@ -6,8 +6,8 @@
 //!                          supervisor ─▶ render ─▶ runner   one task for each workload makes the processes match
 //! ```
 //!
-//! `check`, `record`, `render` and `health` are pure. The agent does not know why a workload is wanted, or whether a process that exists
-//! does its work.
+//! `check`, `record`, `render` and `health` are pure. The agent does not know why a workload is wanted, or whether a running process works
+//! correctly.
 
 mod addresses;
 mod check;

@@ -19,7 +19,7 @@ pub(crate) fn rotate(files: &dyn Files, path: &Path) -> io::Result<()> {
         && log.len()? > LOG_BYTES_MAX
     {
         let older = tail(&*log, LOG_BYTES_MAX)?;
-        // Truncating comes first, so that it works on a full disk.
+        // Truncate the log first, so that rotation works on a full disk.
         log.set_len(0)?;
         write_private(&path.with_extension("log.1"), &older)?;
     }

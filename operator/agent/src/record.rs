@@ -1,7 +1,7 @@
 //! The record that the agent stores for each workload, and how actions and process starts change it.
 //!
 //! A record states the goal, not the progress, so after a crash the agent simply works towards that goal again. The record stays after its
-//! workload is removed, because the agent must remember the token.
+//! workload is removed, because the agent must remember the highest token: it refuses an action with a lower token as outdated.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ pub(crate) struct Record {
     /// `None` once the workload is removed.
     pub(crate) workload: Option<Workload>,
     pub(crate) goal: Goal,
-    /// The id of the container's latest start as a whole. It is empty before the first start.
+    /// A random id that changes whenever all of the container's processes start together. It is empty before the first start.
     pub(crate) incarnation: String,
     /// The command lines and configuration that the processes were started with. They are stored before the processes start.
     pub(crate) started: Option<Rendering>,
@@ -35,7 +35,7 @@ pub(crate) enum Goal {
 }
 
 impl Record {
-    /// The description, unless the workload is removed or being removed.
+    /// Returns the workload's description, unless the workload is removed or being removed.
     pub(crate) fn current(&self) -> Option<&Workload> {
         self.workload.as_ref().filter(|_| self.goal != Goal::Remove)
     }
@@ -120,8 +120,8 @@ impl Record {
     }
 
     /// Prepares the start of `roles` while the container's other processes still run. The restarted processes get the current description,
-    /// since the old description may be why they ended. If the ports or the secret have changed, they keep the old description. Otherwise
-    /// they could not work with the running processes.
+    /// since the old description may be why they ended. But if the ports or the secret have changed, the restarted processes keep the old
+    /// description, because they could not work with the running processes otherwise.
     pub(crate) fn start_part(&mut self, wanted: Rendering, roles: &[Role]) {
         if let Some(started) = &mut self.started
             && (&started.address, &started.secret) == (&wanted.address, &wanted.secret)

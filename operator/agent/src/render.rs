@@ -1,4 +1,5 @@
-//! Turns a description into command lines and a server's configuration. A container is outdated when this result changes.
+//! Turns a workload's description into a *rendering*: command lines and a server's configuration. A container is outdated when its
+//! rendering changes.
 //!
 //! A rendering names the file of a secret, and never holds the password.
 
@@ -67,7 +68,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// All that is needed to start a container.
+/// The settings that the agent needs to start a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rendering {
     /// Where clients reach the container.
@@ -197,7 +198,7 @@ impl Renderer<'_> {
         let own = [
             format!("port {}", server.port),
             format!("bind {bind}"),
-            // Nothing can listen on port 0.
+            // The server starts as a replica that can't reach a master, because nothing can listen on port 0.
             format!("replicaof {} 0", self.loopback()),
             format!("replica-announce-ip {}", self.host.ip),
             "appendonly yes".to_owned(),
@@ -207,7 +208,7 @@ impl Renderer<'_> {
 
     fn server(&mut self, server: &Server, own: &[String]) {
         let host = self.host;
-        // In redis.conf the last line wins, so the description can override `defaults`, but not `own` or `fixed`.
+        // In redis.conf the last line wins, so the description can override `defaults`, but not `agent_settings` or `fixed`.
         let defaults = ["repl-diskless-sync-delay 0".to_owned()];
         let fixed = [
             "protected-mode no".to_owned(),
@@ -228,7 +229,7 @@ impl Renderer<'_> {
             .map(|name| format!("{}/{name}", host.secrets_dir));
     }
 
-    /// Adds a program that takes flags. Redoubt's programs use the agent's TLS files, unless `settings` name others.
+    /// Adds a program that takes flags. Redoubt's programs use the agent's TLS files, unless `settings` names other files.
     fn program(&mut self, role: Role, own: &[(&str, &str)], settings: &Settings) {
         let tls = self.host.tls.iter();
         let tls = tls.filter(|(key, _)| role != Role::Etcd && !settings.contains_key(*key));
@@ -260,8 +261,8 @@ impl Renderer<'_> {
         }
     }
 
-    /// Returns the IP address on which the container listens for clients. With virtual IPs it is the wildcard, because they are added and
-    /// removed at run time.
+    /// Returns the IP address on which the container listens for clients. A container with virtual IPs listens on the wildcard address,
+    /// because virtual IPs are added and removed at run time.
     fn client_ip(&self, server: &Server) -> IpAddr {
         if server.addresses.is_empty() {
             self.host.ip

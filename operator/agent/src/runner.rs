@@ -1,4 +1,4 @@
-//! Starts and stops single processes, directly or as systemd units. The supervisor decides when.
+//! Starts and stops single processes, directly or as systemd units. The supervisor decides when to start or stop them.
 //!
 //! Both methods write a pid file, so an agent also adopts processes that were started by the other method.
 
@@ -42,7 +42,7 @@ impl Runner {
         }
     }
 
-    /// Starts a process. Returns `None` if it has already ended.
+    /// Starts a process. Returns `None` if the new process has already ended.
     pub(crate) async fn start(
         &self,
         name: &str,
@@ -64,7 +64,7 @@ impl Runner {
             }
             let read = |file| read_password(directory.files(), file).map_err(failed("read the secret", file));
             let password = secret.as_deref().map(Path::new).map(read).transpose()?;
-            // Each start writes the file, because CONFIG REWRITE on a master removes `replicaof` from it.
+            // Write the file again at each start, because CONFIG REWRITE on a master removes `replicaof` from the file.
             write_text(
                 &directory.workload(&workload).join(SERVER_CONFIG),
                 &server_config(&config, password.as_deref()),
@@ -82,7 +82,7 @@ impl Runner {
 
     /// Stops a process, by force if need be, and returns once it has ended.
     pub(crate) async fn stop(&self, name: &str, role: Role, process: Option<&Process>) -> io::Result<()> {
-        // A unit may run although the agent knows no process: the last agent may have died before it wrote the pid file.
+        // A unit may run even if `process` is `None`: the previous agent may have died before it wrote the pid file.
         if let Some(systemd) = &self.systemd {
             systemd.stop(name, role).await?;
         }
@@ -125,7 +125,7 @@ impl Runner {
         }
     }
 
-    /// Removes the systemd units of stopped processes, which are outside the agent's directory.
+    /// Removes the systemd units of stopped processes. Their unit files are outside the agent's directory.
     pub(crate) async fn remove(&self, name: &str, roles: &[Role]) -> io::Result<()> {
         match &self.systemd {
             Some(systemd) => systemd.remove(&self.directory, name, roles).await,

@@ -24,7 +24,7 @@ pub(crate) fn tls_host() -> Host {
     }
 }
 
-/// A workload `w` of a kind, with the fields of `changes`.
+/// Returns a workload named `w` of the given kind. The fields in `changes` replace the defaults.
 pub(crate) fn workload(kind: &str, changes: Value) -> Workload {
     let mut fields = json!({ "port": 6379, "endpoints": ["j:1"], "listen": "10.0.0.1:7100", "settings": {} });
     fields

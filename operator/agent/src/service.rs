@@ -60,7 +60,7 @@ fn block_on(work: impl Future<Output = Result<(), Box<dyn Error>>>) -> Result<()
         .enable_all()
         .build()?;
     let result = runtime.block_on(work);
-    // Disk work may hang, and all of it is safe to interrupt.
+    // Don't wait for disk work: it may hang, and it is always safe to interrupt.
     runtime.shutdown_background();
     result
 }

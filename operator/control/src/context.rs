@@ -102,7 +102,7 @@ impl Context {
         self.endpoints.borrow().clone()
     }
 
-    /// Sets the addresses of the journal nodes. It sorts them, so that operators whose lists differ only in order don't restart each
+    /// Sets the addresses of the journal nodes. The list is sorted, so that operators whose lists differ only in order don't restart each
     /// other's cells.
     pub(crate) fn set_endpoints(&self, mut endpoints: Vec<String>) {
         endpoints.retain(|endpoint| !endpoint.is_empty());

@@ -55,7 +55,7 @@ pub(crate) enum Access {
     Kubernetes(Box<KubernetesConfig>),
 }
 
-/// An instance with its rule applied.
+/// An instance, with its containers divided among the clusters as its rule says.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Instance {
     pub(crate) name: String,
@@ -87,8 +87,8 @@ impl Instance {
                 replay: self.replay.clone(),
             })
         } else {
-            // If the operator can't reach a master, it asks the replicas whether they still hear it. So an idle master must ping them
-            // often.
+            // If the operator can't reach a master, it asks the replicas whether they still receive data from the master. So an idle master
+            // must ping its replicas often.
             server.config.push("repl-ping-replica-period 1".to_owned());
             server.config.push(format!("{MARK_SETTING} {}", self.mark()));
             Kind::Plain(server)
@@ -100,12 +100,12 @@ impl Instance {
         }
     }
 
-    /// Returns the mark that distinguishes this instance's plain servers from any other server at their address.
+    /// Returns a text that distinguishes this instance's plain servers (servers without a journal) from any other server at their address.
     pub(crate) fn mark(&self) -> String {
         format!("redoubt-{}", self.name)
     }
 
-    /// Returns the name of a key that differs from `earlier` although it must not change while the instance runs.
+    /// Some keys must not change while the instance runs. Returns the name of the first such key whose value differs from `earlier`.
     pub(crate) fn fixed_key_changed(&self, earlier: &Instance) -> Option<&'static str> {
         let keys = [
             ("journal", self.journal != earlier.journal),

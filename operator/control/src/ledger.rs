@@ -30,7 +30,7 @@ type Changes = Vec<(String, Option<String>)>;
 pub(crate) struct Heading {
     /// The task's number.
     pub(crate) task: u64,
-    /// The instance or quorum.
+    /// The name of the instance or quorum that the task changes.
     pub(crate) subject: String,
     pub(crate) kind: String,
     pub(crate) what: String,
@@ -50,7 +50,7 @@ pub(crate) struct Event {
     pub(crate) heading: Heading,
     /// When the task ended, in RFC 3339.
     pub(crate) at: String,
-    /// The operator that ended it.
+    /// The operator that ended the task.
     pub(crate) operator: String,
     pub(crate) result: Verdict,
     pub(crate) outcome: String,
@@ -74,7 +74,7 @@ impl Verdict {
     }
 }
 
-/// The acting operator's access to the store. After any error from it, the operator must stop acting.
+/// The store, as the operator that holds the lease uses it. If any method returns an error, the operator must stop acting.
 pub(crate) struct Ledger {
     context: Arc<Context>,
     pub(crate) lease: Lease,

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! declaration ─┐
-//! record ──────┼─▶ plan ─▶ ledger ─▶ perform ─▶ ledger
-//! observe ─────┘   (pure)  (task)               (event)
+//! record ──────┼─▶ plan ─▶ store ─▶ perform ─▶ store
+//! observe ─────┘   (pure)  (task)              (event)
 //! ```
 //!
 //! No acknowledged write of a cell depends on the operator: the journal alone decides which cell may serve.

@@ -46,7 +46,7 @@ pub(crate) enum SiteState {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Journal {
-    /// The instance has plain servers.
+    /// The instance has plain servers: stock servers without a proxy or a journal.
     Unused,
     Unavailable(String),
     Missing,
@@ -66,7 +66,7 @@ pub(crate) enum Journal {
 pub(crate) struct Seen {
     pub(crate) site: String,
     pub(crate) container: Container,
-    /// Whether `container` is the site's current report.
+    /// Whether `report` is current. It is false while the site does not answer.
     pub(crate) is_reported: bool,
     pub(crate) role: Role,
     /// How long the role, the status, the incarnation and the presence of an address problem have all stayed unchanged.
@@ -94,7 +94,7 @@ pub(crate) struct Probe {
     pub(crate) run_id: String,
     /// The address of its master. `None` if it is a master.
     pub(crate) follows: Option<String>,
-    /// Whether it is in sync and has just heard from that master.
+    /// Whether the server is in sync with that master, and has just received data from it.
     pub(crate) hears_master: bool,
     pub(crate) offset: u64,
     pub(crate) keys: u64,
@@ -122,7 +122,7 @@ impl Observed {
         self.containers.iter().find(|seen| seen.name() == name)
     }
 
-    /// The record's master, if it serves.
+    /// Returns the container that `record` names as master, if that container serves.
     pub(crate) fn master(&self, record: &Record) -> Option<&Seen> {
         let master = record.master.as_ref()?;
         let seen = self.container(&master.container)?;

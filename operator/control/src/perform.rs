@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the export of a last base may take.
+/// How long the export of a last base may take. A last base is the RDB file that keeps an instance's data after its deletion.
 const EXPORT_MAX: Duration = Duration::from_secs(3600);
 
 /// The context that a task needs to run.
@@ -100,8 +100,8 @@ impl Job {
         }
     }
 
-    /// Fails if this operator's lease has expired. It runs before each command, because a site refuses a replaced operator only after it
-    /// has heard from the new operator.
+    /// Fails if this operator's lease has expired. Call it before each command, because a site accepts commands from a replaced operator
+    /// until the new operator has contacted that site.
     fn check_lease(&self) -> Result<(), Failure> {
         match self.ledger.lease.is_valid() {
             true => Ok(()),

@@ -1,14 +1,15 @@
-//! Decides what to do for one instance: a pure function of what is declared, recorded and observed.
+//! Decides what to do for one instance. The plan is a pure function of the declaration, the operator's record and the observed state.
 //!
-//! A plan lists the tasks that are safe now, the most urgent first. The caller begins those that need not wait for a running one
+//! A plan lists the tasks that are safe now, the most urgent first. The caller begins each task that need not wait for a running task
 //! ([`Task::waits_for`]), observes, and plans again.
 //!
 //! Invariants:
-//! - A copy is given up only while the master serves and all containers that stay are well, or once all data is kept elsewhere.
-//! - An instance that may hold data never gets a new journal, which would empty its servers.
+//! - A copy of the data is removed in only two cases: the master serves and all remaining containers are healthy, or all data is kept
+//!   elsewhere.
+//! - An instance that may hold data never gets a new journal, because a new journal would empty its servers.
 //! - After a recovery of the journal, no server is stopped until every cell has joined the recovered journal.
-//! - A journal is deleted only when a last base covers its tail.
-//! - A plain server that has lost its data is never promoted while another may have it.
+//! - A journal is deleted only when a last base (an exported RDB file) covers its tail.
+//! - A plain server (one without a journal) that has lost its data is never promoted while another server may have that data.
 
 mod deletion;
 mod failover;

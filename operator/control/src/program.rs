@@ -124,7 +124,7 @@ async fn run(mut flags: Flags, source: Source) -> Result<(), Box<dyn Error>> {
         let (reloads, _reloading) = Service::start(source).reload_at_hangup(&env)?;
         return service::run(Context::new(&env, flags, &reloads)?, reloads).await;
     };
-    // A report raises no alarms.
+    // Reset the executor's flags, so that a report command raises no alarms.
     flags.executor = ExecutorFlags::default();
     let context = Context::new(&env, flags, &Reloads::default())?;
     let text = match report {

@@ -1,4 +1,5 @@
-//! The loop of one quorum. Every operator runs it, since the journal must exist before anybody can hold the lease.
+//! The loop that manages the members of one quorum. Every operator runs it, even without the lease, because the lease is kept in the
+//! journal and so the journal must exist first.
 
 use crate::context::Context;
 use crate::ledger::{Ledger, OpenTask, Verdict};
@@ -12,7 +13,7 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(250);
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(4);
 
-/// The subject of a quorum's events. No instance can have such a name.
+/// Returns the subject of a quorum's events. The subject can't clash with an instance, because it is not a valid instance name.
 pub(crate) fn subject(service: Service) -> &'static str {
     match service {
         Service::Journal => "members/journal",
@@ -25,7 +26,7 @@ pub(crate) async fn run(context: Arc<Context>, acting: Acting, service: Service,
     let mut standing = context.metrics.standing(subject);
     let mut pause = TICK;
     loop {
-        // Read the ledger before planning, so that no other operator can have acted between the plan and its step.
+        // Check who holds the lease before planning. Then no other operator can have acted between the plan and its step.
         let ledger = acting.borrow().clone();
         let plan = observe(&context, service, &mut quorum).await;
         standing.update(
@@ -58,7 +59,7 @@ pub(crate) async fn observe(context: &Context, service: Service, quorum: &mut Qu
     plan
 }
 
-/// Why the quorum does not match its file, if no step can help.
+/// Returns the reason why the quorum does not match its members file, if no step can fix that now.
 pub(crate) fn obstacle(plan: &Plan) -> Option<String> {
     match plan {
         Plan::Wait(why) => Some(why.clone()),
@@ -95,7 +96,7 @@ async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) ->
     result.map(drop).map_err(|failure| failure.to_string())
 }
 
-/// Takes a step that needs no lease. It is only logged, because there may be no journal in which to record an event.
+/// Takes a step that needs no lease. The step is only logged, because there may be no journal in which to record an event.
 async fn act_without_lease(subject: &str, quorum: &mut Quorum, step: &Step, why: &str) -> Result<(), String> {
     tracing::info!("{subject}: {step} ({why})");
     let result = quorum.perform(step, Token::NONE).await;

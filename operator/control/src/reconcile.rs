@@ -1,4 +1,4 @@
-//! The loop of one instance: observe, plan, begin tasks, record their ends.
+//! The loop of one instance: it observes, plans, begins tasks and records their results.
 
 mod backoff;
 
@@ -26,7 +26,7 @@ struct Reconciler {
     observer: Observer,
     running: Vec<Running>,
     backoff: Backoff,
-    /// When a task last ended. Earlier observations don't count.
+    /// When the latest task ended. Observations from before this time are ignored.
     acted_at: BootTime,
     /// Whether a failover of plain servers was planned since the master last served.
     saw_failure: bool,
@@ -115,7 +115,8 @@ impl Reconciler {
         if plan.is_settled() {
             self.backoff = Backoff::default();
         }
-        // Offsets are comparable only if all were read after the master had stopped. So observe again before choosing a successor.
+        // Offsets are comparable only if all were read after the master had stopped. So when a failure is first seen, observe again before
+        // choosing a successor.
         let sees_failure = !self.record.instance.journal
             && plan
                 .tasks

@@ -12,18 +12,18 @@ pub(crate) struct Record {
     pub(crate) instance: Instance,
     /// The sites that have, or may have, containers of the instance.
     pub(crate) sites: BTreeSet<String>,
-    /// The sites where a request to remove containers may still arrive. After a later deployment, the site refuses that request because its
-    /// token is older.
+    /// The sites where a delayed request to remove containers may still arrive. A new deployment makes a site safe again: the site then
+    /// refuses the removal, because the removal's token is older.
     pub(crate) condemned: BTreeSet<String>,
-    /// The sites whose plain servers turned up with data after the master was chosen. They may have the real dataset.
+    /// The sites where plain servers with data were found after the master was chosen. These servers may have the real dataset.
     pub(crate) strangers: BTreeSet<String>,
-    /// Whether the instance may hold data. It is then never given a new journal, nor removed without a last base.
+    /// Whether the instance may hold data. If so, it never gets a new journal, and is removed only after a last base is exported.
     pub(crate) holds_data: bool,
-    /// The cluster id of the journal that the cells belong to. After a recovery it stays the old id until every cell has joined the new one.
+    /// The cluster id of the journal that the cells belong to. After a recovery it stays the old id until every cell has joined the
+    /// recovered journal.
     #[serde(default)]
     pub(crate) cluster: Option<String>,
-    /// The master. For cells, this field follows the journal's writer with a delay. For plain servers, it defines which server is the
-    /// master.
+    /// The master. For cells, this field follows the journal's writer with a delay. For plain servers, this field defines the master.
     pub(crate) master: Option<Target>,
     /// The plain replicas that were in sync when the master was last healthy, each with its run ID.
     pub(crate) in_sync: BTreeMap<String, String>,
@@ -32,10 +32,10 @@ pub(crate) struct Record {
     pub(crate) base: Option<LastBase>,
 }
 
-/// The export that allows a deletion.
+/// A last base: the exported RDB file that keeps an instance's data, so that the instance may be deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastBase {
-    /// The file, and the operator that has it.
+    /// The file's path, and the name of the operator that has the file.
     pub(crate) place: String,
     /// The journal position that the base covers. `None` for plain servers.
     pub(crate) end: Option<JournalEnd>,
@@ -103,8 +103,8 @@ impl Record {
                     (Role::Replica { .. }, Some(probe)) => {
                         self.in_sync.insert(seen.name().to_owned(), probe.run_id.clone());
                     }
-                    // Wait before removing a replica: when a master dies, the operator may see the replicas lose their link before it sees
-                    // that the master is dead.
+                    // Wait before removing a replica from `in_sync`. When a master dies, the operator may see the replicas lose their link
+                    // before it sees that the master is dead.
                     _ if seen.lasted > declaration.patience.down.max(redoubt_workload::ANSWER_LIFE) => {
                         self.in_sync.remove(seen.name());
                     }
@@ -122,15 +122,15 @@ impl Record {
         observed.containers.iter().all(has_joined) && self.sites.iter().all(answers)
     }
 
-    /// Whether the journal was recovered or created again, and a cell may still belong to the former one. That cell's server may hold the
-    /// last copy of acknowledged writes (H26).
+    /// Whether the journal was recovered or created again, and a cell may still belong to the former journal. That cell's server may hold
+    /// the last copy of acknowledged writes (H26).
     pub(crate) fn has_former_cells(&self, observed: &Observed) -> bool {
         matches!(&observed.journal, Journal::Found { end, .. } if self.cluster.as_ref() != Some(&end.cluster))
     }
 
     fn learn_sites(&mut self, observed: &Observed) {
         for (name, site) in &observed.sites {
-            // Containers that this record's tasks did not create may hold any data.
+            // The site has containers that no task of this record created. They may hold any data.
             if site.deployed().is_some_and(|deployed| !deployed.removing) && self.sites.insert(name.clone()) {
                 self.holds_data = true;
                 if !self.instance.journal && self.master.is_some() {

@@ -1,4 +1,4 @@
-//! The client for plain servers. An error reply counts as a refusal, and every other failure is transient.
+//! The client for plain servers (servers without a journal). An error reply counts as a refusal, and every other failure is transient.
 
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
@@ -18,8 +18,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
 /// The longest silence during the transfer of a dataset. A master sends a newline each second while it prepares its dataset.
 const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
-/// A replica counts as hearing its master if the last contact is at most this old. A master pings each second, and a replica counts in
-/// whole seconds.
+/// A replica counts as connected to its master if their last contact is at most this old. A master pings each second, and a replica reports
+/// the time in whole seconds.
 const HEARD_SECONDS_MAX: u64 = 2;
 
 /// The servers of one instance.
@@ -63,7 +63,7 @@ impl Servers {
         }
     }
 
-    /// Asks a server for its state. The inner error says why a server that replies is not ready.
+    /// Asks a server for its state. The inner error is for a server that replies but is not ready, and gives the reason.
     pub(crate) async fn probe(self, address: String) -> Result<Result<Probe, String>, Failure> {
         let (servers, address) = (&self, &address);
         let ask = |idle: Option<Connection>| async move {

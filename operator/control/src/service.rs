@@ -1,4 +1,4 @@
-//! The running operator: it waits for the lease, and acts for as long as it holds it.
+//! The running operator. It waits for the lease, and acts for as long as it holds the lease.
 
 use crate::context::Context;
 use crate::declaration::{self, Declaration};
@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, watch};
 
 const TICK: Duration = Duration::from_millis(250);
 
-/// The ledger, while this operator acts.
+/// Holds the store while this operator has the lease, and `None` otherwise.
 pub(crate) type Acting = watch::Sender<Option<Arc<Ledger>>>;
 
 /// Runs until SIGTERM or SIGINT. Open tasks are left to the next operator.
@@ -116,7 +116,7 @@ async fn acquire(context: &Context) -> Lease {
     }
 }
 
-/// Keeps one loop running for each instance and each site. Dropping it ends them and their tasks.
+/// Keeps one loop running for each instance and each site. Dropping the future ends the loops and their tasks.
 async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible, String> {
     let mut instances: BTreeMap<String, Task<Result<(), String>>> = BTreeMap::new();
     let mut sites: BTreeMap<String, (Arc<dyn Site>, Task<()>)> = BTreeMap::new();
@@ -147,7 +147,8 @@ async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible,
         let records = ledger.lease.entries(RECORDS);
         let recorded = records.keys().filter_map(|key| key.strip_prefix(RECORDS));
         for name in recorded.chain(declaration.instances.keys().map(String::as_str)) {
-            // Skip a deleted instance that has no record. There is nothing to delete, and a journal of that name belongs to somebody else.
+            // Skip an instance that is declared as deleted and has no record. There is nothing to delete, and a journal of that name
+            // belongs to somebody else.
             let new = || {
                 declaration
                     .instances

@@ -1,4 +1,4 @@
-//! The tasks of an instance. Each can be repeated without further effect, so the next operator can finish it.
+//! The tasks of an instance. Each task is idempotent, so the next operator can repeat a task that was interrupted.
 
 use crate::observe::{Journal, Observed, Seen, SiteState};
 use crate::record::LastBase;
@@ -94,7 +94,7 @@ impl Target {
     }
 }
 
-/// What a finished task changes in the record.
+/// The change that a finished task makes to the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     None,
@@ -133,8 +133,8 @@ impl Task {
         }
     }
 
-    /// Whether the task gives up a copy or interrupts clients although no failure forces it to. Such a task begins only while no other task
-    /// runs.
+    /// Whether the task removes a copy of the data or interrupts clients by choice, and not because of a failure. Such a task begins only
+    /// while no other task runs.
     pub(crate) fn is_voluntary(&self) -> bool {
         matches!(
             self,
@@ -184,7 +184,7 @@ impl Task {
         }
     }
 
-    /// Whether the task is safe to run, however long ago it was planned. That is so if it takes nothing away, or has already taken effect.
+    /// Whether the task is safe to run, however long ago it was planned. A task is safe if it removes nothing, or has already taken effect.
     pub(crate) fn is_harmless(&self, observed: &Observed) -> bool {
         let state = |site| observed.sites.get(site).map(|site| &site.state);
         match self {

@@ -1,8 +1,8 @@
 //! Reports a command that the executor has given up. The report goes to the log, and to each route (webhook or program) that is configured
-//! for the command's weight.
+//! for the command's weight, which is its priority.
 //!
 //! Raising an alarm never waits. Each pair of route and weight has its own queue and task, so neither a hung route nor a flood of
-//! low-weight alarms delays the others. No message shows the webhook's URL, since any part of it may be a secret.
+//! low-weight alarms delays other alarms. No message shows the webhook's URL, since any part of it may be a secret.
 
 use crate::{Command, ExecutorFlags, Weight, program};
 use redoubt_env::files::trim_boms;
@@ -80,7 +80,7 @@ impl Alarms {
         }
     }
 
-    /// Reports that `command` was given up `failures` times, the last time after `tries` tries.
+    /// Reports that the executor has given up `command` a number of times (`failures`). The last time, it made `tries` tries.
     pub(crate) fn raise(&self, command: &Command, error: &str, tries: u32, failures: u64) {
         let (target, what, error) = (quote(&command.target), quote(&command.what), quote(error));
         let text = format!("{target}: could not {what}: {error}");

@@ -29,7 +29,7 @@ impl Weight {
         }
     }
 
-    /// The number of weights below this one.
+    /// Returns the number of lower weights.
     pub(crate) fn rank(self) -> u32 {
         self as u32
     }
@@ -43,14 +43,14 @@ pub struct Command {
     pub target: String,
     /// Verb and object, for logs and alarms: "restart orders".
     pub what: String,
-    /// How much it matters.
+    /// The command's priority.
     pub weight: Weight,
     pub(crate) extra: Duration,
     pub(crate) is_poll: bool,
 }
 
 impl Command {
-    /// A command that is tried again if it fails or hangs. It MUST be safe to repeat.
+    /// Creates a command that is tried again if it fails or hangs. The command MUST be safe to repeat.
     pub fn new(weight: Weight, target: impl Into<String>, what: impl Into<String>) -> Self {
         Command {
             target: target.into(),
@@ -67,8 +67,8 @@ impl Command {
         Command { extra, ..self }
     }
 
-    /// Limits the command to one try. Use it for polls, which the caller repeats anyway. After a timeout, the next equal poll gets a longer
-    /// timeout.
+    /// Limits the command to one try. Use it for polls, which the caller repeats anyway. If a poll times out, its next repetition gets a
+    /// longer timeout.
     #[must_use]
     pub fn once(self) -> Self {
         Command {

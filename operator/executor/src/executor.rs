@@ -69,11 +69,11 @@ impl Executor {
             .await
     }
 
-    /// Like [`run`](Self::run), but reuses connections. `attempt` receives an idle connection for the command's target and weight, if there
-    /// is one. Otherwise it must connect. On success it returns the connection for reuse.
+    /// Like [`run`](Self::run), but reuses connections. `attempt` receives an idle connection for the command's target and weight, if the
+    /// pool has one. Otherwise `attempt` must connect. On success it returns the connection for reuse.
     ///
     /// # Errors
-    /// As for `run`.
+    /// The same errors as `run`.
     pub async fn run_pooled<C, T, F, A>(
         &self,
         command: Command,
@@ -119,7 +119,7 @@ impl Executor {
                     format!("no answer within {timeout:.1?}")
                 }
             };
-            // The other connections have probably broken too, and each would cost a try.
+            // Close the target's idle connections. They have probably broken too, and each would waste a try.
             pool.close(&command.target);
             drop(turn);
             match policy.pause(&command, tries, time_left()) {
@@ -131,10 +131,10 @@ impl Executor {
         Err(Failure::Transient(error))
     }
 
-    /// Runs a local program, and returns its standard output. A timeout or a drop kills its process group.
+    /// Runs a local program, and returns its standard output. A timeout, or dropping the future, kills the program's process group.
     ///
     /// # Errors
-    /// As for [`run`](Self::run). A non-zero exit is transient. A program that is missing or not executable is a refusal.
+    /// The same errors as [`run`](Self::run). A non-zero exit is transient. A program that is missing or not executable is a refusal.
     pub async fn run_program(
         &self,
         command: Command,

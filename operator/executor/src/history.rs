@@ -1,4 +1,4 @@
-//! Remembers the commands that failed recently: how often a poll timed out, and which failures have been reported. Pure.
+//! Remembers the commands that failed recently: how often a poll timed out, and which failures have been reported. This module is pure.
 
 use crate::Command;
 use redoubt_types::BootTime;
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::time::Duration;
 
-/// The least time between two reports of one command, even if it succeeds in between.
+/// The minimum time between two reports of one command, even if the command succeeds in between.
 const REPORT_PAUSE: Duration = Duration::from_secs(60);
 /// A command that has not run for this long is forgotten.
 const MEMORY: Duration = Duration::from_secs(600);
@@ -17,7 +17,7 @@ pub(crate) struct History(BTreeMap<Command, Record>);
 #[derive(Default)]
 struct Record {
     last_run: BootTime,
-    /// Timeouts since the last prompt answer.
+    /// The number of timeouts since the last fast response.
     timeouts: u32,
     next_report: BootTime,
     unreported: u64,
@@ -46,7 +46,7 @@ impl History {
         Some(take(&mut record.unreported))
     }
 
-    /// Returns whether this is the first success since a report.
+    /// Records a success. Returns whether it is the first success since a failure was reported.
     pub(crate) fn succeeded(&mut self, now: BootTime, command: &Command, is_prompt: bool) -> bool {
         let Some(record) = self.0.get_mut(command) else {
             return false;

@@ -1,9 +1,9 @@
-//! Runs every command on a host or in a container, so that a target that hangs delays no other.
+//! Runs every command on a host or in a container, so that a hung target delays no other target.
 //!
-//! A [`Command`] waits for its turn (`scheduler`, `turns`), takes a connection ([`Pool`]), and is tried with growing timeouts (`policy`,
-//! `load`). If the [`Executor`] gives up, it logs that and raises an alarm (`history`, `alarm`).
+//! A [`Command`] waits until the `scheduler` admits it, takes a connection ([`Pool`]), and is tried with growing timeouts (`policy`,
+//! `load`). If the [`Executor`] gives up, it logs the failure and raises an alarm (`history`, `alarm`).
 //!
-//! This crate knows no protocol, and not what a command does. The pure cores are `scheduler`, `policy` and `history`.
+//! This crate knows no protocol, and does not know what a command does. The pure cores are `scheduler`, `policy` and `history`.
 
 mod alarm;
 mod command;
@@ -24,7 +24,7 @@ pub use pool::Pool;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Ignores poisoning: destructors take these locks, and must not panic a second time.
+/// Locks `mutex` even if it is poisoned, because destructors take these locks and must not panic a second time.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

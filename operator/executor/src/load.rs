@@ -1,4 +1,4 @@
-//! Measures how busy this machine is. A thread of its own samples `/proc`, because a read there can stall under pressure.
+//! Measures how busy this machine is. A separate thread samples `/proc`, because reading it can stall on an overloaded machine.
 
 use redoubt_env::Env;
 use std::io;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The latest sample. The thread ends after this is dropped.
+/// The latest sample. The sampling thread ends after this value is dropped.
 pub(crate) struct Load(Arc<AtomicU8>);
 
 impl Load {

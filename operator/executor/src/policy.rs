@@ -1,4 +1,4 @@
-//! Decides how long a try may take, and whether another follows. Pure.
+//! Decides how long a try may take, and whether another try follows. This module is pure.
 //!
 //! ```text
 //! timeout = first timeout × (1 + rank of the weight / 2) × 1.5 ^ earlier failures × (1 + load)
@@ -13,7 +13,7 @@ const GROWTH: f64 = 1.5;
 /// The largest factor by which failures and load together multiply a poll's timeout. If a poll is lost, the caller can't see that the
 /// target has recovered until that poll times out.
 const POLL_GROWTH_MAX: f64 = 2.5;
-/// The pause after the first try. It doubles with each further one.
+/// The pause after the first try. The pause doubles with each further try.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
 
@@ -34,7 +34,7 @@ impl Policy {
         }
     }
 
-    /// The timeout of a try that follows `failures` failed ones.
+    /// Returns the timeout of a try that follows `failures` failed tries.
     pub(crate) fn timeout(&self, command: &Command, failures: u32, load_percent: u8) -> Duration {
         let mut growth = GROWTH.powf(failures.into()) * (1.0 + f64::from(load_percent) / 100.0);
         if command.is_poll {
@@ -48,7 +48,7 @@ impl Policy {
     pub(crate) fn time_limit(&self, command: &Command) -> Duration {
         let mut limit = self.time_limit;
         if command.is_poll {
-            // A poll that waits in the queue of a hung target must time out about as soon as a poll that is running.
+            // A poll that waits in the queue of a hung target must not time out much later than a poll that is running.
             limit = limit.min(self.timeout.mul_f64(POLL_GROWTH_MAX) + WAIT_MAX);
         }
         weighted(limit, command.weight).saturating_add(command.extra)
@@ -63,8 +63,8 @@ impl Policy {
         (has_tries && pause < time_left).then_some(pause)
     }
 
-    /// Whether the answer was fast enough to reset a poll's timeout to its first value. If every answer reset it, most polls of a slow
-    /// target would fail.
+    /// Whether the response was fast enough to reset a poll's timeout to its first value. If every response reset the timeout, most polls
+    /// of a slow target would fail.
     pub(crate) fn is_prompt(&self, command: &Command, took: Duration) -> bool {
         took < self.timeout(command, 0, 0) / 2
     }

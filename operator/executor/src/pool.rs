@@ -33,7 +33,7 @@ impl<C> Clone for Pool<C> {
 }
 
 impl<C> Pool<C> {
-    /// Takes the most recently used connection, so that surplus ones expire.
+    /// Takes the most recently used connection, so that surplus connections stay idle and expire.
     pub(crate) fn take(&self, now: BootTime, command: &Command) -> Option<C> {
         let mut targets = lock(&self.0);
         targets.retain(|_, idle| {

@@ -1,16 +1,17 @@
-//! Decides which tries start. Pure.
+//! Decides which tries start. A try is one attempt to run a command, and its weight is its priority. This module is pure.
 //!
 //! A try needs two things:
 //!
-//! - A *connection*. Each pair of target and weight is a *lane* with a fixed number of them. This limit has no exception.
-//! - A *slot*. All targets share the slots, and one weight may take half of them. More weight goes first, and waiting counts as weight.
+//! - A *connection*. Each pair of target and weight is a *lane* with a fixed number of connections. This limit has no exception.
+//! - A *slot*. All targets share the slots, and one weight may take half of them. A higher weight goes first, but a try's rank rises while
+//!   it waits.
 //!
 //! Three rules keep hung targets out of the slots:
 //!
-//! 1. A try loses its slot after [`SLOT_TIME`], and runs on without one. Its target becomes a *suspect*.
+//! 1. A try loses its slot after [`SLOT_TIME`], and continues without a slot. Its target becomes a *suspect*.
 //! 2. A suspect's tries take no slots.
-//! 3. A try that has waited for [`WAIT_MAX`] starts without a slot if its lane is empty. Only a try can tell a hung target from a healthy
-//!    one, so without this rule the wait would grow with the number of targets that hang at once.
+//! 3. A try that has waited for [`WAIT_MAX`] starts without a slot if no try runs in its lane. Only a try can show whether a target hangs,
+//!    so without this rule the wait would grow with the number of targets that hang at once.
 //!
 //! For example, a weight has 2 slots. Hosts 1 to 9 hang, host 10 is healthy, and all are polled in that order:
 //!
@@ -28,7 +29,7 @@ use std::time::Duration;
 
 /// How long a try may hold a slot.
 const SLOT_TIME: Duration = Duration::from_millis(250);
-/// The longest wait of a try whose lane is empty.
+/// The longest time that a try waits if no other try runs in its lane.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(500);
 /// A try that has waited this long ranks like a new try of the next higher weight.
 const AGEING: Duration = Duration::from_millis(100);
@@ -38,7 +39,7 @@ const SUSPICION: Duration = Duration::from_secs(30);
 /// The id of a try. Tickets sort in the order in which their tries are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket {
-    /// The time at which waiting has raised the try to the highest weight.
+    /// The time at which the try will have waited long enough to rank with the highest weight.
     due: BootTime,
     number: u64,
 }

@@ -1,4 +1,4 @@
-//! The shell around the scheduler: wakes each try when its turn has come.
+//! The asynchronous shell around the scheduler. It wakes each try when the scheduler admits it.
 
 use crate::scheduler::{Scheduler, Ticket};
 use crate::{Command, Weight, lock};
@@ -93,8 +93,8 @@ impl Turns {
 }
 
 impl Dispatcher {
-    /// Wakes the tries that may start. It runs on its own task, so a burst of commands needs only one pass over the queue, and starts in
-    /// the order of weight.
+    /// Wakes the tries that may start. This loop runs on its own task, so a burst of commands needs only one pass over the queue, and the
+    /// commands start in the order of their weights.
     async fn run(self: Arc<Self>) {
         loop {
             let is_any_waiting = self.wake_admitted();

@@ -1,4 +1,4 @@
-//! Carries out actions, so that a delayed request never undoes a later one.
+//! Carries out actions in such a way that a delayed request never undoes a later request.
 //!
 //! An action reads the resource, checks its token, and writes with the resource version as a precondition. This does not protect a
 //! creation, which has no precondition and may arrive after a later removal. So a creation only makes a *placeholder*: a resource without a
@@ -40,7 +40,7 @@ pub(crate) async fn perform(
         return Err(Error::Unavailable(format!("{name} is being removed")));
     }
     let spec = Spec::after(Spec::of(&resource, &site.name)?, &site.name, token, action)?;
-    // This also refuses a workload for which the controller could make no Pod.
+    // Building the template now also refuses a workload for which the controller could not make a Pod.
     let template = pod::template(&site.config, &spec)?;
     if resource.is_null() {
         // This early check only avoids creating a needless placeholder.
@@ -78,8 +78,7 @@ async fn restart(
     let Some(pod) = pod.filter(|pod| report::incarnation(pod) == incarnation && !is_deleted(pod)) else {
         return Ok(());
     };
-    // Wait until Kubernetes has seen the current template. Otherwise the new Pod would come from an older template and need a second
-    // restart.
+    // Wait until Kubernetes has seen the current template. Otherwise the new Pod would use an older template and need a second restart.
     let set = api
         .get(ObjectKind::StatefulSet, workload)
         .await?

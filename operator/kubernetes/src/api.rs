@@ -46,7 +46,7 @@ impl ObjectKind {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
-    /// An object has changed since it was read. Read it again, at once.
+    /// An object has changed since it was read. The caller should read it again at once.
     #[error("{0}")]
     Conflict(String),
     /// A later try may succeed.
@@ -138,7 +138,7 @@ impl Api {
         replaced(object, self.0.request(request).await)
     }
 
-    /// As [`Api::replace`], for the status.
+    /// Like [`Api::replace`], but writes the object's status.
     pub(crate) async fn replace_status(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
         let body = object.to_string().into();
         let request = self
@@ -209,8 +209,8 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
     Ok(Client::try_from(config)?)
 }
 
-/// Runs `requests` without kube's own log. That log has an error for every failed request: ten a second while an API server is unreachable.
-/// The caller gets the same errors, and logs them once.
+/// Runs `requests` with the `kube` crate's own log turned off. That log has an error for every failed request: ten a second while an API
+/// server is unreachable. The caller gets the same errors, and logs them once.
 pub(crate) fn quietly<F: Future>(requests: F) -> impl Future<Output = F::Output> {
     requests.with_subscriber(tracing::Dispatch::none())
 }

@@ -16,16 +16,16 @@ pub struct KubernetesConfig {
     pub namespace: String,
     /// The image with Redoubt's programs.
     pub image: String,
-    /// The servers' image, if it is not `image`.
+    /// The servers' image. The default is `image`.
     pub server_image: Option<String>,
-    /// The server program, if it is not `redis-server`.
+    /// The server program. The default is `redis-server`.
     pub server_command: Option<String>,
     /// Secrets with the credentials of registries.
     #[serde(default)]
     pub image_pull_secrets: Vec<String>,
-    /// The size of each Pod's volume, if it is not 20Gi.
+    /// The size of each Pod's volume. The default is 20Gi.
     pub storage: Option<String>,
-    /// The volumes' class, if it is not the cluster's default.
+    /// The volumes' storage class. The default is the cluster's default class.
     pub storage_class: Option<String>,
     /// CPU and memory.
     #[serde(default)]
@@ -49,7 +49,7 @@ pub struct KubernetesConfig {
     pub peer_domain: Option<String>,
     /// How long DNS caches may keep a Pod's former address. The default is 30 s. It matters only with `peer_domain`.
     pub dns_cache_seconds: Option<u32>,
-    /// Whether a Pod's first address is an IPv6 one.
+    /// Whether a Pod's first address is an IPv6 address.
     #[serde(default)]
     pub ipv6: bool,
     /// A Secret with variables for the replays, such as the credentials of an archive.
@@ -64,7 +64,7 @@ pub struct TlsKeys {
     pub ca: String,
     /// The cells' certificate.
     pub cert: String,
-    /// Its private key.
+    /// The private key of the cells' certificate.
     pub key: String,
 }
 
@@ -75,7 +75,7 @@ impl Default for TlsKeys {
     }
 }
 
-/// What each program of a Pod needs.
+/// The CPU and memory of each program in a Pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Resources {
@@ -91,9 +91,9 @@ pub struct Resources {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Requirements {
-    /// What the scheduler reserves.
+    /// The amounts that the scheduler reserves.
     pub requests: BTreeMap<String, String>,
-    /// What the program may use at most.
+    /// The maximum amounts that the program may use.
     pub limits: BTreeMap<String, String>,
 }
 

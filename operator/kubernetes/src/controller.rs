@@ -1,4 +1,4 @@
-//! Decides when to reconcile: after an action, after a change that a watch reports, after a failure, and every few minutes.
+//! Decides when to reconcile: after an action, after a change that a watch reports, after a failure, and in a sweep every few minutes.
 //!
 //! A watch event only names the workload to reconcile. The event's object is never used, so a late or broken watch can delay a repair but
 //! can't cause a wrong repair. Watches never finish, so they are the only requests that do not go through the executor.
@@ -69,7 +69,7 @@ impl Backlog {
 
 /// Runs the watches, the sweeps and the reconciliations. Never returns.
 pub(crate) async fn run(site: &KubernetesSite) {
-    // Another operator may have acted until now.
+    // Discard the cached observation, because another operator may have acted until now.
     site.observer.invalidate();
     let relisted = Notify::new();
     let watches = join_all(WATCHED.map(|kind| keep_watching(site, kind, &relisted)));
@@ -134,7 +134,8 @@ async fn keep_sweeping(site: &KubernetesSite, relisted: &Notify) {
     }
 }
 
-/// Puts all workloads in the backlog, and deletes placeholders. An Apply that still needs its placeholder makes a new one.
+/// Puts all workloads in the backlog, and deletes placeholders (resources without a spec). An Apply that still needs its placeholder
+/// creates it again.
 async fn sweep(site: &KubernetesSite, api: Api) -> Result<(), Error> {
     for resource in api.list(ObjectKind::Workload, "").await? {
         if resource["spec"].is_null() {

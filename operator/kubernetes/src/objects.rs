@@ -77,14 +77,15 @@ impl Part {
         object["spec"] = match self {
             Self::ClientService => {
                 if spec.is_plain() {
-                    // While the master is unknown or elsewhere, the empty name selects no Pod.
+                    // If the master is unknown or on another site, the name is empty and the Service selects no Pod.
                     let master = spec.pod_of(&spec.route).unwrap_or_default();
                     selector["statefulset.kubernetes.io/pod-name"] = master.into();
                 }
                 let mut service =
                     json!({ "type": config.service_type, "selector": selector, "ports": ports });
                 if !spec.is_plain() && spec.workload.containers == 1 {
-                    // Clients in this cluster have no other cell, and this cell forwards them while its server loads.
+                    // Send clients to the only cell even while it is not ready. They have no other cell in this cluster, and this cell
+                    // forwards them to the serving cell while its server loads.
                     service["publishNotReadyAddresses"] = true.into();
                 }
                 service
@@ -104,7 +105,7 @@ impl Part {
                 "updateStrategy": { "type": "OnDelete" },
                 "selector": { "matchLabels": selector },
                 "template": pod::template(config, spec)?,
-                // Kubernetes refuses any change to these.
+                // Keep the existing templates, because Kubernetes refuses any change to them.
                 "volumeClaimTemplates": match live {
                     Some(live) => live["spec"]["volumeClaimTemplates"].clone(),
                     None => json!([claim(config)]),
@@ -126,7 +127,7 @@ fn claim(config: &KubernetesConfig) -> Value {
     json!({ "metadata": { "name": DATA_VOLUME }, "spec": spec })
 }
 
-/// Whether a volume claim belongs to a container beyond the workload's number of containers.
+/// Whether a volume claim is no longer needed, because the workload now has fewer containers.
 pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
     let ordinal = name_of(claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
     ordinal
@@ -134,8 +135,8 @@ pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
         .is_some_and(|n| n >= spec.workload.containers)
 }
 
-/// Whether the operator made `object` for this resource. Either the label or the owner reference is enough, so that the operator can repair
-/// the other.
+/// Whether the operator made `object` for this resource. Either the label or the owner reference is enough, so that the operator can
+/// restore the missing one of the two.
 pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
     object["metadata"]["labels"][WORKLOAD_LABEL] == name_of(resource)
         || each(&object["metadata"]["ownerReferences"])

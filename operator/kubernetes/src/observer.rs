@@ -1,8 +1,8 @@
 //! Lists the workloads with few requests.
 //!
-//! The resources are small, and are read once a second. That also shows whether the API server is reachable. The Pods are large, so they
-//! are read when a resource has changed. The controller updates the resource's status after every relevant change of a Pod. The Pods are
-//! also read every few seconds, in case no controller runs.
+//! The custom resources are small, and are read once a second. These reads also show whether the API server is reachable. The Pods are
+//! large, so they are read when a resource has changed. That is enough, because the controller updates the resource's status after every
+//! relevant change of a Pod. The Pods are also read every few seconds, in case no controller runs.
 
 use crate::api::{Api, Error, ObjectKind};
 use crate::objects::WORKLOAD_LABEL;
@@ -35,7 +35,7 @@ struct Observation {
 }
 
 impl Observer {
-    /// Makes the next observation read everything, even if another one is under way now.
+    /// Makes the next observation read everything, even if an observation is in progress now.
     pub(crate) fn invalidate(&self) {
         self.is_invalid.store(true, Ordering::SeqCst);
     }

@@ -240,9 +240,10 @@ impl Pod<'_> {
                 "bind 0.0.0.0"
             },
             "protected-mode no",
-            // Nothing listens there. The server waits until the operator gives it a role.
+            // Nothing listens on port 0, so the server stays an unconnected replica until the operator gives it a role.
             "replicaof 127.0.0.1 0",
-            // `FAILOVER TO` names a replica by this address, which source NAT would hide from the master.
+            // `FAILOVER TO` names a replica by its Pod IP. The replica must announce that IP, because source NAT would hide it from the
+            // master.
             "replica-announce-ip $(POD_IP)",
             "appendonly yes",
         ]);
@@ -251,8 +252,8 @@ impl Pod<'_> {
         server
     }
 
-    /// Returns the server's container. In redis.conf the last line wins, so the user's lines can override only the single default that
-    /// precedes them.
+    /// Returns the server's container. In redis.conf the last line wins, so the user's lines can override only `repl-diskless-sync-delay`,
+    /// the single line that precedes them.
     fn stock_server(&self, lines: &[&str]) -> Value {
         let mut command = ["sh", "-ec", START_SERVER, self.server_command()]
             .map(literal)
@@ -300,7 +301,8 @@ impl Pod<'_> {
     }
 
     fn volumes(&self) -> Vec<Value> {
-        // A Pod does not start while its Secret lacks a listed key. Without the list, a misspelt key would mean no password.
+        // List the expected keys, because a Pod does not start while its Secret lacks a listed key. Without the list, a misspelt key would
+        // leave the server without a password.
         let secret = |name: &str, secret: &str, files: &[(&str, &str)]| {
             let items: Value = files
                 .iter()
@@ -360,7 +362,7 @@ fn literal(argument: &str) -> String {
     argument.replace('$', "$$")
 }
 
-/// Removes empty lists and maps. The API server does not store them, so it could treat every apply that contains one as a change.
+/// Removes empty lists and maps. The API server does not store them, so it could treat every apply that contains them as a change.
 fn drop_empty_fields(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(drop_empty_fields),

@@ -1,7 +1,8 @@
-//! Brings one workload's objects in line with its resource.
+//! Makes one workload's objects match its custom resource.
 //!
-//! The objects are read before the resource, and each write has the object's version as a precondition. In the other order, a deposed
-//! operator could read a count of 2, pause while its successor raises it to 3, and then find and delete the third volume.
+//! The objects are read before the resource, and each write has the object's version as a precondition. The other order could lose data: a
+//! replaced operator reads a container count of 2, pauses while its successor raises the count to 3, and then finds and deletes the third
+//! volume.
 
 use crate::actions::set_finalizer;
 use crate::api::{Api, Error, ObjectKind, is_deleted};
@@ -58,8 +59,8 @@ impl Live {
         Ok(Live { parts, pods, claims })
     }
 
-    /// Returns the objects that a removal must delete next. Pods and claims come only after the StatefulSet is gone, because it would
-    /// create them again.
+    /// Returns the objects that a removal must delete next. Pods and volume claims are deleted only after the StatefulSet is gone, because
+    /// the StatefulSet would create them again.
     fn remains(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
         let parts = self
             .parts
@@ -85,7 +86,8 @@ async fn apply_all(
         let wanted = part.wanted(&site.config, resource, spec, live.as_ref())?;
         api.apply(part.kind(), &wanted).await?;
     }
-    // The StatefulSet's retention policy could delete these, but would also do so after a mistaken `kubectl scale`.
+    // Delete the surplus volume claims here. The StatefulSet's retention policy could delete them, but it would also do so after a mistaken
+    // `kubectl scale`.
     let surplus = live.claims.iter().filter(|claim| is_surplus(claim, spec));
     let surplus = surplus.map(|claim| (ObjectKind::Claim, claim)).collect();
     delete_all(api, surplus).await

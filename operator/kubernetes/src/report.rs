@@ -38,7 +38,7 @@ pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec,
     }
 }
 
-/// The resource's status. It changes whenever [`deployed`] does, so an observer can tell when to read the Pods.
+/// Returns the resource's status. It changes whenever the result of [`deployed`] changes, so an observer knows when to read the Pods.
 pub(crate) fn status(
     config: &KubernetesConfig,
     resource: &Value,

@@ -1,4 +1,4 @@
-//! The custom resource, and what each action makes of it. packaging/kubernetes/crd.yaml has its schema.
+//! The custom resource, and how each action changes it. packaging/kubernetes/crd.yaml has its schema.
 
 use crate::api::{Error, name_of};
 use redoubt_workload::{Action, Kind, Server, Token, Workload};
@@ -17,13 +17,13 @@ pub(crate) struct Spec {
     /// The token of the last action.
     pub(crate) token: Token,
     pub(crate) workload: Workload,
-    /// The container of a plain instance's master.
+    /// The name of the master's container, if the instance has plain servers.
     #[serde(default)]
     pub(crate) route: String,
 }
 
 impl Spec {
-    /// Reads a resource's spec. A placeholder has none.
+    /// Reads a resource's spec. Returns `None` for a placeholder, which is a resource without a spec.
     pub(crate) fn of(resource: &Value, site: &str) -> Result<Option<Spec>, Error> {
         let name = name_of(resource);
         match Option::<Spec>::deserialize(&resource["spec"]) {
@@ -94,7 +94,7 @@ impl Spec {
     }
 }
 
-/// The tokens that removed workloads. Only the latest epoch needs names, since every token of an earlier one is outdated.
+/// The token of each workload's removal. Only the removals of the latest epoch are kept, since every token of an earlier epoch is outdated.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Removals {
     epoch: u64,

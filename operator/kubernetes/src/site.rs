@@ -10,7 +10,7 @@ use redoubt_executor::{Command, Executor, Failure, Pool, Weight};
 use redoubt_workload::{Action, Deployed, Site, Token};
 
 /// The maximum number of immediate retries after a conflict, within one try of the executor. Conflicts are normal, since each write of a
-/// status causes one.
+/// status changes the resource's version.
 const CONFLICTS_MAX: u32 = 8;
 
 /// One namespace of a Kubernetes cluster. It runs cells and plain servers.

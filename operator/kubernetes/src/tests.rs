@@ -1,4 +1,4 @@
-//! The pure cores, as tables. operator/tests/kubernetes.rs runs the rest against real API servers.
+//! Table tests of the pure cores. operator/tests/kubernetes.rs tests the rest against real API servers.
 
 use crate::objects::{Part, is_surplus};
 use crate::resource::{Removals, Spec};
@@ -71,7 +71,7 @@ fn design_1_a_pods_status_gives_its_containers_state() {
 
 #[test]
 fn design_1_only_a_change_that_a_pod_can_see_outdates_it() {
-    // A server's field, its new value, and whether a plain server and a cell need a restart.
+    // Each row holds a server's field, its new value, and whether a plain server and a cell need a restart.
     let rows = [
         ("port", json!(7000), [true, true]),
         ("config", json!(["maxmemory 1gb"]), [true, true]),

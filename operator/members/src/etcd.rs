@@ -17,7 +17,7 @@ const LAGS_FROM: u64 = 5000;
 
 pub(crate) struct Etcd {
     gateway: Gateway,
-    /// The id and client URL of the member that confirmed the last roster. It is the leader, if the leader answers.
+    /// The id and client URL of the member that confirmed the latest roster (the list of members). It is the leader, if the leader answers.
     contact: Option<(u64, String)>,
 }
 
@@ -72,8 +72,8 @@ impl Etcd {
                 cluster: Some(format!("{:x}", header.cluster_id)),
                 knows: Vec::new(),
             };
-            // A process of another cluster may answer at a member's new client URL. Its answer must take precedence over the member's, or
-            // the conflict would go unnoticed.
+            // A process of another cluster may answer at a member's new client URL. Its response must replace the member's response, or the
+            // conflict would go unnoticed.
             let is_foreign = report
                 .roster
                 .as_ref()
@@ -88,8 +88,8 @@ impl Etcd {
         Ok(report)
     }
 
-    /// Returns the members, as confirmed by a quorum. etcd 3.4 lists members from local state. So a linearizable read comes first: it
-    /// proves that there is a quorum, and brings that state up to date.
+    /// Returns the members, as confirmed by a quorum. etcd 3.4 lists members from its local state. So this function first makes a
+    /// linearizable read, which proves that there is a quorum and brings the local state up to date.
     async fn confirmed_members(&self, url: &str) -> Result<MemberList, Failure> {
         let any_key = json!({"key": "AA==", "count_only": true});
         self.gateway

@@ -1,4 +1,4 @@
-//! Parses the members file, and checks all that can be checked without the service. Pure.
+//! Parses the members file, and makes all checks that need no running quorum. This module is pure.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(crate) const MEMBERS_MAX: usize = 9;
 const HUNG_AFTER: Duration = Duration::from_secs(30);
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
-/// The minimum for `hung-after` and `replace-after`. With less, a normal start would count as a failure.
+/// The minimum for `hung-after` and `replace-after`. With a shorter time, a normal start would count as a failure.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) struct Listed {
     pub(crate) host: Option<String>,
     /// Where its peers reach it: `host:port` for the journal, a URL for etcd.
     pub(crate) address: String,
-    /// Where clients reach it. A journal node has one address for both.
+    /// Where clients reach the member. A journal node uses the same address for peers and clients.
     pub(crate) client: String,
     pub(crate) settings: Settings,
 }

@@ -1,8 +1,8 @@
-//! The workload of a member. Pure.
+//! Builds the workload of a member, including its flags. This module is pure.
 //!
-//! etcd reads its `initial-*` flags whenever it starts without a log. A member that lost its disk would use them to form a second
-//! cluster, or to rejoin under its old id without the votes and entries that it has acknowledged. So a member is *sealed* as soon as it
-//! has a log, and before it may vote beside others:
+//! etcd reads its `initial-*` flags whenever it starts without a log. A member that lost its disk would use them to form a second cluster,
+//! or to rejoin under its old id without the votes and entries that it has acknowledged. So a member is *sealed*: it gets flags with which
+//! it can't start without a log. This happens as soon as it has a log, and before it may vote together with other members.
 //!
 //! | flags | `initial-cluster-state` | `initial-cluster` | a start without a log |
 //! |---|---|---|---|
@@ -10,7 +10,7 @@
 //! | joining | `existing` | all members | takes the id of the member with its URL |
 //! | sealed | `existing` | itself | fails, since it has no peer to ask |
 //!
-//! A journal node needs none of this. Its id is on its disk, and an empty node waits to be added.
+//! A journal node needs no seal. Its id is on its disk, and an empty node waits to be added.
 
 use crate::Service;
 use crate::file::Listed;
@@ -23,7 +23,7 @@ const CLUSTER: &str = "initial-cluster";
 const STATE: &str = "initial-cluster-state";
 const TOKEN: &str = "initial-cluster-token";
 
-/// Whether the file must not set this flag.
+/// Whether the members file must not set this flag.
 pub(crate) fn is_reserved(service: Service, flag: &str) -> bool {
     match service {
         Service::Journal => matches!(flag, "name" | "listen" | "dir"),
@@ -62,8 +62,8 @@ pub(crate) fn workload(service: Service, listed: &Listed) -> Workload {
     })
 }
 
-/// Returns the workload of the first member of a new etcd. etcd derives its ids from `nonce`, so they differ from those of any earlier
-/// cluster.
+/// Returns the workload of the first member of a new etcd. etcd derives its ids from `nonce`, so they differ from any earlier cluster's
+/// ids.
 pub(crate) fn founding(listed: &Listed, nonce: u64) -> Workload {
     with_etcd_flags(workload(Service::Etcd, listed), |flags| {
         flags.insert(STATE.to_owned(), "new".to_owned());

@@ -1,4 +1,4 @@
-//! The adapter for the journal. It changes the members of `default`, and the nodes apply each change to the named journals.
+//! The adapter for the journal. It changes the members of the journal `default`, and the nodes apply each change to the named journals.
 
 use crate::step::Change;
 use crate::world::{Answer, Health, Member, Peer, Report, Roster, Targets};
@@ -17,7 +17,7 @@ use std::time::Duration;
 const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
-/// The problems of a copy that end without a restart. They are matched as text, because a node reports them only as text.
+/// The problems of a node's copy of a journal that go away without a restart. They are matched as text, because a node reports only text.
 const PASSING_TROUBLES: [&str; 4] = [
     "it has no copy yet",
     "this node is opening its log",
@@ -59,7 +59,8 @@ impl Journal {
         }
     }
 
-    /// Asks the nodes for their status. If several clusters respond, the report has the roster of the `followed` cluster if possible.
+    /// Asks the nodes for their status. If several clusters respond, the report prefers the roster (the list of members) of the `followed`
+    /// cluster.
     pub(crate) async fn observe(
         &mut self,
         targets: &Targets,
@@ -109,7 +110,8 @@ impl Journal {
         let mut members: Vec<_> = status.standings.into_iter().map(member).collect();
         let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
         for voter in members.iter_mut().filter(|m| m.votes && m.health == Health::Well) {
-            // A member that moves has the same name as its successor, and a list shows only one node for each name. So ask the node itself.
+            // A member that moves has the same name at its old and its new address, and a list shows only one node for each name. So ask
+            // the node itself.
             let has_namesake = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
             voter.closed = if has_namesake && !unfinished.is_empty() {
                 let node = connect(&self.env, vec![voter.peer.address.clone()], Some(cluster));
@@ -178,7 +180,7 @@ impl Journal {
         let answer = match change {
             Change::Add { address, id, .. } => {
                 let new = self.join(nodes, address, node_id(*id)?).await.map_err(failure)?;
-                // `Add` refuses a name that is in use. The first step of a replacement also adds a learner, and accepts such a name.
+                // `Add` refuses a name that is in use. For such a name, use the first step of a replacement, which also adds a learner.
                 match roster
                     .members
                     .iter()

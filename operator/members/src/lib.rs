@@ -1,7 +1,7 @@
 //! Makes the members of a journal or of etcd match a file.
 //!
-//! [`Quorum::plan`] reads the file, asks the hosts and the service, and returns one step. [`Quorum::perform`] takes it. Nothing is stored
-//! between steps, so any operator continues where another one was interrupted.
+//! [`Quorum::plan`] reads the file, asks the hosts and the service, and returns one step. [`Quorum::perform`] carries out that step.
+//! Nothing is stored between steps, so any operator can continue after another operator was interrupted.
 //!
 //! This crate knows neither the operator's lease nor how a host runs a member. Only `etcd`, `journal` and `quorum` do I/O.
 

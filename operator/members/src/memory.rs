@@ -1,4 +1,4 @@
-//! Holds the state that an operator keeps from one plan to the next. None of it is persisted. Pure.
+//! Holds the state that an operator keeps from one plan to the next. None of it is persisted. This module is pure.
 
 use crate::file::MembersFile;
 use crate::outage::Outages;
@@ -10,28 +10,27 @@ use std::time::Duration;
 
 /// For this long after a node's restart, the journal's leader may still report the state of the old process.
 const RESTART_PAUSE: Duration = Duration::from_secs(7);
-/// The number of plans for which a failed step lets other steps go first. A duration would not work: if two steps both fail slowly, the
-/// delay of each would expire while the other runs.
+/// After a step fails, other steps go first for this many plans. A duration would not work: if two steps both fail slowly, the delay of
+/// each step would expire while the other step runs.
 const POSTPONED_PLANS: u32 = 40;
 
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// The last confirmed roster of the cluster that this operator follows.
+    /// The latest confirmed roster (list of members) of the cluster that this operator manages.
     pub(crate) roster: Option<Roster>,
     pub(crate) down: Outages,
     pub(crate) closed: Outages,
     /// The remaining part of [`RESTART_PAUSE`].
     pub(crate) restart_pause: Duration,
-    /// The trial restart: the address of a process that was restarted while it was down, and the time since then. The trial ends when that
-    /// process or a quorum responds, or after `replace-after`.
+    /// A restart that tests whether silent members hang or are only unreachable. It holds the address of the process that was restarted
+    /// while it was down, and the time since then. The trial ends when that process or a quorum responds, or after `replace-after`.
     pub(crate) trial: Option<(String, Duration)>,
     /// The steps that have failed, each with the number of plans for which it still waits.
     postponed: Vec<(Step, u32)>,
 }
 
 impl Memory {
-    /// Remembers the report's roster. If the roster belongs to another cluster, removes it from the report instead, so that no rule acts on
-    /// it.
+    /// Remembers the report's roster. A roster of another cluster is instead removed from the report, so that no rule acts on it.
     pub(crate) fn follow(&mut self, file: Option<&MembersFile>, world: &mut World) {
         if let Some(recovered) = self.roster.as_ref().and_then(|old| recovered(old, world)) {
             self.roster = Some(recovered);
@@ -56,7 +55,7 @@ impl Memory {
         }
     }
 
-    /// Records the observation for a plan, made `elapsed` after the previous one.
+    /// Records the observation for a plan. `elapsed` is the time since the previous observation.
     pub(crate) fn observe(&mut self, file: &MembersFile, world: &World, elapsed: Duration) {
         self.down.count_down(file, world, elapsed);
         self.closed.count_closed(world, elapsed);
@@ -113,8 +112,8 @@ impl Memory {
     }
 }
 
-/// Returns the roster of the new cluster, if `redoubt recover` has made one from a member of `old`. That member keeps its id, so the lost
-/// nodes still list it. Only the member's own response shows which cluster it belongs to.
+/// Returns the roster of the new cluster, if `redoubt recover` has made a cluster from a member of `old`. That member keeps its id, so the
+/// lost nodes still list it. Only the member's own response shows which cluster it belongs to.
 fn recovered(old: &Roster, world: &World) -> Option<Roster> {
     world.report.answers.values().find_map(|answer| {
         let cluster = answer.cluster.clone().filter(|cluster| *cluster != old.cluster)?;

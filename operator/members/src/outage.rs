@@ -1,4 +1,5 @@
-//! Measures how long each member has been down, or has had a closed copy of a named journal. Pure.
+//! Measures *outages*: how long each member has been down, or how long its copy of a named journal has been closed after a failure. This
+//! module is pure.
 //!
 //! The clock of an outage pauses while the operator can't observe the member. An outage ends only when an observation shows that it is
 //! over.
@@ -22,7 +23,8 @@ pub(crate) struct Outage {
     /// The value of `lasted` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
     host: Option<String>,
-    /// The last incarnation seen of the process. [`Outages::notice_restarts`] uses it to detect restarts.
+    /// The process's most recently observed incarnation (an id that changes at each start). [`Outages::notice_restarts`] uses it to detect
+    /// restarts.
     incarnation: Option<String>,
     is_paused: bool,
 }
@@ -122,7 +124,7 @@ impl Outages {
         };
         match verb {
             Verb::Revive | Verb::Restart { .. } => outage.restarted_at = Some(outage.lasted),
-            // The member was already restarted in vain, and now gets new settings. Reset only the time that counts towards its replacement.
+            // A restart has not helped the member, and now it gets new settings. Reset only the time that counts towards its replacement.
             // Keep the outage, so that the restart that applies the settings is not delayed.
             Verb::Configure if outage.restarted_at.is_some() => outage.with_quorum = Duration::ZERO,
             Verb::Found | Verb::Start | Verb::Configure => self.end(address),

@@ -1,20 +1,20 @@
-//! Decides the next step for either service. Pure.
+//! Decides the next step, for the journal or for etcd. This module is pure.
 //!
-//! The first rule that applies wins. For example, the file `1 2 3` becomes `1 2 4`:
+//! The first rule that applies wins. For example, the members file changes from `1 2 3` to `1 2 4`:
 //!
 //! | members (learner) | processes | step |
 //! |---|---|---|
 //! | 1 2 3 | 1 2 3 | start 4 |
 //! | 1 2 3 | 1 2 3 4 | add 4 as a learner; etcd needs this before the start |
 //! | 1 2 3 (4) | 1 2 3 4 | promote 4, once it has caught up |
-//! | 1 2 3 4 | 1 2 3 4 | remove 3, if all others are well |
-//! | 1 2 4 | 1 2 3 4 | discard 3, once all named journals have followed |
+//! | 1 2 3 4 | 1 2 3 4 | remove 3, if all others are healthy |
+//! | 1 2 4 | 1 2 3 4 | discard 3, once all named journals have applied the change |
 //!
 //! Invariants:
 //!
-//! - After a change of members, a majority of the voters is well.
-//! - A working voter is removed or restarted only while all others are well.
-//! - A cluster is created only if every host answers and none has data.
+//! - After a change of members, a majority of the voters is healthy.
+//! - A working voter is removed or restarted only while all other voters are healthy.
+//! - A cluster is created only if every host answers and no host has data.
 //! - Data is discarded only if a quorum confirms that no member owns it.
 
 mod bootstrap;
@@ -77,8 +77,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns the first plan whose step has not failed recently. A rule may use this only if no later rule relies on its step having been
-    /// taken.
+    /// Returns the first plan whose step has not failed recently. A skipped step lets later rules run, so a rule may use this function only
+    /// if no later rule depends on its step.
     fn first_due(&self, mut plans: impl Iterator<Item = Plan>) -> Option<Plan> {
         plans.find(|plan| !self.is_postponed(plan))
     }
@@ -87,7 +87,7 @@ impl Planner<'_> {
         matches!(plan, Plan::Take { step, .. } if self.memory.is_postponed(step))
     }
 
-    /// Returns how the file contradicts the observed hosts and members, if it does.
+    /// If the file contradicts the observed hosts and members, returns a message that says how.
     fn contradiction(&self) -> Option<String> {
         for listed in &self.file.members {
             let name = &listed.name;

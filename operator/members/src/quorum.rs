@@ -20,13 +20,13 @@ use std::time::Duration;
 const FILE_BYTES_MAX: usize = 64 << 10;
 /// The pause between the two reads of a changed file.
 const REREAD_AFTER: Duration = Duration::from_millis(250);
-/// How long a step may be taken without planning it again.
+/// The maximum age of a plan. An older step is planned again before it is taken.
 const PLAN_LIFE: Duration = Duration::from_millis(500);
 /// How long one step keeps asking the service for a change, and how often.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
-/// The most time that one observation adds to an outage. If the operator was suspended, it does not know whether the member was down
-/// meanwhile.
+/// The maximum time that one observation adds to an outage. If the operator was suspended, it does not know whether the member was down
+/// during that time.
 const OBSERVATION_GAP_MAX: Duration = Duration::from_secs(10);
 
 /// One service and its members file.
@@ -38,7 +38,7 @@ pub struct Quorum {
     path: PathBuf,
     /// The file as it was last read.
     bytes: Option<Vec<u8>>,
-    /// The last file that parsed. While the current file does not parse, this one supplies only the addresses to ask.
+    /// The last file that parsed. While the current file does not parse, the operator uses this older file only to find addresses to ask.
     file: Option<MembersFile>,
     targets: Targets,
     memory: Memory,
@@ -46,7 +46,7 @@ pub struct Quorum {
     /// The step of the last plan, until it is taken.
     planned: Option<Step>,
     planned_at: BootTime,
-    /// Whether members of different clusters answered last time.
+    /// Whether members of different clusters answered in the latest observation.
     sees_two_clusters: bool,
     acted_at: BootTime,
 }
@@ -95,11 +95,11 @@ impl Quorum {
         plan
     }
 
-    /// Takes a step, and returns the outcome. A step that is not fresh from [`Quorum::plan`] is taken only if a new plan agrees, so it
-    /// is safe to pass one that an earlier operator stored. The future may be dropped at any point.
+    /// Carries out a step, and returns the outcome. Unless [`Quorum::plan`] has just returned the step, it is carried out only if a new
+    /// plan agrees. So it is safe to pass a step that an earlier operator stored. The future may be dropped at any point.
     ///
     /// # Errors
-    /// The host or the service refused, or did not confirm the step. The next plan continues from whatever happened.
+    /// The host or the service refused, or did not confirm the step. The next plan continues from the resulting state.
     pub async fn perform(&mut self, step: &Step, token: Token) -> Result<Outcome, Failure> {
         if self.planned.as_ref() != Some(step) || self.env.now().since(self.planned_at) > PLAN_LIFE {
             self.plan().await;
@@ -187,7 +187,7 @@ impl Quorum {
         }
         self.target_members();
         self.ask_service(&mut world).await?;
-        // A member that was not asked would look dead.
+        // Ask again if the roster has revealed new members, because a member that was not asked would look dead.
         while self.target_members() {
             self.ask_service(&mut world).await?;
         }
@@ -248,7 +248,7 @@ impl Quorum {
         done.map(|()| format!("{host} has accepted it"))
     }
 
-    /// Asks for a change until the roster shows it. Each further request needs a new plan that agrees.
+    /// Requests a change repeatedly until the roster shows it. Each further request needs a new plan that agrees.
     async fn change(&mut self, step: &Step, change: &Change) -> Result<String, Failure> {
         let until = self.env.now().plus(CHANGE_DEADLINE);
         let mut remark = self.request(change).await;

@@ -5,16 +5,16 @@ use redoubt_workload::Workload;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What to do now.
+/// The planner's decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Plan {
-    /// The members match the file, and all are well.
+    /// The members match the file, and all are healthy.
     Settled,
     /// Take a step, then plan again.
     Take {
         /// The step.
         step: Step,
-        /// Its reason.
+        /// The reason for the step.
         why: String,
     },
     /// Nothing can safely be done now. The text gives the reason.
@@ -26,7 +26,7 @@ pub enum Plan {
 /// How a step has ended, unless it failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was taken, with this result.
+    /// The step was taken, with this result.
     Done(String),
     /// A new plan did not agree, so nothing was done.
     Skipped,
@@ -41,8 +41,8 @@ pub struct Step {
 }
 
 impl Step {
-    /// Whether the step needs the operator's lease. Only the steps that create or revive the journal don't. Any operator may take those,
-    /// with `Token::NONE`.
+    /// Whether the step needs the operator's lease. The only steps that don't need it are those that create or revive the journal. Any
+    /// operator may take such a step, with `Token::NONE`.
     pub fn needs_lease(&self) -> bool {
         self.needs_lease
     }
@@ -56,7 +56,7 @@ pub(crate) enum Request {
         workload: Workload,
         verb: Verb,
     },
-    /// Makes a journal of these nodes. With `cluster`, it only finishes the bootstrap of that cluster.
+    /// Bootstraps a journal on these nodes. If `cluster` is set, the request only finishes the bootstrap of that cluster.
     Bootstrap {
         addresses: Vec<String>,
         cluster: Option<String>,
@@ -64,7 +64,7 @@ pub(crate) enum Request {
     Change(Change),
 }
 
-/// What a host does with a member's workload.
+/// The action that a host takes on a member's workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Verb {
@@ -82,7 +82,7 @@ pub(crate) enum Verb {
     Discard,
 }
 
-/// A change of the service's membership. It names members by id, so a late request can't hit a successor.
+/// A change of the service's membership. It names members by id, so a delayed request can't affect a member's successor.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Change {

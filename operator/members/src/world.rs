@@ -1,4 +1,4 @@
-//! Describes the observed state of the hosts and the service, with types that fit both the journal and etcd. Pure.
+//! Describes the observed state of the hosts and the service, with types that fit both the journal and etcd. This module is pure.
 
 use crate::file::{Listed, MembersFile, socket};
 use crate::step::Change;
@@ -20,7 +20,7 @@ pub(crate) struct World {
     pub(crate) report: Report,
 }
 
-/// A workload of the service on a host that answers. It need not be running, nor be a member.
+/// A workload of the service on a host that answers. The process may have ended, and may not be a member.
 #[derive(Clone, Debug)]
 pub(crate) struct Process {
     pub(crate) host: String,
@@ -39,9 +39,10 @@ pub(crate) type Targets = BTreeSet<(String, String)>;
 pub(crate) struct Report {
     /// The responses, by peer address.
     pub(crate) answers: BTreeMap<String, Answer>,
-    /// Why the others did not answer, by peer address.
+    /// The error for each process that did not respond, by peer address.
     pub(crate) errors: BTreeMap<String, String>,
-    /// The clusters whose quorum a journal node has confirmed. Only the leader gives the roster.
+    /// The clusters for which some journal node has confirmed a quorum. Such a cluster may still have no roster here, because only its
+    /// leader supplies the roster.
     pub(crate) quorums: BTreeSet<String>,
     pub(crate) roster: Option<Roster>,
     /// A cluster that returned its roster, but is not the cluster that this operator manages.
@@ -52,7 +53,7 @@ pub(crate) struct Report {
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub(crate) id: u64,
-    /// The peer address by which it knows itself.
+    /// The peer address that the process reports for itself.
     pub(crate) address: String,
     /// Its cluster, or `None` if it is a journal node that has neither been bootstrapped nor joined a cluster.
     pub(crate) cluster: Option<String>,
@@ -65,15 +66,14 @@ pub(crate) struct Answer {
 pub(crate) struct Roster {
     pub(crate) cluster: String,
     pub(crate) members: Vec<Member>,
-    /// The journals that have not yet applied the last membership change, with the reasons. Until they have, they may still need former
-    /// members.
+    /// The journals that have not yet applied the last membership change, with the reasons. These journals may still need former members.
     pub(crate) unfinished: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) peer: Peer,
-    /// `None` until a member of etcd has run.
+    /// The address for clients. For a member of etcd, it is `None` until the member has run.
     pub(crate) client: Option<String>,
     pub(crate) votes: bool,
     /// The health as the service reports it. [`World::health`] combines this with the host's report.
@@ -86,7 +86,7 @@ pub(crate) struct Member {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Peer {
     pub(crate) id: u64,
-    /// `None` until a member of etcd has run.
+    /// The member's name. For a member of etcd, it is `None` until the member has run.
     pub(crate) name: Option<String>,
     pub(crate) address: String,
 }
@@ -100,7 +100,7 @@ pub(crate) enum Health {
 }
 
 impl World {
-    /// Builds an observation from the hosts' answers. The service's report is left empty.
+    /// Builds an observation from the hosts' responses. The service's report is left empty.
     pub(crate) fn new(service: Service, sights: &Sights) -> World {
         let (mut hosts, mut processes) = (BTreeMap::new(), Vec::new());
         let mut has_instances = false;
@@ -160,7 +160,8 @@ impl World {
         self.processes.iter().find(|process| process.is(listed))
     }
 
-    /// The process that runs a member. If an address has moved between hosts there are two, and only one of them can listen.
+    /// Returns the process that runs a member. If an address has moved between hosts, there are two candidates, and only one of them can
+    /// listen.
     pub(crate) fn process_of(&self, member: &Member) -> Option<&Process> {
         let candidates = self
             .processes
@@ -203,7 +204,7 @@ impl World {
         }
     }
 
-    /// The best explanation why the process at `address` does not work.
+    /// Returns the best available explanation of why the process at `address` does not work.
     pub(crate) fn symptom(&self, address: &str) -> &str {
         let process = self.processes.iter().find(|process| process.address == address);
         match (
@@ -222,7 +223,7 @@ impl Report {
         !self.quorums.is_empty()
     }
 
-    /// The address and the cluster of each answer that names one.
+    /// Returns the address and the cluster of each response that names a cluster.
     pub(crate) fn clusters(&self) -> impl Iterator<Item = (&String, &String)> {
         let answers = self.answers.iter();
         answers.filter_map(|(address, answer)| Some((address, answer.cluster.as_ref()?)))
@@ -238,7 +239,7 @@ impl Process {
         listed.host.as_ref() == Some(&self.host) && self.workload.name == listed.name
     }
 
-    /// Whether it has a name or port that `listed` needs.
+    /// Whether this process is not `listed`, but has a name or port that `listed` needs.
     pub(crate) fn obstructs(&self, listed: &Listed) -> bool {
         !self.is(listed)
             && (self.has_place_of(listed) || listed.uses(&self.address) || listed.uses(&self.client))

@@ -1,4 +1,5 @@
-//! Bounds the size of the journal: the lease holder writes bases, and the nodes trim the log that a base covers.
+//! Limits the size of the journal. The lease holder writes bases (RDB snapshots of the store), and the nodes trim the log that a base
+//! covers.
 //!
 //! The size of the commits is not enough as a trigger. Lease renewals fill the log without moving the offset, and a node keeps the whole
 //! log from the first commit after the base. So even one small commit must get a new base eventually. Once a base is at the tail, the nodes
@@ -23,7 +24,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Never returns.
+/// Writes a base whenever one is due. Never returns.
 pub(crate) async fn run(writer: &Writer) {
     let mut base = None;
     loop {
@@ -46,7 +47,7 @@ fn needs_base(writer: &Writer, base: Option<&Base>) -> bool {
         .image()
         .offset
         .since(base.map(Base::at).unwrap_or_default());
-    // A base from the future counts as old too, or one wrong clock could stop compaction for years.
+    // A base with a timestamp far in the future counts as old too. Otherwise one wrong clock could stop compaction for years.
     let age = base.map(|base| Duration::from_millis(writer.env.wall().ms().abs_diff(base.captured.ms())));
     is_due(uncovered.unwrap_or(0), age)
 }
@@ -56,7 +57,7 @@ fn is_due(uncovered_bytes: u64, base_age: Option<Duration>) -> bool {
         || (uncovered_bytes > 0 && base_age.is_none_or(|age| age >= AGE_MAX))
 }
 
-/// Writes a base unless the journal already has one that is recent enough. Returns the journal's base afterwards.
+/// Writes a base unless the journal's current base is recent enough. Returns the base that the journal has afterwards.
 async fn compact(writer: &Writer) -> Result<Option<Base>, Box<dyn Error + Send + Sync>> {
     let journal = writer.client.describe(STEP_DEADLINE).await?;
     if !needs_base(writer, journal.base.as_ref()) {
@@ -91,8 +92,8 @@ async fn compact(writer: &Writer) -> Result<Option<Base>, Box<dyn Error + Send +
     Ok(Some(base))
 }
 
-/// Returns the addresses of the current members, which may have changed since the lease was taken. An endpoint at which a member responded
-/// is preferred to the address that the member advertises.
+/// Returns the addresses of the current members, which may have changed since the lease was taken. If a member has responded at an
+/// endpoint, that endpoint is used instead of the address that the member advertises.
 async fn members(client: &Client) -> Vec<String> {
     let mut addresses = BTreeMap::new();
     for (endpoint, status) in client.status().await {

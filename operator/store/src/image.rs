@@ -1,4 +1,4 @@
-//! The store's content at one offset, and its encoding in the stream and in bases. Pure.
+//! The store's content at one offset, and its encoding in the stream and in bases. This module is pure.
 
 use crate::{Change, Entries, StoreError, rdb};
 use bytes::{Bytes, BytesMut};
@@ -80,10 +80,10 @@ impl Image {
         Ok(())
     }
 
-    /// Returns a new holder's epoch, and the first changes that the holder must commit.
+    /// Returns a new lease holder's epoch, and the first changes that the holder must commit.
     ///
     /// The journal's own epoch can't be used: it starts at 1 again if the journal is lost, and sites would refuse every token from then on.
-    /// So the epoch is the time in milliseconds, or the previous epoch plus one if that is more.
+    /// So the epoch is the time in milliseconds, or the previous epoch plus one, whichever is higher.
     pub(crate) fn next_epoch(&self, now: WallTime) -> (u64, Vec<Change>) {
         let previous = self.reserved.get(EPOCH_KEY).and_then(|epoch| epoch.parse().ok());
         let epoch = now.ms().max(previous.unwrap_or(0u64).saturating_add(1));

@@ -19,8 +19,8 @@ const QUEUED_MAX: usize = 64;
 
 /// The lease, and the right to write. Dropping it stops the renewals.
 ///
-/// A lease that runs out is not lost at once. If no other operator has taken it, the next renewal makes it valid again, so it survives an
-/// election among the nodes. Check [`Lease::is_valid`] before any action that the epoch does not fence.
+/// A lease that expires is not lost at once. If no other operator has taken it, the next renewal makes it valid again, so it survives an
+/// election among the nodes. Check [`Lease::is_valid`] before any action whose receiver does not reject an outdated epoch.
 pub struct Lease {
     writer: Arc<Writer>,
     commits: mpsc::Sender<Commit>,
@@ -66,8 +66,8 @@ impl Lease {
         Ok(lease)
     }
 
-    /// Returns the holder's epoch, which is higher than that of every earlier holder. It is at least the Unix time in milliseconds at which
-    /// the lease was taken, so it rises even if the journal was deleted or recovered.
+    /// Returns the holder's epoch, which is higher than the epoch of every earlier holder. It is at least the Unix time in milliseconds at
+    /// which the lease was taken, so it rises even if the journal was deleted or recovered.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -86,8 +86,8 @@ impl Lease {
             .collect()
     }
 
-    /// Commits the changes atomically and durably. Concurrent calls are allowed. If the future is dropped, the changes are committed either
-    /// before those of any later call, or never. The call waits while the nodes have no space.
+    /// Commits the changes atomically and durably. Concurrent calls are allowed. If the future is dropped, the changes may or may not be
+    /// committed, but never after the changes of a later call. The call waits while the nodes have no space.
     ///
     /// # Errors
     /// When the lease is lost. The changes may still have been committed.
@@ -125,8 +125,8 @@ impl Lease {
     }
 }
 
-/// Becomes the journal's writer. It reads the journal before every claim, to check that it is the store's: claiming the journal of a Redis
-/// instance would fence that instance's master.
+/// Becomes the journal's writer. Before every claim it reads the journal, to check that the journal belongs to the store. Claiming the
+/// journal of a Redis instance would exclude that instance's master from writing.
 async fn claim(
     env: &Env,
     nodes: &Client,

@@ -1,7 +1,7 @@
 //! The operator's lease and its key-value state, kept in the named journal `operator`.
 //!
-//! The acting operator is that journal's writer. The writer's lease is its lease, and the epoch fences its appends, so there is no second
-//! consensus. Each commit is one Redis transaction, which `redoubt tail` and `redoubt export` read like any other:
+//! The acting operator is that journal's writer. The writer's lease serves as the operator's lease, and the journal refuses appends from an
+//! older epoch, so no second consensus is needed. Each commit is one Redis transaction, which `redoubt tail` and `redoubt export` can read:
 //!
 //! ```text
 //! MULTI  SET redoubt-store:format 1  SET redoubt-store:epoch 1798180329000  EXEC    an operator takes the lease
@@ -9,7 +9,7 @@
 //! MULTI  DEL task/7  SET event/7 {…}  EXEC                                          another
 //! ```
 //!
-//! No Redis server takes part, so the holder writes the journal's bases itself. `image` and `rdb` are pure.
+//! No Redis server takes part, so the lease holder writes the journal's bases itself. `image` and `rdb` are pure.
 
 mod lease;
 mod writer;

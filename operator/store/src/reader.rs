@@ -1,4 +1,4 @@
-//! Loads the store from the base and the stream after it, and keeps up with it.
+//! Loads the store from the base and the stream after it. Later reads fetch only the new part of the stream.
 
 use crate::image::{AUTHOR, Image, foreign};
 use crate::{Entries, StoreError, journal_name};
@@ -9,7 +9,7 @@ use redoubt_types::{Base, ClusterId, Offset};
 use std::fmt::Display;
 use std::time::Duration;
 
-/// A larger base that a Redis server wrote counts as foreign, and is not downloaded.
+/// If a Redis server wrote a base that is larger than this, the base is assumed not to belong to the store, and is not downloaded.
 const SERVER_BASE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Reads the store without the lease.
@@ -36,11 +36,11 @@ impl Reader {
         }
     }
 
-    /// Returns everything that was committed before the call, or nothing if the journal does not exist. It fetches only what is new since
-    /// the last call. Cancel-safe.
+    /// Returns all entries that were committed before the call, or no entries if the journal does not exist. It fetches only the changes
+    /// since the last call. Cancel-safe.
     ///
     /// # Errors
-    /// When no quorum answers within `deadline`, or the journal holds something else.
+    /// When no quorum answers within `deadline`, or the journal holds data that is not the store's.
     pub async fn read(&mut self, deadline: Duration) -> Result<&Entries, StoreError> {
         self.refresh(deadline).await?;
         Ok(&self.image.entries)
@@ -50,7 +50,7 @@ impl Reader {
         self.image
     }
 
-    /// Catches up, and returns a client of the journal that was read, if there is one.
+    /// Brings `image` up to date. Returns a client of the journal that was read, or `None` if the journal does not exist.
     pub(crate) async fn refresh(&mut self, deadline: Duration) -> Result<Option<Client>, StoreError> {
         let env = self.env.clone();
         let until = env.now().plus(deadline);
@@ -76,7 +76,7 @@ impl Reader {
             };
             match outcome {
                 Ok(()) => return Ok(Some(self.client.insert(client).clone())),
-                // The journal may have been trimmed or replaced meanwhile.
+                // Try again, because the journal may have been trimmed or replaced during the read.
                 Err(StoreError::Unavailable(_)) if left() > 2 * ROUND_PAUSE_MAX => {
                     env.sleep(ROUND_PAUSE_MAX).await
                 }

@@ -1,4 +1,4 @@
-//! The holder's background work: it renews the lease, appends commits in order, and compacts. All of it ends when the lease is lost.
+//! The lease holder's background work: it renews the lease, appends commits in order, and compacts. All work ends when the lease is lost.
 
 use crate::image::Image;
 use crate::{StoreError, compact};
@@ -15,12 +15,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 const RENEWALS_PER_LEASE: u32 = 4;
 /// The holder treats each lease as shorter by `1 / MARGIN_DIVISOR` of its duration, in case its clock is slower than the leader's.
 const MARGIN_DIVISOR: u32 = 10;
-/// The least time that one node gets to answer a renewal.
+/// The minimum time that one node gets to answer a renewal.
 const ATTEMPT_MIN: Duration = Duration::from_millis(500);
-/// How long the holder tries to renew a lease that has run out. It covers a few elections.
+/// How long the holder tries to renew a lease that has expired. This time covers a few elections.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// A transaction that waits for its turn. `done` is dropped if the lease is lost first.
+/// A transaction that waits to be appended. `done` is dropped if the lease is lost first.
 pub(crate) struct Commit {
     pub(crate) transaction: Bytes,
     pub(crate) done: oneshot::Sender<()>,

@@ -85,7 +85,8 @@ async fn design_1_stuck_workloads_delay_no_other_and_the_next_agent_finishes_the
 async fn design_1_a_crash_at_any_point_loses_no_action_and_doubles_no_process() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
-    // The lock is outside the workload's directory, so it also catches a process that outlives a removal.
+    // A second copy of the process fails to get the lock. The lock file is outside the workload's directory, so this also detects a process
+    // that still runs after the workload was removed.
     let script = format!("cd {scratch:?}; exec 9>lock; flock --nonblock 9 || touch doubled; exec sleep 1000");
     let etcd_flag = fake_etcd(&scratch, &script);
     let mut dice = Dice::new(setting("AGENT_SEED", 1), 0);

@@ -28,7 +28,7 @@ impl Host {
         Host::with_tls(scratch, number, &ClusterTls::default())
     }
 
-    /// `tls` is the client's certificate.
+    /// Returns a host whose client connects with the certificate `tls`.
     pub(super) fn with_tls(scratch: &Path, number: u8, tls: &ClusterTls) -> Host {
         let (name, address) = (format!("a{number}"), format!("127.0.1.{number}:7500"));
         Host {
@@ -147,7 +147,7 @@ pub(super) fn apply(name: &str, kind: &str, fields: Value) -> Action {
     Action::Apply(serde_json::from_value(json!({ "name": name, "containers": 1, kind: fields })).unwrap())
 }
 
-/// A plain server on port 6379.
+/// Returns the action that deploys a server without a journal, on port 6379.
 pub(super) fn plain(name: &str, config: &[&str]) -> Action {
     apply(
         name,

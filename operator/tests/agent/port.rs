@@ -10,7 +10,7 @@ use serde_json::json;
 use std::fs;
 use std::path::Path;
 
-/// Runs `redoubt certs`, and returns a function from the name of a certificate to its files.
+/// Runs `redoubt certs`. Returns a function that maps the name of a certificate to its files.
 async fn certificates(dir: &Path, flags: &[&str]) -> impl Fn(&str) -> ClusterTls + use<> {
     let (code, _, errors) = redoubt(&[&["certs", dir.to_str().unwrap()], flags].concat()).await;
     assert_eq!(code, 0, "{errors}");

@@ -32,7 +32,7 @@ async fn design_1_a_plain_server_is_changed_restarted_revived_and_removed() {
     assert_ne!(second.incarnation, first.incarnation);
     redis(1, &["set", "k", "lost"], "READONLY").await;
 
-    // Neither a change nor a late restart touches the process.
+    // The process keeps running after a change of the description, and after a request to restart an earlier incarnation.
     host.perform(plain("cache", &["maxmemory 77000000"])).await;
     host.perform(restart("cache", &first)).await;
     let changed = host.container("cache").await.unwrap();

@@ -1,4 +1,4 @@
-//! The systemd runner, on a Debian system that boots in namespaces.
+//! Tests the agent's systemd runner, on a Debian system that boots inside Linux namespaces.
 
 use super::harness::*;
 use super::machine::{Machine, System};
@@ -8,7 +8,7 @@ use serde_json::json;
 use std::fs;
 use std::os::fd::AsFd;
 
-/// systemd would expand these characters if the agent did not escape them.
+/// The agents' directory. systemd would expand `%n` and `${HOME}` if the agent did not escape them.
 const SCRATCH: &str = "/srv/a %n ${HOME}";
 
 #[tokio::test]
@@ -24,7 +24,7 @@ async fn design_1_each_process_is_a_unit_of_the_system_or_of_the_agents_user() {
     machine.run(&format!("mkdir -m 777 '{SCRATCH}' && useradd --uid 1500 redoubt"));
     exercise(&machine, 1, "root", "systemctl").await;
 
-    // This system lacks libpam-systemd, which sets the variable.
+    // This system lacks libpam-systemd, which normally sets `XDG_RUNTIME_DIR`.
     machine.write(
         "/usr/lib/systemd/system/user@.service.d/test.conf",
         "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n",
@@ -48,7 +48,7 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
             "[agent]\nname = 'a{number}'\nlisten = '127.0.1.{number}:7500'\ndir = '{SCRATCH}/a{number}'"
         ),
     );
-    // This returns once the agent has said that it is ready.
+    // `systemd-run` returns once the agent has reported that it is ready.
     machine.run(&format!(
         "systemd-run --unit={agent} --uid={user} -E XDG_RUNTIME_DIR=/run/user/1500 -p Type=notify -p WatchdogSec=20 \
          redoubt-agent --config=/etc/agent.toml --runner=systemd"
@@ -61,7 +61,7 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
             pid
         })
     };
-    // The processes wait for this journal, which does not exist.
+    // No journal node listens at this endpoint, so the processes keep waiting for their journal.
     let cell = |line: &str| {
         apply(
             "orders",

@@ -1,4 +1,4 @@
-//! Measures, from the client's host, when the virtual IPs answer from the serving host and from no other.
+//! Measures, from the client's host, how long it takes until the virtual IPs answer from the serving host only.
 //!
 //! The client's neighbour cache has Linux's default settings, and is never flushed.
 
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
 const PROBE_PAUSE: Duration = Duration::from_millis(100);
-/// The delay that the report compares with.
+/// The target delay. The report counts the delays that exceed it.
 const GOAL: Duration = Duration::from_secs(3);
 
 pub(super) struct Answer {
@@ -52,7 +52,7 @@ pub(super) async fn answers(reachable: &[Host]) -> Answer {
     panic!("the address does not answer from the serving host: {failure}");
 }
 
-/// Checks that both addresses accept a write, that the client sends their packets to the serving host, and that no other `reachable` host
+/// Checks three things: both addresses accept a write, the client sends their packets to the serving host, and no other `reachable` host
 /// has them. A write alone would prove little, because a standby forwards its clients.
 pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> {
     for ip in VIRTUAL_IPS {

@@ -1,4 +1,4 @@
-//! Checks the declared state by asking the kernel, the cells and the journal, and only then the operator.
+//! Checks that the lab has reached the declared state. It asks the kernel, the cells and the journal first, and the operator last.
 
 use super::address;
 use super::fault::CELL_PROCESSES;
@@ -18,7 +18,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 pub(super) struct Roles {
     pub(super) cells: Vec<Host>,
     pub(super) master: Host,
-    /// The operator that holds the lease.
+    /// The host of the operator that holds the lease.
     pub(super) operator: Host,
 }
 
@@ -53,7 +53,7 @@ async fn check(lab: &Lab) -> Result<Roles, Box<dyn Error>> {
     })
 }
 
-/// Two cells are in the east and one is in the west, and none of their processes is missing or frozen.
+/// Checks that two cells are in the east and one is in the west, and that all their processes run and are not frozen. Returns their hosts.
 fn check_processes(lab: &Lab) -> Result<Vec<Host>, String> {
     let mut cells = HOSTS.to_vec();
     cells.retain(|&host| lab.workload_dir(host, INSTANCE).exists());
@@ -70,7 +70,7 @@ fn check_processes(lab: &Lab) -> Result<Vec<Host>, String> {
     Ok(cells)
 }
 
-/// Every node votes in the journal, and a writer holds the lease. Returns the writer.
+/// Checks that every node votes in the journal, and that a writer holds the lease. Returns the writer's host.
 async fn check_journal(name: &str) -> Result<Host, Box<dyn Error>> {
     let endpoints = NODES.map(|(_, host)| host.at(7100)).join(",");
     let line = format!("status --endpoints {endpoints} --journal {name} --output json");
@@ -86,7 +86,7 @@ async fn check_journal(name: &str) -> Result<Host, Box<dyn Error>> {
     Ok(Host::named(status["writer"]["name"].as_str().unwrap()))
 }
 
-/// Asks a route of a proxy's metrics port, which must answer 200.
+/// Requests `route` from a proxy's metrics port and returns the JSON body. Any status other than 200 is an error.
 pub(super) async fn health(host: Host, route: &str) -> Result<Value, Box<dyn Error>> {
     let mut stream = host.tcp(&host.at(PORT + 3)).await?;
     stream

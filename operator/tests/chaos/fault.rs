@@ -19,25 +19,25 @@ pub(super) enum Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Kill(Host, Part),
-    /// The process stops for a while.
+    /// The process is frozen until the end of the fault.
     Pause(Host, Part),
-    /// The process stops for good, so the operator has to restart it.
+    /// The process is frozen permanently, so the operator has to restart it.
     Hang(Host, Part),
     PowerOff(Host),
-    /// The host loses its carrier.
+    /// The host's cable is pulled, so its interface loses the carrier.
     Unplug(Host),
     /// The host keeps its carrier, and its packets are lost.
     Silence(Host),
-    /// All processes stop. The kernel still answers.
+    /// All processes of the host are frozen. Its kernel still answers.
     Freeze(Host),
-    /// The host is frozen and silent.
+    /// Combines `Freeze` and `Silence`.
     Suspend(Host),
     CutLink,
 }
 
 use Fault::{CutLink, Freeze, Hang, Kill, Pause, PowerOff, Silence, Suspend, Unplug};
 
-/// One fault, or two in about half of the rounds.
+/// Returns one fault, or two faults in about half of the rounds.
 pub(super) fn choose(dice: &mut Dice, roles: &Roles) -> Vec<Fault> {
     let (first, second) = (Fault::random(dice, roles), Fault::random(dice, roles));
     // A hung replay is never combined with a second fault. That fault could make its cell the master, and the operator never restarts a

@@ -1,4 +1,4 @@
-//! One client for each virtual IP. It appends numbers to a list, and remembers which ones were acknowledged.
+//! Runs one client for each virtual IP. Each client appends numbers to a list, and remembers which numbers were acknowledged.
 
 use super::address::connect;
 use super::world::{PORT, VIRTUAL_IPS};
@@ -42,8 +42,8 @@ impl Load {
         }
     }
 
-    /// Asserts that the first reply through each address has every acknowledged number once and in order, and that each cell's server
-    /// eventually holds the same list.
+    /// Reads the list through each address. Asserts that the first reply has every acknowledged number once and in order, and that each
+    /// cell's server eventually holds the same list.
     pub(super) async fn assert_kept(&self, cells: &[Host]) {
         for (ip, acknowledged) in &self.0 {
             let acknowledged = acknowledged.borrow().clone();

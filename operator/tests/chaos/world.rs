@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 pub(super) const INSTANCE: &str = "orders";
 pub(super) const PORT: u16 = 6379;
 pub(super) const VIRTUAL_IPS: [&str; 2] = ["10.77.0.100", "fd77::100"];
-/// The east has the quorum when the link is cut.
+/// The journal nodes. Two of them are in the east, so the east keeps the quorum when the link between the data centres is cut.
 pub(super) const NODES: [(&str, Host); 3] = [("journal-1", A1), ("journal-2", A3), ("journal-3", B2)];
-/// Each operator has its host's name.
+/// The hosts that run an operator. Each operator is named after its host.
 pub(super) const OPERATORS: [Host; 2] = [A2, B3];
 
 /// The leases have their default lengths. The other waits are shortened to keep a round short.
@@ -85,7 +85,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// No agent or operator has ended by itself.
+    /// Asserts that no agent or operator has exited by itself.
     pub(super) fn assert_running(&self) {
         for (service, process) in &self.services {
             assert!(process.is_running(), "{service:?} has ended");

@@ -1,4 +1,5 @@
-//! Alarms take the routes of their weight, and never hold up a command.
+//! Tests that alarms never delay a command, and that a command's weight (its importance) selects the routes of its alarm. The two routes
+//! are a webhook and an alarm command.
 
 use super::fake_host::{Behaviour, FakeHost};
 use super::{finishes, metric, patient, start, until};
@@ -11,7 +12,7 @@ use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-/// Flags with both routes. The command appends each alarm to a file.
+/// Returns flags that enable both routes. The alarm command appends each alarm to a file.
 fn routes(dir: &Path, url: &str) -> ExecutorFlags {
     let (webhook, pager) = (dir.join("webhook"), dir.join("pager"));
     fs::write(&webhook, format!("{url}\n")).unwrap();
@@ -24,7 +25,7 @@ fn routes(dir: &Path, url: &str) -> ExecutorFlags {
     }
 }
 
-/// Waits for the command's only alarm.
+/// Waits until the alarm command has received an alarm, and returns it. There must be exactly one alarm.
 async fn paged(dir: &Path) -> Value {
     let text = || fs::read_to_string(dir.join("pager.out")).unwrap_or_default();
     until("the alarm command", || text().ends_with('\n')).await;

@@ -1,4 +1,4 @@
-//! Hosts on loopback that misbehave, and a client for them. A healthy one answers `ping` with `pong`.
+//! Fake hosts on loopback, and a client for them. A healthy host answers `ping` with `pong`, and the others misbehave.
 
 use redoubt_env::{Env, Task};
 use redoubt_executor::{Command, Executor, Failure, Pool, Weight};
@@ -26,7 +26,7 @@ pub(super) struct FakeHost {
     _serving: Task<()>,
 }
 
-/// More hung hosts than the executor has slots, and then one host with each other fault.
+/// Starts more hung hosts than the executor has slots, and then one host for each other fault.
 pub(super) fn bad_hosts() -> Vec<FakeHost> {
     let others = [Behaviour::Refuses, Behaviour::Slow, Behaviour::Garbage];
     [Behaviour::Hangs; 100]
@@ -72,7 +72,7 @@ impl FakeHost {
         Command::new(weight, self.address.to_string(), "ping")
     }
 
-    /// Pings the host as the operator polls a site.
+    /// Pings the host in the same way as the operator polls a site: with low weight and a single try.
     pub(super) async fn poll(&self, executor: &Executor, pool: &Pool<TcpStream>) -> Result<(), Failure> {
         executor
             .run_pooled(self.command(Weight::Low).once(), pool, |idle| self.ping(idle))

@@ -1,4 +1,4 @@
-//! Bad hosts delay no healthy host, and connections stay within their limits.
+//! Tests that bad hosts delay no healthy host, and that connections stay within their limits.
 
 use super::fake_host::{Behaviour, FakeHost, bad_hosts};
 use super::{finishes, metric, patient, start, until};
@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 async fn design_4_bad_hosts_stall_a_naive_executor_but_not_this_one() {
     let (bad, healthy) = (bad_hosts(), FakeHost::start(Behaviour::Healthy));
 
-    // The naive executor has as many slots, one queue and a fixed timeout.
+    // The naive executor has as many slots as the real executor, but only one queue and a fixed timeout.
     let flags = ExecutorFlags::default();
     let slots = Semaphore::new(flags.command_slots.into());
     let began = Instant::now();
@@ -92,7 +92,7 @@ async fn design_4_each_weight_has_its_own_limited_pool() {
     critical().await.unwrap();
     assert_eq!(host.accepted(), 9);
 
-    // A failed poll closes the idle connections of all weights, so the next failover does not try a dead one.
+    // A failed poll closes the idle connections of all weights, so the next failover does not try a dead connection.
     let broken = |_| async { Err::<((), _), _>(Failure::Transient("reset".into())) };
     executor
         .run_pooled(host.command(Weight::Low).once(), &pool, broken)

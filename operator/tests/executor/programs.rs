@@ -1,4 +1,4 @@
-//! Local programs.
+//! Tests how the executor runs local programs.
 
 use super::{patient, start, until};
 use redoubt_executor::{Command, Failure, Weight};

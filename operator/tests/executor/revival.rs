@@ -1,4 +1,4 @@
-//! The real operator looks after a healthy host beside many bad ones.
+//! Tests that the real operator restarts a dead server on a healthy host while many other hosts misbehave.
 
 use super::fake_host::{Behaviour, FakeHost, bad_hosts};
 use super::until;
@@ -15,7 +15,7 @@ async fn design_4_the_operator_revives_a_server_beside_bad_hosts() {
     // The agent must not restart the server by itself, even if the operator is slow.
     lab.start_agent(A1, &["--restart-after=1h"]).await;
     lab.write_members(&[("journal-1", A1)]);
-    // Each phase has its own instance, so no back-off after repeated deaths adds to a delay.
+    // Each phase has its own instance. Killing one instance repeatedly would cause a back-off, which would add to the measured delay.
     let mut declaration = clusters(&[A1]) + "[rules.east]\nmaster = \"east\"\nreplicas = []\n";
     for n in 0..PHASES.len() {
         declaration +=
@@ -66,7 +66,7 @@ async fn kill_and_await_revival(lab: &Lab, phase: usize) {
     server().unwrap().kill().await;
     until("a new server", || server().is_some()).await;
     println!("from kill to revival, {}: {:.1?}", PHASES[phase], began.elapsed());
-    // The event shows that the operator acted, and not the agent by itself.
+    // The event proves that the operator revived the server, and that the agent did not do it by itself.
     eventually("the revival's event", PATIENCE, || async {
         let events = lab.events().await;
         let is_found = events.iter().any(|event| {

@@ -1,4 +1,4 @@
-//! A command is tried again with longer timeouts, up to its limits.
+//! Tests that the executor retries a command with longer timeouts, until the command reaches its limits.
 
 use super::{finishes, metric, patient, start};
 use redoubt_executor::{Command, ExecutorFlags, Failure, Weight};
@@ -12,7 +12,7 @@ fn command(weight: Weight) -> Command {
 #[tokio::test]
 async fn design_4_rows_of_tries() {
     let (reset, refused) = (Failure::Transient("reset".into()), Failure::Refused("no".into()));
-    // The command, how its first three tries fail, and the expected tries and result.
+    // Each row has the command, the failure of its first three tries, the expected number of tries, and the expected result.
     let rows = [
         (command(Weight::Low).once(), &reset, 1, Err(&reset)),
         (command(Weight::Low), &reset, 3, Err(&reset)),
@@ -42,7 +42,7 @@ async fn design_4_a_hung_command_gets_longer_timeouts() {
         command_timeout: Duration::from_millis(100),
         ..patient()
     });
-    // Load alone can only double a timeout.
+    // Load on the machine can at most double the first timeout of 100 ms. A longer timeout therefore proves that the retries increased it.
     let third_timeout = Duration::from_millis(225);
     for (command, runs) in [(command(Weight::Low), 1), (command(Weight::Low).once(), 3)] {
         let mut last_start = Instant::now();

@@ -4,7 +4,7 @@ use super::{each, text, until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// An object, or the HTTP status and a message. The status is 0 without an answer.
+/// The requested object, or an HTTP status with a message. The status is 0 if the server did not respond.
 pub(super) type Answer<T = Value> = Result<T, (u16, String)>;
 
 #[derive(Clone)]

@@ -1,7 +1,7 @@
-//! One cluster: etcd, the API server, the controller manager and the kubelet.
+//! One Kubernetes cluster: etcd, the API server, the controller manager and the kubelet.
 //!
-//! Cluster N has its control plane at 10.78.N.1, and its Pods at the following addresses. The operator and kubectl reach the API server
-//! through a gate, which is a relay that a test can close. All other clients connect directly.
+//! Cluster N has its control plane at 10.78.N.1, and its Pods at 10.78.N.2 and above. The operator and kubectl reach the API server through
+//! a gate, which is a TCP relay that a test can close. All other clients connect directly.
 
 use super::client::Client;
 use super::kubelet::{Kubelet, Node};
@@ -26,7 +26,7 @@ pub(super) struct Cluster {
     pub(super) dir: PathBuf,
     name: &'static str,
     ip: String,
-    /// etcd, and then the rest of the control plane.
+    /// The processes of the control plane. The first is etcd.
     processes: Vec<Child>,
     gate: Option<Relay>,
 }
@@ -64,7 +64,7 @@ impl Cluster {
             gate: None,
         };
         cluster.write_kubeconfig("kubeconfig", ADMIN_TOKEN);
-        // Its data is in memory, so that a busy disk can't stall it.
+        // etcd keeps its data in memory, so that a busy disk can't stall it.
         cluster.run("etcd", &format!(
             "--data-dir=/run/etcd-{name} --listen-client-urls=http://{ip}:2379 --advertise-client-urls=http://{ip}:2379
              --listen-peer-urls=http://{ip}:2380 --initial-advertise-peer-urls=http://{ip}:2380

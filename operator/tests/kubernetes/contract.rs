@@ -1,4 +1,5 @@
-//! `KubernetesSite` keeps the contract of a site, under the manifest's service account. The test acts as the operator.
+//! Tests that `KubernetesSite` keeps the contract of a site, with only the rights of the manifest's service account. The test acts as the
+//! operator.
 
 use super::cluster::Cluster;
 use super::{enter, shell, text, until};
@@ -57,7 +58,7 @@ async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
     let controller = control(&test.site);
     test.a_change_waits_for_one_restart().await;
     controller.abort();
-    // A StatefulSet's storage can't change, and that must not block other changes.
+    // Kubernetes does not allow a change of a StatefulSet's storage. Asking for a new size must not block other changes.
     test.site = site(&test.cluster, "east", "2Gi");
     let controller = control(&test.site);
     test.only_a_lower_count_deletes_data().await;
@@ -333,7 +334,7 @@ impl Test {
         self.perform(51, remove("cache")).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
 
-        // Imitate a delayed Apply that creates its placeholder. That is the only request of an Apply that has no precondition.
+        // Imitate a delayed Apply that creates its placeholder, an empty resource. All other requests of an Apply have a precondition.
         let placeholder = json!({ "apiVersion": "redoubt.io/v1", "kind": "RedoubtWorkload", "metadata": { "name": "cache" } });
         admin.post("redoubtworkloads", placeholder).await.unwrap();
         assert_refused(self.perform(50, apply("cache", 1, 6379)).await, "outdated");
@@ -355,7 +356,7 @@ impl Test {
             .await
     }
 
-    /// Returns the first observation that succeeds. Each has one try, which may time out on an overloaded machine.
+    /// Returns the first observation that succeeds. Each observation has one try, which may time out on an overloaded machine.
     async fn observe(&self) -> Vec<Deployed> {
         eventually("an observation", PATIENCE, || self.site.observe()).await
     }
@@ -364,7 +365,7 @@ impl Test {
         self.observe().await.remove(0).containers
     }
 
-    /// Waits until the first container answers, in another incarnation than `former`.
+    /// Waits until the first container answers commands and has an incarnation other than `former`.
     async fn running(&self, former: &str) -> Container {
         let look = async || {
             let first = self.containers().await.remove(0);

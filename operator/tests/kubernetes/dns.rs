@@ -1,5 +1,5 @@
-//! The name server of all Pods. It answers as the worst cache would: a Pod's name keeps its former address for the whole lifetime of an
-//! answer. The headless Services are single-stack, so it knows only IPv4 addresses.
+//! The name server of all Pods. It behaves like the worst possible cache: after a Pod's address changes, it returns the old address for the
+//! whole cache time. It knows only IPv4 addresses, because the headless Services are single-stack.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 pub(super) const ADDRESS: &str = "10.78.0.1";
-/// The lifetime of an answer, until a test sets another. CoreDNS has 30 s.
+/// The cache time, until a test sets another value. CoreDNS caches for 30 s.
 pub(super) const SHORT_CACHE: Duration = Duration::from_secs(2);
 const HEADER_BYTES: usize = 12;
 const TYPE_A: [u8; 2] = [0, 1];
@@ -61,7 +61,7 @@ fn look_up(name: &str) -> Option<Ipv4Addr> {
     newest.map(|(_, ip)| *ip)
 }
 
-/// RFC 1035, section 4.1.
+/// Builds the response to a query, in the format of RFC 1035, section 4.1.
 fn answer(query: &[u8]) -> Vec<u8> {
     let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
     while query[at] != 0 {
@@ -86,7 +86,7 @@ fn answer(query: &[u8]) -> Vec<u8> {
         0,
     ]);
     if let Some(ip) = record {
-        // The question's name, type A, class IN, no lifetime, and four bytes.
+        // The record has a pointer to the question's name, type A, class IN, a TTL of 0, and a data length of four bytes.
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
         answer.extend(ip.octets());
     }

@@ -1,4 +1,5 @@
-//! A small kubelet, which is also the scheduler. It runs every Pod on one node, reports it, and can kill, hang or lose it.
+//! A small kubelet, which is also the scheduler. It runs all Pods on one node and reports their status. A test can make it kill a Pod,
+//! freeze a Pod, or simulate a power cut.
 
 use super::client::{Answer, Client};
 use super::pod::Pod;
@@ -83,7 +84,8 @@ impl Pods {
         self.by_uid
             .retain(|uid, _| each(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
         for object in each(&list["items"]) {
-            // The next round tries again. Objects come and go, so a missing or changed object is not worth logging.
+            // After an error, the next round tries again. Objects are often deleted or changed meanwhile, so such errors are not worth
+            // logging.
             if let Err((code, message)) = self.sync_pod(object).await
                 && ![0, 404, 409].contains(&code)
             {

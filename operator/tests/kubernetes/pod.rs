@@ -1,5 +1,5 @@
-//! A running Pod. It has its own network namespace. Each container has its own root, with the Pod's user and its own mounts. This
-//! machine's /usr and Redoubt's programs stand in for every image, except that the tag `missing` can't be pulled.
+//! A running Pod, with its own network namespace. Each container has its own root directory and mounts, and runs as the Pod's user. Every
+//! image is replaced by this machine's /usr and Redoubt's programs. Only an image with the tag `missing` fails to be pulled.
 //!
 //! The Pod has an IPv4 and an IPv6 address. Its hosts file lists both under its own name, and it finds all other names by DNS.
 
@@ -21,7 +21,7 @@ use tokio::process::{Child, Command};
 
 /// The grace period for termination. It is shorter than any Pod asks for, so that a test need not wait long for a hung Pod.
 const GRACE: Duration = Duration::from_secs(3);
-/// Builds a root in the current directory.
+/// A script that builds a container's root file system in the current directory.
 const IMAGE: &str = r#"
 mkdir -p usr dev proc etc programs var/lib/redoubt
 echo 'hosts: files dns' > etc/nsswitch.conf; echo 'multi on' > etc/host.conf
@@ -45,12 +45,12 @@ pub(super) struct Pod {
 
 struct Container {
     spec: Value,
-    /// Mounts everything, and runs its arguments in the container.
+    /// A shell script that mounts the container's file systems, and then runs its arguments in the container.
     script: String,
     variables: BTreeMap<String, String>,
     log: PathBuf,
     child: Option<Child>,
-    /// Readiness and liveness, while it runs.
+    /// The readiness probe and the liveness probe of the running container.
     probes: Option<[Probe; 2]>,
     restarts: u32,
     has_sigterm: bool,
@@ -182,7 +182,7 @@ impl Pod {
 }
 
 impl Drop for Pod {
-    /// Takes the Pod off the network. Connections to the address of a deleted Pod time out, and are not refused.
+    /// Takes the Pod off the network, so that connections to its address time out instead of being refused.
     fn drop(&mut self) {
         self.lose();
     }

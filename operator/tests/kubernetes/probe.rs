@@ -39,7 +39,7 @@ impl Probe {
 }
 
 async fn keep_probing(address: String, probe: Value, verdict: watch::Sender<bool>) {
-    // The API server fills in all defaults but the delay.
+    // The API server fills in a default for every field except the initial delay.
     let number = |key: &str| probe[key].as_u64().unwrap_or(0);
     let seconds = |key| Duration::from_secs(number(key));
     let mut ticks = interval_at(

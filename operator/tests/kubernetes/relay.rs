@@ -1,4 +1,4 @@
-//! TCP relays: the gate in front of an API server, and a stand-in for kube-proxy.
+//! TCP relays. One kind is the gate in front of an API server, which a test can close. The other kind replaces kube-proxy.
 
 use super::client::Client;
 use std::io;
@@ -9,9 +9,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-/// A Service's client gives up a silent connection after this long.
+/// The timeout for a silent connection through a Service.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Delays each request to a Service, so that clients leave the cores to the clusters.
+/// The delay of each request to a Service. It slows the clients down, so that the clusters get enough CPU time.
 const LATENCY: Duration = Duration::from_millis(20);
 
 pub(super) struct Relay {
@@ -32,7 +32,7 @@ impl Relay {
         .await
     }
 
-    /// A port on loopback that leads to each ready endpoint of a Service in turn.
+    /// Opens a port on loopback that forwards connections to the ready endpoints of a Service, in round-robin order.
     pub(super) async fn to_service(api: &Client, service: &'static str) -> Relay {
         let (api, turns) = (api.clone(), AtomicUsize::new(0));
         let relay = move |near| serve(near, api.clone(), service, turns.fetch_add(1, Ordering::Relaxed));

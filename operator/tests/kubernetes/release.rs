@@ -1,4 +1,4 @@
-//! A release of the chart, with Secrets whose keys are named as cert-manager names them.
+//! A release of the Helm chart. The keys in its Secrets have the names that cert-manager uses.
 
 use super::cluster::Cluster;
 use super::{command, dns, each, shell, text, until};

@@ -1,4 +1,4 @@
-//! `helm upgrade` repairs a release that has no quorum, and never creates a second cluster.
+//! Tests that `helm upgrade` repairs a release that has no quorum, and that it never creates a second cluster.
 
 use super::release::Release;
 use super::{enter, shell, text, until};
@@ -46,7 +46,7 @@ async fn an_upgrade_repairs_nodes_without_a_quorum_and_never_bootstraps_twice() 
     assert_eq!(release.redoubt("bootstrap").await.unwrap(), cluster);
     assert_eq!(release.finished_job().await, first_job);
 
-    // All nodes lose their volumes. The next image gives a new Job.
+    // All nodes lose their volumes. Changing the image tag then starts a new Job.
     kubectl("delete statefulset redoubt-journal --cascade=foreground").await;
     kubectl("delete pvc data-redoubt-journal-0 data-redoubt-journal-1 data-redoubt-journal-2").await;
     helm("--set image.tag=next").await;

@@ -1,4 +1,4 @@
-//! Replaces all journal nodes and cells while clients write. The chart runs the nodes and two cells, and the operator two more cells.
+//! Replaces all journal nodes and cells while clients write. The Helm chart runs the nodes and two cells. The operator runs two more cells.
 
 use super::relay::Relay;
 use super::release::Release;
@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
 
-/// The Services of the chart's cells and of the operator's.
+/// The Service of the chart's cells, and the Service of the operator's cells.
 const SERVICES: [&str; 2] = ["redoubt", "orders"];
-/// A server takes 0.1 s for each key of a base, and 18 s for all.
+/// The number of keys. With `SLOW_LOAD`, a server takes 0.1 s to load each key of a base, and 18 s for all keys.
 const KEYS: usize = 180;
 const SLOW_LOAD: [(&str, &str); 2] = [
     ("key-load-delay", "100000"),
@@ -43,7 +43,7 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
         let relay = Relay::to_service(admin, service).await;
         let mut fill = redis::cmd("MSET");
         for key in 0..KEYS {
-            // Numbers compress badly, so the loading server answers between the keys.
+            // Numbers compress badly, so each value stays large. A loading server then handles requests between the keys.
             fill.arg(key)
                 .arg(String::from_iter((0..500).map(|n| (n * 7919 + key).to_string())));
         }

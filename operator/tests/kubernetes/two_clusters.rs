@@ -1,6 +1,6 @@
-//! Follows docs/kubernetes.md with kubectl and helm, and then breaks things while clients write.
+//! Runs the kubectl and helm commands of docs/kubernetes.md, and then causes faults while clients write.
 //!
-//! The journal nodes, the instances and the operator all run as Pods. The operator has only the rights of its manifest.
+//! The journal nodes, the instances and the operator all run as Pods. The operator has only the rights that its manifest grants.
 
 use super::cluster::Cluster;
 use super::relay::Relay;
@@ -150,7 +150,7 @@ impl Test {
             .unwrap();
         assert_eq!(count, 3);
 
-        // Kubernetes does this once a node is declared out of service.
+        // Delete the Pods by force, as Kubernetes does once a node is declared out of service.
         for pod in pods {
             self.east
                 .admin
@@ -399,7 +399,7 @@ async fn uid(cluster: &Cluster, pod: &str) -> Value {
     cluster.admin.get(&format!("pods/{pod}")).await.unwrap()["metadata"]["uid"].take()
 }
 
-/// The text of all fenced blocks in a language.
+/// Returns the text of all Markdown code blocks that are marked with `language`.
 fn blocks(markdown: &str, language: &str) -> String {
     let fenced = markdown.split("```").skip(1).step_by(2);
     fenced

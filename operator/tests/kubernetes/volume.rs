@@ -1,4 +1,4 @@
-//! A Pod's volumes, as directories.
+//! Provides a Pod's volumes as directories.
 
 use super::client::Answer;
 use super::kubelet::Node;

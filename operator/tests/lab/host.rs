@@ -1,4 +1,4 @@
-//! A host of the lab: its addresses, its connections and its faults.
+//! A host of the lab. A test can connect from it, read its addresses and cause faults on it.
 
 use super::{PATIENCE, output_of, script};
 use redis::aio::MultiplexedConnection;
@@ -51,7 +51,7 @@ impl Host {
         format!("02:77:00:00:00:{:02}", self.number)
     }
 
-    /// `IPV4:PORT`.
+    /// Returns the host's IPv4 address with `port`, as `IP:PORT`.
     pub(crate) fn at(self, port: u16) -> String {
         format!("{}:{port}", self.ip())
     }
@@ -79,7 +79,7 @@ impl Host {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     }
 
-    /// Does `work` in this host's network. A socket that it opens stays there.
+    /// Runs `work` in this host's network. A socket that `work` opens stays in that network.
     pub(crate) fn inside<T: Send>(self, work: impl FnOnce() -> T + Send) -> T {
         thread::scope(|scope| {
             let worker = scope.spawn(|| {
@@ -110,7 +110,7 @@ impl Host {
         Ok(connection)
     }
 
-    /// The addresses of its interface other than its own, as `IP/PREFIX`.
+    /// Returns the addresses on the host's interface as `IP/PREFIX`, without the host's two fixed addresses.
     pub(crate) fn virtual_ips(self) -> Vec<String> {
         let own = [format!("{}/24", self.ip()), format!("{}/64", self.ipv6())];
         let listing = self.run_ip("-oneline address show dev eth0 scope global");
@@ -120,13 +120,13 @@ impl Host {
         addresses.filter(|address| !own.contains(address)).collect()
     }
 
-    /// The host that this host's neighbour cache names for `ip`.
+    /// Looks up `ip` in this host's neighbour cache, and returns the host that has the cached MAC address.
     pub(crate) fn neighbour(self, ip: &str) -> Option<Host> {
         let entry = self.run_ip(&format!("neighbour show {ip}"));
         HOSTS.into_iter().find(|host| entry.contains(&host.mac()))
     }
 
-    /// Pulls its cable: its interface loses the carrier.
+    /// Simulates a pulled cable: the host's interface loses the carrier.
     pub(crate) fn cut_off(self) {
         script(&["cut", self.name]);
     }
@@ -141,7 +141,7 @@ impl Host {
         script(&["heal", self.name]);
     }
 
-    /// Stops all its processes. Its kernel still answers; add `silence` for a suspended host.
+    /// Freezes all processes of the host. Its kernel still answers. To simulate a suspended host, also call `silence`.
     pub(crate) fn freeze(self) {
         self.signal_all(Signal::STOP);
     }

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-/// Each `plan` starts a program, so a test must not ask for it in a tight loop.
+/// The pause between two plans. Each `plan` starts a program, so a test must not call it in a tight loop.
 const PLAN_PAUSE: Duration = Duration::from_millis(250);
 
-/// The output of `plan`.
+/// The output of `redoubt-operator plan`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Plan {
     pub(crate) settled: bool,
@@ -27,7 +27,7 @@ impl Plan {
     }
 }
 
-/// A line of `events`.
+/// One line of the output of `redoubt-operator events`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) struct Event {
     pub(crate) task: u64,
@@ -40,7 +40,7 @@ pub(crate) struct Event {
     pub(crate) outcome: String,
 }
 
-/// The tables of a declaration that put these hosts into the clusters `east` and `west`.
+/// Returns the TOML tables that put `hosts` into the clusters `east` and `west` of a declaration.
 pub(crate) fn clusters(hosts: &[Host]) -> String {
     let mut text = String::new();
     for (cluster, members) in [("east", EAST), ("west", WEST)] {
@@ -75,8 +75,8 @@ impl Lab {
         self.dir.join("bases")
     }
 
-    /// Starts an operator with further flags, which `plan` and `events` then use too. It is given `members.toml` and
-    /// `etcd-members.toml` if they have been written.
+    /// Starts an operator with extra flags. Later calls of `plan` and `events` use the same flags. The operator also gets `members.toml`
+    /// and `etcd-members.toml`, if the test has written them.
     pub(crate) fn start_operator(&self, name: &str, host: Host, flags: &[&str]) -> Process {
         *self.operator_flags.lock().unwrap() = flags.iter().map(|&flag| flag.to_owned()).collect();
         let mut command = host.command(binary("redoubt-operator"));
@@ -136,7 +136,7 @@ impl Lab {
         self.plan_until("a settled plan", |plan| plan.settled).await
     }
 
-    /// The events, as soon as the journal answers.
+    /// Returns the operator's events. It retries until the journal answers.
     pub(crate) async fn events(&self) -> Vec<Event> {
         let ask = || self.ask_operator(&["events", "--output", "json"]);
         let lines = eventually("a list of events", PATIENCE, ask).await;

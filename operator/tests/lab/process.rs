@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// Does what `ExecStopPost` does in the agent's unit. `$0` is the file for the agent's process ID.
+/// A script that runs the agent and then `release-addresses`, like `ExecStopPost` in the agent's unit. It writes the agent's pid to `$0`.
 const SUPERVISOR: &str = r#""$@" & echo $! >"$0"; wait; exec "$@" release-addresses"#;
 
 /// A process in the lab. Dropping the handle leaves it running.
@@ -116,7 +116,7 @@ impl Process {
         fs::read_to_string(format!("/proc/{}/status", self.pid.as_raw_nonzero()))
     }
 
-    /// Does nothing if the process has ended.
+    /// Sends a signal, unless the process has ended.
     pub(crate) fn signal(&self, signal: Signal) {
         let _ = kill_process(self.pid, signal);
     }

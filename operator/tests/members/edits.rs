@@ -1,4 +1,5 @@
-//! Random edits of the file under writes, each with a crash at a random step. `MEMBER_EDITS` and `MEMBER_SEED` choose the run.
+//! Edits the members file at random while a client writes. After each edit, something crashes at a random step of the change.
+//! `MEMBER_EDITS` sets the number of edits, and `MEMBER_SEED` selects them.
 
 use super::service::{self, Voter, Writer};
 use super::{file_name, is_settled, quorum, watch};
@@ -44,7 +45,7 @@ enum Crash {
     Operator,
     Agent,
     Member,
-    /// All three at once.
+    /// The operator, the agent and the member crash together.
     All,
     /// The operator dies, and the edit is undone.
     Undo,
@@ -184,7 +185,8 @@ impl Run {
         }
         self.crash(crash, &victim).await;
         if crash == Crash::Undo {
-            // The members may match the old file while the dead operator's last request is still being committed.
+            // The members may match the old file while the dead operator's last request is still being committed, so wait for a later
+            // write.
             another_write(acknowledged).await;
         }
         self.settle(crash == Crash::Undo).await;
@@ -196,7 +198,7 @@ impl Run {
         );
     }
 
-    /// Keeps the file at three to five members. Returns the entry that it has changed.
+    /// Makes a random edit that leaves three to five members in the file. Returns the edit and the changed entry.
     fn edit(&mut self, round: u64) -> (Edit, Entry) {
         let mut edits = vec![Edit::Swap, Edit::Move, Edit::Rename, Edit::Port, Edit::Setting];
         edits.extend(match self.entries.len() {
@@ -278,8 +280,8 @@ impl Run {
 
     /// Waits until nothing is left to do, and compares the service's own list of voters with the file.
     ///
-    /// After an undone edit, the dead operator's last request can take effect between the wait and the comparison. There is only one such
-    /// request, so the members must match once the new operator has reversed it.
+    /// After an undone edit, the dead operator's last request can take effect between the wait and the comparison. In that case, this waits
+    /// and compares once more. There is only one such request, so the members must match once the new operator has reversed it.
     async fn settle(&mut self, is_undone: bool) {
         let mut listed: Vec<_> = self
             .entries

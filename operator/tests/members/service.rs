@@ -1,4 +1,4 @@
-//! A client of either service that shares no code with the operator: it lists the voters, writes numbers, and reads them back.
+//! A client for the journal and for etcd that shares no code with the operator. It lists the voters, writes numbers, and reads them back.
 
 use crate::lab::PATIENCE;
 use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
@@ -21,7 +21,7 @@ pub(super) struct Voter {
     pub(super) id: String,
 }
 
-/// The members by name, once all of them vote.
+/// Waits until all members are voters, and returns them sorted by name.
 pub(super) async fn voters(service: Service, endpoints: &[String]) -> Vec<Voter> {
     let list = || async {
         let members = match service {
@@ -55,7 +55,7 @@ async fn journal_voters(endpoints: &[String]) -> Option<Vec<Voter>> {
 }
 
 async fn etcd_voters(endpoint: &str) -> Option<Vec<Voter>> {
-    // etcd lists members from local state, which a read brings up to date.
+    // etcd lists the members from its local state. A read of any key first brings that state up to date.
     etcd(endpoint, "kv/range", json!({"key": "AA=="})).await.ok()?;
     let list = etcd(endpoint, "cluster/member/list", json!({})).await.ok()?;
     let voters = list["members"].as_array()?.iter().map(|member| {
@@ -76,7 +76,7 @@ pub(super) enum Writer {
 }
 
 impl Writer {
-    /// Creates a writer. `voters` are the current endpoints, and `endpoints` are all that the test may ever use.
+    /// Creates a writer. `voters` are the current endpoints, and `endpoints` are all endpoints that the test may ever use.
     pub(super) async fn new(service: Service, voters: &[String], endpoints: Vec<String>) -> Writer {
         if service == Service::Etcd {
             return Writer::Etcd(endpoints);

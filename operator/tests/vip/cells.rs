@@ -1,4 +1,4 @@
-//! The address follows the journal's writer. The cells are started by hand.
+//! Tests that the virtual IP follows the journal's writer. The tests start the cells themselves, without an operator.
 
 use super::*;
 use crate::lab::{A1, A2, B1, WEST};
@@ -59,7 +59,7 @@ async fn design_2_the_address_follows_the_writer() {
     held_by(&[A2], "a handover").await;
     announced_by(A2).await;
 
-    // Its connections to the nodes stay open, and nothing arrives.
+    // The connections from a2 to the nodes stay open, but no packet arrives on them.
     A2.silence();
     writer_is(A1).await;
     held_by(&[A1], "a takeover from a silent host").await;
@@ -99,7 +99,7 @@ async fn design_2_the_address_stays_until_another_may_have_taken_over() {
     assert_eq!(call(&mut connection, "GET key").await.unwrap(), "value");
     monitor.assert_nothing_was_removed();
 
-    // One node still names this host, but the other two could be working.
+    // One node still names a1 as the writer. But a1 can't reach the other two nodes, and they could appoint another writer.
     let others = || WEST.into_iter().filter(|host| *host != B1);
     others().for_each(Host::silence);
     held_by(&[], "the loss of a majority, with a lease of 3 s").await;

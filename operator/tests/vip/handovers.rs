@@ -1,4 +1,4 @@
-//! Clients of the address get through planned handovers. `VIP_HANDOVERS` sets their number.
+//! Tests that no client of the virtual IP hangs in a planned handover. `VIP_HANDOVERS` sets the number of handovers.
 
 use super::cells::{start_cell, writer_is};
 use super::*;
@@ -9,16 +9,17 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const WRITERS_PER_ADDRESS: usize = 8;
-/// These clients have no timeout. A client that makes no progress for this long hangs.
+/// The test's clients have no timeout. A client counts as hung if it makes no progress for this long.
 const HANG: Duration = Duration::from_secs(20);
-/// The pause that the report compares with.
+/// The target for the longest pause. The report counts the pauses that exceed it.
 const GOAL: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The longest time between two replies to a client, since the test last read and reset it.
 type Pause = watch::Sender<Duration>;
 
-/// Starts a client that connects again whenever its connection breaks. It sends `request` once, or after each answer if it `repeats`.
+/// Starts a client that reconnects whenever its connection breaks. It sends `request` on each connection, and again after each reply if
+/// `repeats` is set.
 fn start_client(address: &'static str, request: &'static str, repeats: bool) -> Pause {
     let pause = Pause::default();
     let longest = pause.clone();
@@ -48,7 +49,7 @@ fn start_client(address: &'static str, request: &'static str, repeats: bool) -> 
     pause
 }
 
-/// Waits for each client's next answer, and returns the longest pause.
+/// Waits for each client's next reply, and returns the longest pause.
 async fn longest_pause(clients: &[Pause]) -> Duration {
     let mut longest = Duration::ZERO;
     for client in clients {
@@ -59,7 +60,7 @@ async fn longest_pause(clients: &[Pause]) -> Duration {
     longest
 }
 
-/// Takes about 10 s: it starts a cluster, and each handover waits until the former master is a fit standby.
+/// Takes about 10 s: it starts a cluster, and each handover waits until the former master is a standby that can take over again.
 #[tokio::test]
 async fn design_2_no_client_hangs_in_a_planned_handover() {
     let Some(lab) = Lab::enter() else { return };

@@ -1,4 +1,5 @@
-//! Tests the addresses on the master's host. A single Sentinel is the authority: it can't fail over, so it always names a1.
+//! Tests the virtual IPs on the master's host. The agent asks a single Sentinel for the master. That Sentinel can't fail over, so it always
+//! names a1.
 
 use super::sentinels::start_sentinel;
 use super::*;
@@ -6,7 +7,7 @@ use crate::lab::{A1, A2};
 use redoubt_tests::ensure;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// It runs on a1, so that it answers while the link is down.
+/// The Sentinel runs on a1, so that it still answers the agent while a1's link is down.
 const SENTINEL: &str = "--sentinels=127.0.0.1:26379";
 
 async fn metrics_show(sample: &str) {
@@ -141,7 +142,7 @@ async fn design_2_only_the_connections_on_the_address_are_reset() {
     let connect = async |address| CLIENT.tcp(address).await.unwrap();
     let own = [connect("10.77.0.11:1").await, connect("[fd77::11]:1").await];
     let mut clients = Vec::new();
-    // The kernel lists this many sockets in several datagrams.
+    // Open so many connections that the kernel needs several datagrams to list their sockets.
     for address in ["10.77.0.100:1", "[fd77::100]:1", "10.77.0.100:2"].repeat(50) {
         clients.push(connect(address).await);
     }

@@ -1,4 +1,4 @@
-//! The addresses of workloads. All tests but the last act as the operator.
+//! Tests the virtual IPs that belong to workloads. The last test runs a real operator. The other tests act as the operator themselves.
 
 use super::*;
 use crate::lab::{A1, A2, A3, B1, WEST, clusters};

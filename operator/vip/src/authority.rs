@@ -1,4 +1,5 @@
-//! Finds out where each master is. Addresses with the same authority share its connections.
+//! Finds out where each master is, by polling voters: journal nodes or Sentinels. An *authority* is a set of voters and the question that
+//! they are asked. Virtual IPs with the same authority share its connections.
 
 mod journal;
 mod polls;
@@ -27,14 +28,14 @@ pub struct Authority {
 
 type Voters = BTreeSet<String>;
 
-/// How voters name the master's host.
+/// How the voters decide whether the master is on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// The writer of this journal has the host's name.
+    /// The master is here if the writer of this journal has the host's name.
     Writer(JournalName),
-    /// The Sentinels' master of this name has one of the host's own addresses.
+    /// The master is here if the Sentinels report one of the host's own addresses for the master with this name.
     Sentinel(String),
-    /// This key of the operator's store holds the host's name.
+    /// The master is here if this key of the operator's store holds the host's name.
     Store(String),
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Watches {
     groups: BTreeMap<Voters, Group>,
 }
 
-/// All questions that one set of voters is asked.
+/// The polls of one set of voters, for all questions.
 #[derive(Default)]
 struct Group {
     writers: BTreeMap<JournalName, WriterWatch>,
@@ -53,7 +54,7 @@ struct Group {
 }
 
 impl Watches {
-    /// Polls exactly these authorities from now on. Those that were polled before keep their connections and answers.
+    /// Polls exactly these authorities from now on. An authority that was already polled keeps its connections and responses.
     pub(crate) fn set<'a>(
         &mut self,
         env: &Env,
@@ -85,7 +86,7 @@ impl Watches {
         }
     }
 
-    /// Tallies the latest answers of an authority.
+    /// Counts the latest votes of an authority's voters, and returns the result.
     pub(crate) fn verdict(&mut self, authority: &Authority, network: &Network, now: BootTime) -> Verdict {
         let votes = self.groups.get_mut(&authority.voters).and_then(|group| {
             Some(match &authority.question {

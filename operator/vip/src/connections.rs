@@ -1,8 +1,8 @@
-//! Resets the TCP connections on an address, by the kernel's `sock_diag` interface.
+//! Resets the TCP connections on an address, through the kernel's `sock_diag` interface.
 //!
-//! A host can't send from an address that it has lost. A client that waits for a reply would then wait until its own timeout.
+//! A host can't send from an address that it has lost. Without a reset, a client that waits for a reply would wait until its own timeout.
 //!
-//! The kernel answers each request within the system call, so no call here waits. The messages are those of `linux/inet_diag.h`.
+//! The kernel answers each request within the system call, so no call here waits. `linux/inet_diag.h` defines the messages.
 
 use nix::errno::Errno;
 use nix::libc::{
@@ -18,13 +18,14 @@ const SOCK_DESTROY: u16 = 21;
 const TCP_TIME_WAIT: u32 = 6;
 const TCP_CLOSE: u32 = 7;
 const TCP_LISTEN: u32 = 10;
-/// One bit for each of the TCP states 1 to 12 in which a peer may wait. A listener must stay, also if it is bound to the address.
+/// A bit mask of the TCP states (1 to 12) in which a peer may be waiting. It excludes listeners, which must stay open even if they are
+/// bound to the address.
 const CONNECTED_STATES: u32 = 0x1ffe & !(1 << TCP_TIME_WAIT | 1 << TCP_CLOSE | 1 << TCP_LISTEN);
 /// The size of `nlmsghdr`.
 const HEADER_BYTES: usize = 16;
 /// The size of `inet_diag_sockid`: two ports, two addresses, the interface and a cookie that is unique to the socket.
 const ID_BYTES: usize = 48;
-/// The kernel sends no larger datagram in a dump.
+/// The size of the largest datagram that the kernel sends when it lists sockets.
 const DATAGRAM_BYTES_MAX: usize = 32 * 1024;
 
 /// A socket as the kernel lists it.
@@ -42,7 +43,7 @@ impl Socket {
         })
     }
 
-    /// An IPv6 socket shows an IPv4 connection under a mapped address.
+    /// Returns the local address. An IPv6 socket shows an IPv4 connection under a mapped address, which this converts to IPv4.
     fn local_ip(&self) -> Option<IpAddr> {
         let source = &self.id[4..];
         match i32::from(self.family) {
@@ -92,7 +93,7 @@ struct Diag {
 }
 
 impl Diag {
-    /// Sends one request, and returns the sockets in its answer.
+    /// Sends one request, and returns the sockets that the response lists.
     fn call(&mut self, kind: u16, flags: i32, socket: &Socket) -> Result<Vec<Socket>, Errno> {
         let fields: &[&[u8]] = &[
             &((HEADER_BYTES + 8 + ID_BYTES) as u32).to_ne_bytes(),

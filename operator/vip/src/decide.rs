@@ -1,7 +1,7 @@
-//! Decides whether this host should have an address. Pure.
+//! Decides whether this host should have a virtual IP. This module does no I/O.
 //!
-//! Only a majority of the voters can appoint a master. So the address may stay for as long as the answers prove that no majority can have
-//! appointed another host. With three voters:
+//! The voters are the journal nodes or Sentinels that know where the master is. Only a majority of them can appoint a master. So the
+//! address may stay while the votes prove that no majority can have appointed another host. With three voters:
 //!
 //! ```text
 //! here     here     silent    Here       one voter's host died, perhaps the leader's
@@ -12,8 +12,8 @@
 //!
 //! A voter needs no leader to answer, so an election changes no vote.
 //!
-//! After a cell's handover, the old host keeps the address for a short overlap without announcing it. Without the overlap, a client could
-//! connect while no host has the address, and TCP repeats a lost SYN only after a second.
+//! After a cell's handover, the old host keeps the address for a short time, the *overlap*, without announcing it. Without the overlap, a
+//! client could connect while no host has the address, and TCP repeats a lost SYN only after a second.
 
 use crate::authority::Question;
 use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, OVERLAP, TALLY_EVERY};
@@ -23,17 +23,17 @@ use std::time::Duration;
 /// What one voter says about the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Vote {
-    /// It is on this host.
+    /// The master is on this host.
     Here,
-    /// It is on another host.
+    /// The master is on another host.
     Elsewhere,
     /// The voter names no master, or its port refuses connections. It can't have helped another host to take over.
     Abstain,
-    /// The voter gave no recent answer, so it may have appointed another host.
+    /// The voter has not responded recently, so it may have helped to appoint another host.
     Silent,
 }
 
-/// The result of tallying all votes.
+/// Where the master is, according to all votes together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// This host serves.
@@ -49,11 +49,11 @@ pub(crate) enum Verdict {
 /// What to do with an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decision {
-    /// Add or renew it, and announce it.
+    /// Add or renew the address, and announce it to the neighbours.
     Announce,
-    /// Renew it.
+    /// Renew the address.
     Keep,
-    /// Remove it, if it is there.
+    /// Remove the address, if the host has it.
     Drop,
 }
 
@@ -61,18 +61,18 @@ pub(crate) enum Decision {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Situation {
     pub(crate) verdict: Verdict,
-    /// Whether a working interface can take it.
+    /// Whether the host has a working interface for the address.
     pub(crate) has_link: bool,
-    /// Whether that interface has it now.
+    /// Whether that interface has the address now.
     pub(crate) is_present: bool,
     pub(crate) announced: Option<BootTime>,
     /// When the overlap ends, as computed by [`overlap_end`].
     pub(crate) overlap_end: Option<BootTime>,
 }
 
-/// Whether an answer still counts. It expires early enough for a tally to notice within the lease.
+/// Whether a voter's response still counts. A response expires early enough that the next count of the votes notices it within the lease.
 ///
-/// The age is measured from the time of the question. So an answer that waited in a socket while the host was suspended counts as old.
+/// The age is measured from the time of the request. So a response that waited in a socket while the host was suspended counts as old.
 pub(crate) fn is_recent(asked: BootTime, now: BootTime, lease: Duration) -> bool {
     now.since(asked) < lease.saturating_sub(TALLY_EVERY).max(ANSWER_LIFE_MIN)
 }
@@ -93,15 +93,15 @@ pub(crate) fn tally(votes: &[Vote]) -> Verdict {
     }
 }
 
-/// Returns when the overlap with the next holder ends. `last` is the result of the previous round. An overlap is cancelled only if the
-/// master returns to this host.
+/// Returns when the overlap with the address's next holder ends. `last` is this function's result in the previous round. An overlap is
+/// cancelled only if the master returns to this host.
 pub(crate) fn overlap_end(
     question: &Question,
     last: Option<BootTime>,
     verdict: Verdict,
     now: BootTime,
 ) -> Option<BootTime> {
-    // Nothing fences a former master of plain Redis. It would accept writes during an overlap, and lose them.
+    // Without a journal, nothing excludes a former master. It would accept writes during an overlap, and those writes would be lost.
     if !matches!(question, Question::Writer(_)) {
         return None;
     }
@@ -123,7 +123,8 @@ pub(crate) fn decide(situation: Situation, now: BootTime) -> Decision {
             Decision::Drop
         }
         Verdict::Elsewhere if situation.overlap_end.is_some() && situation.is_present => Decision::Keep,
-        // A keeper that has just started is undecided too. It must not attract clients to an address that it merely found.
+        // `Undecided` also occurs just after the keeper has started. The keeper must not announce an address that it merely found on the
+        // host.
         Verdict::Here | Verdict::Undecided if situation.is_present => Decision::Keep,
         _ => Decision::Drop,
     }

@@ -1,4 +1,4 @@
-//! The Ethernet frames that tell neighbours where an address is. Pure.
+//! Builds the Ethernet frames that announce to neighbours which host has an address. This module does no I/O.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,4 +1,4 @@
-//! The handle of the task that keeps all virtual IPs of a host.
+//! The handle of the keeper: the task that adds, renews and removes all virtual IPs of a host.
 
 mod rounds;
 
@@ -30,9 +30,9 @@ pub struct VirtualIp {
 pub struct Settings {
     /// The name that this host has as a journal's writer, and in the operator's store.
     pub host: String,
-    /// The mark on its virtual IPs.
+    /// The mark that identifies this host's virtual IPs in the kernel.
     pub mark: Mark,
-    /// Their interface. By default each goes to the interface whose network holds it.
+    /// The interface for all virtual IPs. By default, each virtual IP goes to the interface whose network contains it.
     pub interface: Option<String>,
     /// The Sentinels' password.
     pub sentinel_password: Option<String>,
@@ -40,7 +40,7 @@ pub struct Settings {
     pub leave_on_stop: bool,
 }
 
-/// Keeps the virtual IPs of a host. If it is dropped, they expire.
+/// Keeps the virtual IPs of a host. If the keeper is dropped, the addresses expire.
 pub struct Keeper {
     wanted: watch::Sender<Vec<VirtualIp>>,
     reports: watch::Receiver<BTreeMap<IpAddr, Report>>,
@@ -68,7 +68,7 @@ impl Keeper {
         self.wanted.send_replace(wanted);
     }
 
-    /// The source of its metrics.
+    /// Returns a handle that reads the keeper's metrics.
     pub fn metrics(&self) -> Metrics {
         Metrics(self.reports.clone())
     }
@@ -84,7 +84,7 @@ impl Keeper {
 pub struct Metrics(watch::Receiver<BTreeMap<IpAddr, Report>>);
 
 impl Metrics {
-    /// Why an address of `instance` does not work on this host, or would not if the master came here.
+    /// Returns the reason why an address of `instance` does not work on this host, or would not work if the master moved here.
     pub fn problem(&self, instance: &str) -> Option<String> {
         let reports = self.0.borrow();
         let mut own = reports.iter().filter(|(_, report)| report.instance == instance);
@@ -125,7 +125,7 @@ impl Metrics {
     }
 }
 
-/// Removes the addresses of a keeper that has ended, except those that it left on purpose.
+/// Removes the addresses of a keeper that has ended. Addresses that the keeper made permanent stay in place.
 ///
 /// # Errors
 /// When a request to the kernel fails.

@@ -28,9 +28,10 @@ use std::os::fd::{AsRawFd, OwnedFd};
 pub struct Mark(u32);
 
 impl Mark {
-    /// The mark of the keeper with this identity. It MUST stay the same in later versions, which take over the addresses of this one.
+    /// Returns the mark of the keeper with this identity. The result MUST stay the same in later versions, because they take over the
+    /// addresses that this version has added.
     pub fn of(identity: &[u8]) -> Mark {
-        // The first byte keeps it far from the metrics that people choose.
+        // The first byte keeps the mark far from the metrics that administrators choose.
         Mark(0x5200_0000 | (crc32fast::hash(identity) >> 8))
     }
 }
@@ -140,7 +141,7 @@ impl Kernel {
             .await
             .map_err(io_error)
         {
-            // It has just expired.
+            // The address has just expired.
             Err(error) if error.raw_os_error() == Some(EADDRNOTAVAIL) => Ok(()),
             removed => removed.inspect(|()| tracing::info!(%ip, "removed the virtual IP")),
         }
@@ -204,7 +205,7 @@ impl Kernel {
 }
 
 fn assigned(message: &AddressMessage) -> Option<Assigned> {
-    // Where both attributes exist, `Address` may be the peer's.
+    // Prefer `Local`. If both attributes exist, `Address` may be the peer's address.
     let ip = message
         .attributes
         .iter()

@@ -1,12 +1,12 @@
 //! Keeps a virtual IP on the host of the master, and off every other host.
 //!
-//! Each host decides for itself. It polls the *voters* of an [`Authority`] (journal nodes or Sentinels), tallies their answers, and
-//! adds, renews or removes the address.
+//! Each host runs a *keeper*, which decides for that host alone. The keeper polls the *voters* of an [`Authority`] (journal nodes or
+//! Sentinels), counts their votes, and adds, renews or removes the address.
 //!
-//! - The kernel is the only record. Each address carries its keeper's [`Mark`], and a keeper touches no address without it.
-//! - An address expires unless it is renewed, so a keeper that dies or hangs loses it.
+//! - The keeper stores no state outside the kernel. Each address carries its keeper's [`Mark`], and a keeper touches no address without it.
+//! - An address expires unless it is renewed, so the host loses the address if its keeper dies or hangs.
 //! - A keeper resets the connections on an address before it removes the address.
-//! - No data depends on the address. Two hosts may both have it for a moment.
+//! - The safety of the data does not depend on the address. Two hosts may both have it for a moment.
 //!
 //! This crate knows nothing of workloads. The pure cores are `decide.rs`, `network.rs` and `frames.rs`.
 

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
-/// How often each voter is asked. The polls of different voters are staggered, so the first report of a change arrives sooner than this.
+/// How often each voter (a journal node or a Sentinel) is polled. The polls of different voters are staggered, so the first report of a
+/// change arrives sooner than this.
 pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
-/// A connection that gives no answer for this long is replaced: it may be half-open.
+/// A connection that gives no response for this long is replaced, because it may be half-open.
 pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
-/// An answer counts for at least this long, however short the lease is.
+/// A voter's response counts for at least this long, however short the lease is.
 pub(crate) const ANSWER_LIFE_MIN: Duration = ASK_EVERY.saturating_mul(2);
-/// How long a change of the operator's store may stay unread. It covers an election.
+/// How long a change of the operator's store may stay unread. This is long enough for an election.
 pub(crate) const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// The longest reply of a Sentinel.
 pub(crate) const REPLY_BYTES_MAX: usize = 4096;
 
-/// How often the answers are tallied. That takes no I/O.
+/// How often the votes are counted. Counting needs no I/O.
 pub(crate) const TALLY_EVERY: Duration = Duration::from_millis(100);
 /// How often the interfaces are read and the addresses renewed.
 pub(crate) const RENEW_EVERY: Duration = Duration::from_millis(500);
@@ -25,5 +26,6 @@ pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
 /// A failure to add an address is reported for this long after the last try. Otherwise the operator would move the master back to this host
 /// at once.
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);
-/// How long an address stays after another host was named. That host needs one poll and one tally to announce it.
+/// How long an address stays after the voters have named another host. That host needs one poll and one count of the votes before it
+/// announces the address.
 pub(crate) const OVERLAP: Duration = ASK_EVERY.saturating_add(TALLY_EVERY.saturating_mul(2));

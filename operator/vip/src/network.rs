@@ -1,4 +1,4 @@
-//! The host's interfaces and addresses at one moment, and where a virtual IP belongs among them. Pure.
+//! A snapshot of the host's interfaces and addresses, and the choice of an interface for a virtual IP. This module does no I/O.
 
 use std::net::IpAddr;
 
@@ -17,7 +17,8 @@ pub(crate) struct Assigned {
     pub(crate) link: u32,
     pub(crate) ip: IpAddr,
     pub(crate) prefix: u8,
-    /// Whether the kernel picks it as a source before a virtual IP: it is global, and neither tentative nor deprecated.
+    /// Whether the kernel prefers this address to a virtual IP as a source. It does if the address is global, and neither tentative nor
+    /// deprecated.
     pub(crate) is_preferred: bool,
     pub(crate) is_permanent: bool,
 }
@@ -36,10 +37,10 @@ impl Network {
         self.own.iter().any(|own| own.ip == ip)
     }
 
-    /// Whether the connections on a marked address should be reset when it is removed.
+    /// Whether the connections on a marked address should be reset when it is removed. There are two reasons not to reset them:
     ///
-    /// They should not if the host also has the address without the mark, because they then continue. They also should not if the link is
-    /// down: a reset can't reach the clients, and the connections may resume when the link returns.
+    /// - The host also has the address without the mark, so the connections continue.
+    /// - The link is down. A reset can't reach the clients, and the connections may resume when the link returns.
     pub(crate) fn can_reset(&self, address: &Assigned) -> bool {
         !self.is_own(address.ip)
             && self
@@ -48,7 +49,7 @@ impl Network {
                 .any(|link| link.index == address.link && link.is_up)
     }
 
-    /// The index of the interface for a virtual IP, or why there is none.
+    /// Returns the index of the interface for a virtual IP, or the reason why no interface fits.
     ///
     /// The interface needs an address of the same family. Otherwise the virtual IP would become the source of the host's connections.
     pub(crate) fn link_for(&self, ip: IpAddr, prefix: u8, interface: Option<&str>) -> Result<u32, String> {

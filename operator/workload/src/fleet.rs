@@ -1,4 +1,4 @@
-//! All sites, each with the latest report of its workloads.
+//! Polls all sites (hosts and Kubernetes clusters), and keeps each site's latest report of its workloads.
 
 use crate::{Deployed, Poller, Site};
 use futures_util::future::join_all;
@@ -24,7 +24,7 @@ pub enum Sight {
 /// The result of the latest poll of each site, by name.
 pub type Sights = BTreeMap<String, Sight>;
 
-/// All sites. Clones share them.
+/// The set of all sites. All clones share the same set.
 #[derive(Clone)]
 pub struct Fleet {
     env: Env,
@@ -77,7 +77,7 @@ impl Fleet {
         join_all(sites.values().map(|polled| polled.poller.first())).await;
     }
 
-    /// Returns each site's latest answer to a request that was sent at `since` or later. See [`Poller::latest`].
+    /// Returns each site's latest response to a request that was sent at `since` or later. See [`Poller::latest`].
     pub async fn look(&self, since: BootTime) -> Sights {
         let sites = self.sites.borrow().clone();
         let looks = sites.into_iter().map(|(name, polled)| async move {

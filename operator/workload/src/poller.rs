@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// The total time that all calls of [`Poller::latest`] wait for the answer to one request.
+/// How long after sending a request [`Poller::latest`] still waits for the response. All calls share this time.
 const WAIT: Duration = Duration::from_millis(300);
-/// How long an answer stays valid after it has arrived.
+/// How long a response stays valid after it has arrived.
 pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
 
-/// A handle on the latest answer of a polled peer. Polling stops when the last clone is dropped.
+/// A handle on the latest response of a polled peer. Polling stops when the last clone is dropped.
 #[derive(Clone)]
 pub struct Poller<T> {
     env: Env,
@@ -64,15 +64,15 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
 
     /// Waits until the first poll has ended.
     pub async fn first(&self) {
-        // An error means that the task has panicked, and `latest` then reports no answer.
+        // An error means that the task has panicked. `latest` then reports that there is no response.
         let _ = self.latest.clone().wait_for(Option::is_some).await;
     }
 
-    /// Returns the latest answer, if its request was sent at `since` or later. A caller that passes the end time of its last action never
-    /// decides on a state from before that action.
+    /// Returns the latest response, if its request was sent at `since` or later. Pass the end time of your last action as `since`. You then
+    /// never get a state from before that action.
     ///
     /// # Errors
-    /// When the latest poll failed, or there is no recent answer to such a request.
+    /// When the latest poll failed, or there is no recent response to such a request.
     pub async fn latest(&self, since: BootTime) -> Result<T, Failure> {
         let is_new = |poll: &Option<Poll<T>>| {
             poll.as_ref()

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 
 /// A host or a Kubernetes cluster. Every request MUST go through the executor.
 ///
-/// A site MUST keep its workloads running without the operator, also after its own restart.
+/// A site MUST keep its workloads running without the operator, even after the site restarts.
 pub trait Site: Send + Sync {
-    /// Lists the workloads. The answer MUST show every action that succeeded before the call.
+    /// Lists the workloads. The list MUST reflect every action that succeeded before the call.
     fn observe(&self) -> BoxFuture<'_, Result<Vec<Deployed>, Failure>>;
 
-    /// Carries out an action. Success means that it is durable, and that the site will finish it by itself. Repeating an action MUST
-    /// have no further effect. The site MUST refuse an outdated [`Token`].
+    /// Carries out an action. Success means that the site has stored the action durably, and will finish it by itself. Repeating an action
+    /// MUST have no further effect. The site MUST refuse an outdated [`Token`].
     fn perform<'a>(
         &'a self,
         token: Token,
@@ -28,8 +28,8 @@ pub trait Site: Send + Sync {
     }
 }
 
-/// Orders the actions on one workload. A site refuses a token below the highest that it has seen for that workload, so neither a
-/// deposed operator nor a delayed request can undo a later action.
+/// A number that orders the actions on one workload. A site refuses a token below the highest token that it has seen for that workload. So
+/// a later action can't be undone by a delayed request, or by an operator that has lost its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Token {
     /// The epoch of the operator's lease.
@@ -39,8 +39,9 @@ pub struct Token {
 }
 
 impl Token {
-    /// The token of an operator that has no lease. No operator can get the lease before the journal runs. This token only allows it to
-    /// revive or restart a journal node, and to create or change a node for which the site has never seen another token.
+    /// The token of an operator that has no lease. No operator can get the lease before the journal runs, so this token allows a few
+    /// actions on journal nodes. It can revive or restart any node. It can create or change a node only if the site has never seen another
+    /// token for that node.
     pub const NONE: Token = Token { epoch: 0, task: 0 };
 }
 
@@ -48,8 +49,8 @@ impl Token {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Action {
-    /// Creates or changes a workload. Running containers are not restarted: they become [`Container::outdated`]. A lower count
-    /// removes the last containers with their data. A workload's kind can't change.
+    /// Creates or changes a workload. Running containers are not restarted: they become [`Container::outdated`]. Lowering the number of
+    /// containers removes the last containers with their data. A workload's kind can't change.
     Apply(Workload),
     /// Starts the ended processes of a workload now, and leaves the others alone.
     Revive {
@@ -65,15 +66,15 @@ pub enum Action {
         /// The incarnation to restart. If the container has another incarnation by now, the action succeeds and does nothing.
         incarnation: String,
     },
-    /// Directs the site's clients of a plain instance to its master. Hosts have nothing to do: their virtual IPs follow the operator's
-    /// store.
+    /// Directs the site's clients to the master of a plain instance (an instance without a journal). On a host this does nothing, because
+    /// the virtual IPs follow the operator's store.
     Route {
         /// The workload.
         workload: String,
         /// The master's container, which may be on another site.
         master: String,
     },
-    /// Removes a workload with its containers, addresses and data. The data of a quorum's member is moved aside instead.
+    /// Removes a workload with its containers, addresses and data. The data of a journal node or an etcd member is moved aside instead.
     Remove {
         /// The workload.
         workload: String,
@@ -101,7 +102,7 @@ pub struct Deployed {
     pub workload: Workload,
     /// Whether its removal is under way.
     pub removing: bool,
-    /// The master that [`Action::Route`] last named, or an empty string before that. `None` on a site that needs no route.
+    /// The master that [`Action::Route`] last named, or an empty string before the first such action. `None` on a site that needs no route.
     pub route: Option<String>,
     /// One entry for each container of the description, in order, whether it runs or not.
     pub containers: Vec<Container>,
@@ -113,15 +114,15 @@ pub struct Deployed {
 pub struct Container {
     /// The container's name. On a host it is the site's name, and in Kubernetes it is `SITE-ORDINAL`.
     pub name: String,
-    /// Changes whenever the container is started as a whole.
+    /// An identifier that changes whenever the container is started as a whole.
     pub incarnation: String,
-    /// Where clients and other containers reach it, `host:port`. `None` for etcd, and until a Pod has an address.
+    /// The `host:port` at which clients and other containers reach this container. `None` for etcd, and until a Pod has an address.
     pub address: Option<String>,
     /// Whether its processes exist. A process that hangs counts as running.
     pub status: Status,
     /// Whether it needs a restart to match the description.
     pub outdated: bool,
-    /// Whether the data directory of a quorum's member holds anything.
+    /// Whether the data directory of a journal node or an etcd member holds anything.
     pub has_data: bool,
     /// Why its host can't hold one of the workload's virtual IPs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -129,7 +130,7 @@ pub struct Container {
     /// Whether its agent leaves the virtual IPs in place when it stops cleanly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves_addresses: bool,
-    /// Whether it is a cell's Pod that fails its readiness probe. A roll-out waits for such a standby.
+    /// Whether the container is a cell's Pod that fails its readiness probe. A roll-out waits until such a standby is ready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unready: bool,
 }
@@ -138,7 +139,7 @@ pub struct Container {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Status {
-    /// The site is starting or stopping it. The text says what it waits for.
+    /// The site is starting or stopping the container. The text says what the site is waiting for.
     Pending(String),
     /// All its processes exist.
     Running,

@@ -1,4 +1,4 @@
-//! The description of a workload. Agents store it as JSON, and it is the core of the custom resource in Kubernetes.
+//! The description of a workload. Agents store it as JSON. In Kubernetes, it is the main part of the custom resource.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -7,10 +7,10 @@ use std::net::IpAddr;
 /// The maximum length of a name. Kubernetes appends suffixes to it, and allows 63 characters in all.
 const NAME_MAX: usize = 40;
 
-/// Further flags of a program, without the leading dashes.
+/// Extra flags of a program. The names have no leading dashes.
 pub type Settings = BTreeMap<String, String>;
 
-/// One site's part of an instance, or one member of a quorum.
+/// The containers that one site runs for an instance, or a single member of a quorum (a journal node or an etcd member).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Workload {
@@ -27,10 +27,11 @@ pub struct Workload {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
-    /// A proxy, its server and its replay. The journal is named after the workload, and the cell after the container.
+    /// A proxy, its server and its replay. The journal has the workload's name, and the cell has the container's name.
     Cell(Cell),
-    /// A server without a journal. It MUST always start as a replica of an address where nothing listens, so that a master that
-    /// restarts empty neither takes writes nor empties its replicas. The operator gives it its role. It keeps an append-only file.
+    /// A server without a journal. It keeps an append-only file, and the operator makes it a master or a replica. It MUST always start as a
+    /// replica of an address where nothing listens. Otherwise a master that restarts without its data could take writes and empty its
+    /// replicas.
     Plain(Server),
     /// A journal node.
     Node(Node),
@@ -53,13 +54,13 @@ pub struct Server {
     /// The virtual IPs that follow the master. A change needs no restart.
     #[serde(default)]
     pub addresses: Vec<Address>,
-    /// The addresses of the journal nodes. For a plain server only the agent uses them, to read [`master_key`], so a change needs no
+    /// The addresses of the journal nodes. For a plain server, only the agent uses them, to read [`master_key`]. A change then needs no
     /// restart.
     pub endpoints: Vec<String>,
 }
 
 impl Server {
-    /// A site sets these directives itself, or relies on their defaults.
+    /// The directives that `config` must not set. A site sets them itself, or relies on their defaults.
     const RESERVED: &str = "port bind protected-mode dir include daemonize supervised pidfile logfile appendonly \
         cluster-enabled requirepass masterauth primaryauth replicaof slaveof replica-read-only slave-read-only \
         replica-announce-ip slave-announce-ip replica-announce-port slave-announce-port";
@@ -101,7 +102,7 @@ impl Server {
     }
 }
 
-/// A cell. It takes [`Cell::PORTS`] ports in a row: the proxy, the server, the replay, the proxy's metrics and the peer port.
+/// A cell. It uses [`Cell::PORTS`] consecutive ports: for the proxy, the server, the replay, the proxy's metrics and the peer port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cell {
@@ -149,7 +150,7 @@ pub struct Etcd {
     pub settings: Settings,
 }
 
-/// The key in the operator's store whose value names the container of an instance's master.
+/// Returns an instance's key in the operator's store. The key's value is the name of the container that runs the master.
 pub fn master_key(instance: &str) -> String {
     format!("master/{instance}")
 }

@@ -10,7 +10,7 @@ use crate::summary::{KeySeen, Kind, Magic, Summary};
 use crate::value::{Found, ModuleData, Value};
 use redoubt_types::{Db, Offset, ReplId};
 
-/// The first hashed byte of each kind of item in the sum of digests.
+/// The tag that is hashed first for each kind of item whose digest is added to the dataset's digest.
 mod tag {
     pub(super) const KEY: u8 = b'K';
     pub(super) const FUNCTION: u8 = b'F';
@@ -274,7 +274,7 @@ impl RdbReader {
                 return Ok(true);
             }
             Stage::KeyMeta(left, data) => data.advance(&mut self.lexer, input)?.map(|found| {
-                // The order depends on when the modules were loaded, so it must not affect the digest.
+                // The order of the entries depends on when the modules were loaded, so it must not affect the digest.
                 self.key_meta = self.key_meta.map(|all| all.and(found.written));
                 *left - 1
             }),

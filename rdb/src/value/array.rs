@@ -95,7 +95,7 @@ impl Array {
                 self.element.number(n);
                 Stage::Tag
             }
-            // A long string and a short one differ only in how the server keeps them.
+            // Tags 0 and 3 both mean a string, short or long. They differ only in how the server stores the string, so both hash as 0.
             (Stage::Tag, 0 | 3) => {
                 self.element.byte(0);
                 Stage::Text

@@ -42,7 +42,7 @@ fn times_behind(lexer: &mut Lexer, input: &mut Input<'_>, each: Each<'_>) -> Res
     Ok(())
 }
 
-/// Reads fields that begin with their expiry. Times are absolute without `least_ms`. Otherwise they are relative, and 1 means `least_ms`.
+/// Reads fields that begin with their expiry. Without `least_ms`, the times are absolute. With it, a stored n means `least_ms` + n - 1.
 fn times_in_front(
     lexer: &mut Lexer,
     input: &mut Input<'_>,

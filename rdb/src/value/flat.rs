@@ -16,7 +16,7 @@ pub(super) enum Shape {
     ZsetText,
     /// Member, score as eight bytes.
     ZsetBinary,
-    /// Expiry (0: none), field, value. With `relative`, the earliest expiry precedes all elements, and 1 means that time.
+    /// Expiry (0: none), field, value. With `relative`, the earliest expiry precedes all elements, and a stored n means that time + n - 1.
     HashTimes {
         relative: bool,
     },

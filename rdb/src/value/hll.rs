@@ -1,7 +1,8 @@
 //! Reads strings, and recognizes those that are HyperLogLogs.
 //!
-//! Only a HyperLogLog's registers count. Its cached count does not, because PFCOUNT writes it into the key even on a read-only replica. Nor
-//! does the choice of dense or sparse form, which `hll-sparse-max-bytes` decides on each server.
+//! The digest of a HyperLogLog's logical content covers only its registers. It ignores the cached count, because PFCOUNT writes that into
+//! the key even on a read-only replica. It also ignores whether the form is dense or sparse, which `hll-sparse-max-bytes` decides on each
+//! server.
 //!
 //! | bytes | field |
 //! |---|---|
@@ -69,7 +70,7 @@ impl Sink for Text {
     }
 }
 
-/// Returns the digest of a HyperLogLog's registers. Returns `None` for another string, or one that a server would call corrupted.
+/// Returns the digest of a HyperLogLog's registers. Returns `None` if the string is no HyperLogLog, or if a server would call it corrupted.
 fn registers(bytes: &[u8]) -> Option<Digest> {
     let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
     let all = match (head.starts_with(MAGIC), head[4]) {

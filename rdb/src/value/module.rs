@@ -21,7 +21,7 @@ enum Stage {
     Text,
 }
 
-/// A module's value, its metadata of a key, or its global data.
+/// Data that a module has written: a value, metadata about a key, or global data.
 pub(crate) struct ModuleData {
     stage: Stage,
     sip: Sip,
@@ -58,7 +58,7 @@ impl ModuleData {
         }
     }
 
-    /// Starts a module's metadata of a key, after the four bytes that name its class.
+    /// Starts reading a module's metadata about a key. `class` is the four bytes that precede the metadata and name its class.
     pub(crate) fn of_key(class: [u8; 4]) -> ModuleData {
         let mut data = ModuleData {
             stage: Stage::Opcode,

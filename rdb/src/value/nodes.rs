@@ -17,7 +17,7 @@ enum Stage {
 
 /// A list of nodes.
 pub(crate) struct Nodes {
-    /// Whether all nodes are ziplists, which have no kind prefix.
+    /// Whether all nodes are ziplists. In that format, no number before a node gives its kind.
     ziplists: bool,
     stage: Stage,
     left: u64,

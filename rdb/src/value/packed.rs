@@ -20,7 +20,8 @@ pub(super) enum Form {
     HashZipmap,
     HashZiplist,
     HashListpack,
-    /// Field, value and expiry (0: none) of each element. With `least`, the earliest expiry precedes the string. It is redundant.
+    /// Field, value and expiry (0: none) of each element. With `least`, the earliest expiry precedes the string. The reader skips that
+    /// time, because the elements repeat it.
     HashListpackTimes {
         least: bool,
     },

@@ -1,13 +1,13 @@
-//! Reads streams.
+//! Reads values of Redis' stream type.
 //!
 //! The digest covers:
 //! - the entries in order, each with its id, fields and values, however they are divided into nodes;
 //! - the length, last id, first id, highest deleted id, and the number of entries ever added;
 //! - the consumer groups, each with its last id, its pending entries and their consumers.
 //!
-//! A master does not replicate all changes of a group: its count of entries read (before Redis 7.4), the time and count of a delivery when
-//! a consumer reads its history, and a consumer that got nothing. A healthy former master differs from its replicas in these. So they count
-//! in the digest of the written value, but not in its meaning.
+//! A master does not replicate these parts of a consumer group: its count of entries read (before Redis 7.4), the time and count of a
+//! delivery when a consumer reads its history, and a consumer that has received nothing. A healthy former master differs from its replicas
+//! in these parts. They are therefore in the digest of the written value, but not in the digest of its logical content (`meaning`).
 //!
 //! Both digests ignore:
 //! - deleted entries;
@@ -18,8 +18,8 @@
 //! Redis 8.8 also lists the entries that `XNACK` has released. They count as pending entries without a consumer, and their order is
 //! ignored.
 //!
-//! The stored length need not match the entries. An old release candidate wrote such streams, and every server loads them. The stored
-//! length counts, because XLEN returns it.
+//! The stored length need not match the entries. An old release candidate wrote such streams, and most servers load them. The digests cover
+//! the stored length, because XLEN returns it.
 //!
 //! A stream from before Redis 7.0 has no first id, highest deleted id or counts, so it never equals a stream of a later server.
 
@@ -64,7 +64,7 @@ enum Stage {
 
 /// A stream that is being read.
 pub(crate) struct Stream {
-    /// 1: before Redis 7.0; 2: before 7.2; 3: before 8.6; 4: before 8.8.
+    /// The version of the stream's encoding. 1: before Redis 7.0; 2: before 7.2; 3: before 8.6; 4: before 8.8; 5: since 8.8.
     version: u8,
     stage: Stage,
     sip: Sip,
@@ -146,7 +146,7 @@ impl Stream {
         if self.version == 1 { 3 } else { 8 }
     }
 
-    /// Returns how many numbers follow a group's name: last id, and since Redis 7.0 entries read.
+    /// Returns how many numbers follow a consumer group's name: last id, and since Redis 7.0 entries read.
     fn group_numbers(&self) -> usize {
         if self.version == 1 { 2 } else { 3 }
     }
@@ -365,7 +365,7 @@ impl Stream {
         self.groups_left -= 1;
     }
 
-    /// Reads a node: counts of live and deleted entries, the names of fields, 0; and the entries.
+    /// Reads a node. Its header has the counts of live and deleted entries, the names of fields, and a 0. The entries follow.
     fn take_node(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let mut items = Listpack::open(bytes)?;
         let (_live, _deleted) = (number(&mut items)?, number(&mut items)?);
@@ -390,7 +390,7 @@ impl Stream {
             0..=3 => (flags & 1 != 0, flags & 2 != 0),
             _ => return Err(ENTRY),
         };
-        // Differences may be negative, and wrap around in 64 bits.
+        // An entry stores its id as differences from the node's id. They may be negative, and wrap around in 64 bits.
         let ms = self.node.0.wrapping_add_signed(number(items)?);
         let id = (ms, self.node.1.wrapping_add_signed(number(items)?));
         let fields = if same_fields {

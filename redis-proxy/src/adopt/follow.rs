@@ -24,7 +24,7 @@ const ACK_EVERY: Duration = Duration::from_secs(1);
 const ATTACHES_MAX: u32 = 10;
 /// The pause between two attempts.
 const ATTACH_PAUSE: Duration = Duration::from_millis(500);
-/// The most that the journal may lag when a proxy takes over. The server's backlog is many times larger.
+/// The most bytes that the journal may lag behind the server when a proxy takes over. The server's backlog is many times larger.
 const NEAR_BYTES: u64 = 4 * 1024 * 1024;
 
 /// The link, spool and buffer that carry the stream from the server to the journal.
@@ -48,7 +48,7 @@ enum Heard {
     Bytes,
     /// An ACK is due.
     Nothing,
-    /// The link was cut.
+    /// The link broke, or the server closed it.
     Cut,
 }
 
@@ -113,7 +113,7 @@ impl Follower {
         }
     }
 
-    /// Sends the ACK or attaches again. Not cancel-safe: half a command would break the link.
+    /// Sends the ACK that is due, or replaces a broken link. Not cancel-safe: half a command would break the link.
     async fn answer(&mut self, heard: Heard) -> Result<(), AdoptError> {
         match heard {
             Heard::Bytes => {}
@@ -145,8 +145,8 @@ impl Follower {
         let mut last = None;
         loop {
             if last.is_none() && self.spool.len() <= NEAR_BYTES {
-                // Fix the goal now, or the journal would never catch up with a busy server. Only the rest of a partly sent transaction may
-                // follow it.
+                // Set the goal once, or the journal would never catch up with a busy server. Past the goal, only the rest of a partly sent
+                // transaction is appended.
                 last = Some(self.sent);
             }
             while (!self.has_taken(last) || self.buffer.is_inside_group())

@@ -144,7 +144,7 @@ pub fn adopt<'a>(
     adoption: &'a Adoption,
     progress: &'a (dyn Fn(String) + Send + Sync),
 ) -> BoxFuture<'a, Result<Adopted, AdoptError>> {
-    // The box makes this crate compile the future, and not the calling program.
+    // With a boxed future, the code is compiled in this crate instead of in each calling program.
     Box::pin(adopt_unboxed(env, client, adoption, progress))
 }
 
@@ -175,7 +175,7 @@ async fn adopt_unboxed(
         Some(_) => return Err(AdoptError::Taken),
         None => goes_on(&look, &journal.lineage, journal.position.tail)?,
     };
-    // This precedes any request for the stream, so that a cut link can always be resumed.
+    // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
     server.keep_backlog().await.map_err(|e| said(&e))?;
     let told = Told {
         sent: look.replication.offset,
@@ -194,7 +194,7 @@ async fn adopt_unboxed(
     };
     let _telling = adopter.tell_status();
     let (grant, keeper) = adopter.claim().await?;
-    // The earlier description may predate another adoption.
+    // Check again: another adoption may have finished since `describe` returned.
     if grant.session.is_some() {
         return Err(AdoptError::Fenced(
             "and has served already; run this once more".to_owned(),

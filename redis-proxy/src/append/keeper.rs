@@ -1,7 +1,8 @@
-//! Renews a lease from the grant to the end of the session.
+//! Renews the writer's lease, from when the journal grants it until the session ends.
 //!
-//! The keeper reports that the epoch is fenced as soon as the journal says so, and only then. It keeps retrying while the journal is
-//! unreachable, because a lapsed lease can still be renewed (H14). It knows nothing of the takeover's steps, and renews throughout them.
+//! The keeper reports that the epoch is fenced (excluded by a higher epoch) as soon as the journal says so, and only then. It retries while
+//! the journal is unreachable, because an expired lease can still be renewed (H14). It knows nothing of the takeover, and renews during all
+//! its steps.
 
 use super::lease::{Lease, LeaseTerms};
 use crate::session::{EndReason, Session};
@@ -65,7 +66,7 @@ impl LeaseKeeper {
         self.shared.lease.subscribe()
     }
 
-    /// Records the renewal by a newly committed append that was sent at `sent_at`.
+    /// Records that an append, sent at `sent_at`, was newly committed. Such an append renews the lease.
     pub fn renewed(&self, sent_at: BootTime) {
         self.shared.lease.send_modify(|lease| lease.renewed(sent_at));
     }

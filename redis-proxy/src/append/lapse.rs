@@ -1,11 +1,11 @@
-//! Announces a lapse of the lease to clients that only wait for messages (H30).
+//! Announces a lapse (an expiry) of the lease to clients that only wait for messages (H30).
 //!
-//! A held reply protects only a client that sends a command. A caching client, a subscriber and a blocked client send none, and would not
-//! notice that another cell acknowledges writes.
+//! Holding replies protects only clients that send commands. A caching client, a subscriber and a blocked client send no commands, so they
+//! would not notice that another cell acknowledges writes.
 //!
-//! The lease also lapses at each election, and the proxy then renews it without a takeover. A cache must be dropped all the same.
-//! Subscribers and blocked clients stay while a majority of the nodes still names this epoch, since the proxy then learns of a takeover
-//! from those nodes.
+//! The lease also lapses at each Raft election, and the proxy then renews it without a takeover. Clients must drop their caches even in
+//! that case. Subscribers and blocked clients stay connected while a majority of the nodes still reports this epoch as the writer's,
+//! because those nodes would also report a takeover.
 
 use super::lease::Lease;
 use crate::session::Session;
@@ -46,7 +46,7 @@ impl LapseWatch {
             if matches!(is_named, Ok(true)) {
                 named_at = Some(now);
             }
-            // A late renewal can leave the nodes too little time. Their previous response counts then.
+            // After a late renewal, the nodes may have too little time to respond. In that case their previous response counts.
             let is_cut_off = named_at.is_none_or(|at| now.since(at) >= self.period);
             if now >= until() {
                 session.lapse.send_modify(|lapse| {

@@ -18,7 +18,7 @@ use redoubt_client::{AppendError, Appended, Appender};
 use redoubt_types::Offset;
 use std::sync::Arc;
 
-/// One session's appends.
+/// Appends one session's entries to the journal.
 pub struct Append {
     appender: Appender,
     session: Arc<Session>,
@@ -26,7 +26,7 @@ pub struct Append {
 }
 
 impl Append {
-    /// Creates the appends of `session`, whose lease `keeper` renews.
+    /// Prepares to append for `session`. `keeper` renews the session's lease.
     pub fn new(appender: Appender, session: Arc<Session>, keeper: LeaseKeeper) -> Self {
         Append {
             appender,

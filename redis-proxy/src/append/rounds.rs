@@ -1,8 +1,7 @@
-//! Asks a quorum to confirm the writer whenever held replies need that confirmation.
+//! Asks a quorum to confirm that this proxy is still the writer, whenever held replies need that. One such request is a *round*.
 //!
-//! Sessions that don't trust their lease (`--reads quorum`) use these rounds. One round is in flight at a time, and the next covers all
-//! replies that began to wait meanwhile. So there is at most one round per round trip, however many clients read. This module never sees a
-//! reply.
+//! Sessions that don't trust their lease (`--reads quorum`) use rounds. One round is in flight at a time, and the next covers all replies
+//! that began to wait meanwhile. So there is at most one round per round trip, however many clients read. This module never sees a reply.
 
 use crate::session::{EndReason, Session};
 use redoubt_client::{Client, WriterError};

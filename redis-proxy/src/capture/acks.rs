@@ -12,7 +12,7 @@ use std::time::Duration;
 /// The state that decides whether to repeat an ACK.
 #[derive(Debug, Default)]
 pub struct Acks {
-    /// S, if the master has `min-replicas-to-write` set.
+    /// The master's `min-replicas-max-lag`, if it has `min-replicas-to-write` set.
     patience: Option<Duration>,
     /// The time since which bytes have waited without a commit.
     waiting_since: Option<BootTime>,

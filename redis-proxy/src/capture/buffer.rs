@@ -1,7 +1,7 @@
 //! Cuts captured bytes into entries and decides when they are appended.
 //!
-//! One of two equal buffers fills while the other is in flight. They swap when everything in flight is committed. So a slower journal gets
-//! larger batches: this is a group commit that sizes itself.
+//! One of two equal buffers fills while the other is in flight to the journal. They swap when everything in flight is committed. So a
+//! slower journal automatically gets larger batches.
 //!
 //! Every entry is either *whole transactions*, or *a fragment of exactly one transaction* that is too large for an entry (H3). The entries,
 //! in order, equal the captured bytes. The amount of captured but uncommitted bytes is bounded. This module knows no socket, journal or
@@ -49,9 +49,9 @@ pub struct DoubleBuffer {
     whole: usize,
     /// Whether `open` begins inside a transaction whose start was cut off as a fragment.
     inside_group: bool,
-    /// The buffer that fills.
+    /// The buffer that collects new entries.
     filling: VecDeque<Cut>,
-    /// The entries of the buffer in flight that are not yet handed out.
+    /// The entries of the buffer in flight that `next_cut` has not returned yet.
     in_flight: VecDeque<Cut>,
     /// Where the buffer in flight ends.
     in_flight_end: Offset,
@@ -136,8 +136,8 @@ impl DoubleBuffer {
     fn group_ended(&mut self, end: usize) -> usize {
         let mut left = end;
         if !self.inside_group && left > self.bounds.entry_max && self.whole > 0 {
-            // The earlier transactions get their own entry. The journal could neither admit nor discard, as a unit, an entry with whole
-            // transactions and part of another.
+            // The earlier transactions get their own entry. If an entry held whole transactions and part of another one, the journal could
+            // not admit or discard it as a unit.
             left -= self.cut(self.whole);
         }
         if !self.inside_group && left <= self.bounds.entry_max {

@@ -60,8 +60,7 @@ fn unreachable(e: impl ToString) -> AttachError {
     AttachError::Unreachable(e.to_string())
 }
 
-/// The first commands on the link. They ask for the server's identity, whether and when it refuses writes without replicas, and how it sees
-/// this connection.
+/// The first commands on the link. They ask for the server's identity, its `min-replicas` settings, and its description of this connection.
 const QUESTIONS: [&[&[u8]]; 4] = [
     &[b"INFO", b"default", OWN],
     &[b"CONFIG", b"GET", b"min-replicas-to-write"],
@@ -89,8 +88,8 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
         .await
         .map_err(unreachable)?;
     if let Some(error) = answers.iter().find_map(Value::as_error) {
-        // Only a busy or loading server may take unlimited time. A server that refuses for another reason would otherwise keep every client
-        // waiting for ever.
+        // Only a busy or loading server gets unlimited time to recover. Otherwise a server that refuses for another reason would keep every
+        // client waiting for ever.
         let passes = ["BUSY", "LOADING"].iter().any(|word| error.starts_with(word));
         let error = error.to_owned();
         return Err(if passes {

@@ -54,8 +54,8 @@ pub struct Capture {
     env: Env,
     session: Arc<Session>,
     terms: CaptureTerms,
-    /// Marks the current link and the previous one as the proxy's own connections. The server may still list a cut link, and may list the
-    /// new one before it is registered. This field precedes the link, so that it is dropped first.
+    /// Marks the current link and the previous link as the proxy's own connections. Both are needed: the server may still list a broken
+    /// link, and may list the new link before it is registered. This field is declared before the link, so that it is dropped first.
     registered: [Option<Registered>; 2],
     source: Source,
     buffer: DoubleBuffer,
@@ -111,8 +111,8 @@ impl Capture {
         }
     }
 
-    /// Moves bytes from the master to `append` until the session ends, or until `stop` is ready, which ends it. It then tries briefly to
-    /// commit the captured bytes. Returns why the session ended.
+    /// Moves bytes from the master to `append` until the session ends. The session also ends when `stop` is ready. Afterwards this function
+    /// tries briefly to commit the captured bytes. Returns why the session ended.
     pub async fn run(mut self, mut append: Append, stop: impl Future<Output = ()>) -> EndReason {
         let reason = self.go(&mut append, stop).await;
         let (stops, lost) = match reason {
@@ -151,7 +151,7 @@ impl Capture {
         loop {
             append.push_from(&mut self.buffer);
             let woken = tokio::select! {
-                // Check for the end first. Then free space before filling it.
+                // Check for the session's end first. Then handle commits, which free buffer space, before reading more bytes.
                 biased;
                 reason = &mut ended => Woken::Stopped(reason),
                 () = &mut stop => Woken::Stopped(EndReason::Shutdown),
@@ -240,7 +240,7 @@ impl Capture {
     /// Checks the link for silence and sends an ACK. It runs soon after a commit, and otherwise once a second. Without ACKs the master
     /// drops the link, and refuses writes if `min-replicas-to-write` is set (H12).
     async fn beat(&mut self, has_committed: bool) {
-        // A busy server also sends nothing, not even its PING, while its script runs. But it still replies to barriers, with an error.
+        // A server that runs a long script also sends nothing, not even its PING. But it still replies to barriers, with an error.
         let counts_from = if planted::on("h11_a_busy_server_is_silent") {
             self.heard_at
         } else {

@@ -1,7 +1,7 @@
-//! Compares the server's last bytes before the tail with the journal's bytes (H16).
+//! Compares the server's last bytes before the journal's tail with the same bytes in the journal (H16).
 //!
-//! The replid and offset claim that the server holds the journal's history. This overlap check confirms the claim, as far back as the
-//! server's backlog goes.
+//! A matching replid and offset only suggest that the server holds the journal's history. This overlap check confirms it, as far back as
+//! the server's backlog goes.
 
 use super::link::Link;
 use bytes::{Bytes, BytesMut};

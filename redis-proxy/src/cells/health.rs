@@ -1,5 +1,5 @@
-//! What load balancers and probes ask: `GET /primary`, `/replica?lag=1MB`, `/live`, `/ready` and `/caught-up?after=30s`,
-//! answered with 200 or 503 and the reason.
+//! Serves the health checks for load balancers and probes: `GET /primary`, `/replica?lag=1MB`, `/live`, `/ready` and
+//! `/caught-up?after=30s`. The response is 200 or 503, with the reason.
 
 use super::Told;
 use super::report::Seen;
@@ -48,7 +48,7 @@ fn bytes(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-/// The value of a query's parameter. It is empty if the parameter has none.
+/// Returns the value of the parameter `name` in `query`. A parameter without `=` has an empty value.
 fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     let mut pairs = query
         .split('&')
@@ -163,7 +163,7 @@ impl Health {
         }
     }
 
-    /// Whether another cell may stop: this one serves, or it passes clients on and could take over at once.
+    /// Whether another cell may stop. It may if this cell serves, or if this cell forwards clients and could take over at once.
     ///
     /// A standby must also have run for `after`. Until then, DNS caches may give other cells the address of its predecessor.
     fn caught_up(&self, after: Duration) -> Result<String, String> {
@@ -178,7 +178,7 @@ impl Health {
         Ok(format!("has caught up, and {ready}"))
     }
 
-    /// The last look at the server, if that is recent.
+    /// Returns the last observation of the server, if it is recent.
     fn seen(&self) -> Result<Seen, String> {
         let seen = self.told.server.borrow().clone();
         if seen.at.is_none_or(|at| self.env.now().since(at) > SEEN_MAX) {

@@ -1,13 +1,13 @@
-//! Makes a proxy's holder id, which also shows other cells that the proxy can prove its identity.
+//! Makes a proxy's holder id, which identifies its process in the journal.
 //!
-//! A standby reads the writer's holder id from the journal, and asks the process at the writer's address to confirm it (H26). A proxy of an
-//! earlier release can't confirm it, and neither can an unrelated process. So the standby must know beforehand whether to demand the proof.
-//! A tag in the id carries that fact, because nodes of all releases store the id unchanged.
+//! A standby reads the writer's holder id from the journal, and asks the process at the writer's address to confirm the id (H26). A proxy
+//! of an earlier release can't do that, and neither can an unrelated process. So the standby must know beforehand whether to demand the
+//! confirmation. A tag in the id says so. The tag is part of the id because nodes of all releases store the id unchanged.
 
 use redoubt_env::Env;
 use redoubt_types::HolderId;
 
-/// The upper 24 bits of the id. The id of an earlier release has them by chance once in 16 million starts.
+/// The upper 24 bits of the id. A proxy of an earlier release picks the same bits by chance once in 16 million starts.
 const TAG: u64 = 0x5e_d0b7;
 /// The lower bits are random.
 const RANDOM_BITS: u32 = 40;

@@ -11,7 +11,7 @@ use redoubt_security::{PortRoles, Role};
 
 /// The listeners whose clients can't write.
 pub(crate) struct ReaderPorts {
-    /// Each Sentinel listener, with the ports that its clients are told.
+    /// Each Sentinel listener, with the kind of ports (plain or TLS) that it announces to its clients.
     pub(crate) sentinel: Vec<(Box<dyn Listener>, Ports)>,
     pub(crate) stale_reads: Option<Box<dyn Listener>>,
 }

@@ -29,7 +29,7 @@ pub(crate) struct Seen {
     pub(crate) run_id: Option<RunId>,
     /// Whether the server is a replica whose link is up.
     pub(crate) is_fed: bool,
-    /// Whether the server is fed, and has reached the journal's tail since its link came up (H29).
+    /// Whether the server is a replica that has reached the journal's tail since its link came up (H29).
     pub(crate) has_caught_up: bool,
     /// The server's replication offset.
     pub(crate) offset: Offset,
@@ -87,14 +87,14 @@ fn unfit(look: &Look, last: Option<&Writer>, waits: &Waits) -> String {
 /// Compares a replica's stream with the journal's lineage (H26).
 #[derive(Default)]
 struct StreamCheck {
-    /// The replid that was last found to be the journal's.
+    /// The last replid that was found to belong to this journal.
     known: Option<ReplId>,
-    /// Why the stream was last found to be foreign.
+    /// Why the last check found that the stream belongs to another history.
     foreign: Option<String>,
 }
 
 impl StreamCheck {
-    /// Asks the journal if the replid is new or a check `is_due`. Returns why the stream is foreign, if it is.
+    /// Asks the journal if the replid is new, or if `is_due` is set. If the stream belongs to another history, returns the reason.
     async fn run(&mut self, client: &Client, look: &Look, is_due: bool) -> Option<String> {
         if !look.replication.link_up {
             return None;
@@ -111,8 +111,8 @@ impl StreamCheck {
 }
 
 impl Reporter {
-    /// Inspects the server and reports, for ever. Publishes each observation in `seen`, and in `hand_over` the epoch that must end for a
-    /// handover.
+    /// Inspects the server and reports to the leader, for ever. Publishes each observation in `seen`. When the leader requests a handover,
+    /// publishes the epoch that must end in `hand_over`.
     pub(crate) async fn run(mut self, seen: watch::Sender<Seen>, hand_over: watch::Sender<Option<Epoch>>) {
         let mut settings = Vec::new();
         let mut logged = None;
@@ -177,7 +177,7 @@ impl Reporter {
                 catch_up = CatchUp::default();
             }
             now.has_caught_up = now.is_fed && catch_up.check(&self.client, now.offset, EVERY).await;
-            // The Sentinel ports offer the stale-reads ports to readers.
+            // The Sentinel ports send readers to the reported stale-reads ports. So a replica that is still catching up reports none.
             let offered = |port: &str| match now.is_fed && !now.has_caught_up {
                 true => String::new(),
                 false => port.to_owned(),
@@ -216,7 +216,8 @@ impl Reporter {
                 Ok(epoch) => {
                     hand_over.send_if_modified(|asked| std::mem::replace(asked, epoch) != epoch);
                 }
-                // A journal without a leader can't request a handover either, and a node of an earlier release never accepts reports.
+                // The failure is harmless: a journal without a leader can't request a handover anyway. A node of an earlier release never
+                // accepts reports.
                 Err(error) => tracing::debug!(%error, "the journal was not told of this cell"),
             }
             self.env.sleep(EVERY).await;

@@ -45,7 +45,7 @@ pub(crate) struct Sentinel {
     pub(crate) client: Client,
     /// The settings of `client`.
     pub(crate) journal: ClientConfig,
-    /// Each listener, with the ports that its clients are told.
+    /// Each listener, with the kind of ports (plain or TLS) that it announces to its clients.
     pub(crate) listeners: Vec<(Box<dyn Listener>, Ports)>,
     pub(crate) options: PortOptions,
     /// The master's name.
@@ -64,13 +64,13 @@ struct Common {
     started: BootTime,
     /// Each client holds one receiver.
     topology: watch::Sender<Topology>,
-    /// Tells the poll that a client has connected.
+    /// Wakes the polling task when a client connects.
     connected: Notify,
     last_client_id: AtomicI64,
 }
 
 impl Common {
-    /// Changes the topology. Connections wake only if an event may follow.
+    /// Changes the topology. Wakes the connections only if the change may produce an event.
     fn update(&self, change: impl FnOnce(&mut Topology, BootTime)) {
         self.topology.send_if_modified(|topology| {
             let before = Ports::ALL.map(|ports| (ports, topology.view(ports)));
@@ -83,7 +83,7 @@ impl Common {
 }
 
 impl Sentinel {
-    /// Answers for ever.
+    /// Serves the Sentinel ports for ever.
     pub(crate) async fn run(self) {
         let env = &self.env;
         let common = Arc::new(Common {
@@ -109,7 +109,7 @@ impl Sentinel {
     }
 }
 
-/// The nodes push each new writer, so a switch does not wait for the next poll.
+/// Passes each new writer to the topology. The nodes push these changes, so a switch of masters does not wait for the next poll.
 async fn follow_writer(common: Arc<Common>, mut whereabouts: watch::Receiver<Whereabouts>) {
     loop {
         let writer = whereabouts.borrow_and_update().writer().cloned();
@@ -122,7 +122,7 @@ async fn follow_writer(common: Arc<Common>, mut whereabouts: watch::Receiver<Whe
 
 async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io::Result<()> {
     let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
-    // Another cell's link sends nothing, and does not count as a client.
+    // Another cell keeps an idle connection here to watch this process. It sends nothing, and does not count as a client.
     if conn.read_buf(&mut input).await? == 0 {
         return Ok(());
     }
@@ -159,7 +159,8 @@ async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io
                 for event in events::between(&common.name, &published, &view) {
                     session.publish(&event, &mut output);
                 }
-                // A new master's TLS address may arrive after the switch. `+switch-master` then needs the former master.
+                // A new master's TLS address may arrive after the switch. Keep the old view until then, because `+switch-master` names the
+                // former master.
                 if view.master.is_some() {
                     published = view;
                 }

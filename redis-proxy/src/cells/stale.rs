@@ -34,7 +34,7 @@ pub(crate) struct StaleReads {
     /// The greatest age of the data in a reply.
     pub(crate) age_max: Duration,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
-    /// Shows whether the server may take over. A server that may not could hold any data.
+    /// Shows whether the server may take over. If it may not, its data can't be trusted.
     pub(crate) server: watch::Receiver<Seen>,
 }
 
@@ -44,7 +44,7 @@ struct Common {
     upstream: Upstream,
     serving: watch::Receiver<Option<Arc<Session>>>,
     freshness: Freshness,
-    /// The verdicts for subscribers. The server is asked only while there is a receiver.
+    /// Says whether clients may subscribe or must be closed. The server is polled only while this channel has a receiver.
     verdicts: watch::Sender<Verdict>,
     /// The commands that the server flags as read-only.
     reads: watch::Receiver<BTreeSet<String>>,

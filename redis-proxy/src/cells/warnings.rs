@@ -1,7 +1,7 @@
 //! Finds the settings of a cell that work, but are unsafe. The log, `redoubt status` and the metrics show them.
 //!
-//! The server sees every client as the proxy, on loopback. So its protected mode lets all of them in, and its settings with the
-//! value `local` apply to all of them.
+//! To the server, every client's connection comes from the proxy, on loopback. So the server's protected mode admits all clients, and
+//! settings with the value `local` apply to all clients.
 
 use crate::config::Config;
 use crate::takeover::server::Server;
@@ -42,13 +42,13 @@ impl Warnings {
     }
 }
 
-/// Asks the server for the facts behind the warnings.
+/// Queries the server and works out the warnings.
 pub(crate) struct Audit {
     env: Env,
     upstream: Upstream,
     /// A port through which other hosts reach the server.
     remote_port: Option<String>,
-    /// Such a port that requires no certificate.
+    /// A port that other hosts can reach, and that requires no client certificate.
     open_port: Option<String>,
     /// The process whose RDB version is known.
     checked: Option<RunId>,

@@ -1,7 +1,7 @@
 //! Tracks which other cell serves clients, if this one does not.
 //!
-//! Only newer reports of the writer are accepted: epochs grow, and a quorum confirms the first report from each node. So the epochs grow
-//! along any chain of cells that forward to each other, and the chain never forms a loop.
+//! A report of the writer is accepted only if it is newer than the known one, and a quorum confirms the first report from each node. So
+//! when cells forward to each other in a chain, each step leads to a higher epoch, and the chain never forms a loop.
 
 use super::holder;
 use redoubt_client::{Client, Description, Writer};
@@ -60,8 +60,8 @@ impl Whereabouts {
             .is_some_and(|other| !holder::confirms_itself(other.holder))
     }
 
-    /// Whether the serving cell can't prove its identity and has not been seen to renew its lease. Any process may have its address, so it
-    /// gets no new clients (H26).
+    /// Whether the serving cell may be dead: it can't prove its identity, and no current renewal of its lease was seen. Any process may
+    /// have taken its address, so no new clients are forwarded there (H26).
     pub(crate) fn may_be_gone(&self, now: BootTime) -> bool {
         let (epoch, until) = self.renewed;
         self.is_unproven()
@@ -148,8 +148,9 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sende
     }
 }
 
-/// Whether the writer renewed its lease between two responses. The journal's wall time never goes back, so it stands still after a writer
-/// whose clock was ahead. In that case a renewal shows as more remaining time on the same leader.
+/// Whether the writer renewed its lease between two responses. A renewal usually changes `renewed_wall`. But the journal's wall time never
+/// goes back, so it stands still if an earlier writer's clock was ahead. In that case a renewal shows as more remaining time on the same
+/// leader.
 fn has_renewed(earlier: &Description, later: &Description) -> bool {
     let (before, now) = (&earlier.writer, &later.writer);
     let counts = before.lease_remaining.zip(now.lease_remaining);

@@ -40,6 +40,6 @@ impl Arrival {
 /// Sends a client the error that says why it is not served. None of its commands was forwarded.
 pub(super) async fn turn_away(env: &Env, mut conn: Box<dyn Conn>, error: &str) {
     let line = format!("-{error}\r\n");
-    // The line fits any socket's buffer. Don't wait for a client that does not even accept that.
+    // The line fits any socket's buffer. Don't wait long for a client that does not accept even this line.
     let _ = env.timeout(CLIENT_LINGER, conn.write_all(line.as_bytes())).await;
 }

@@ -1,10 +1,11 @@
 //! The memory budget for the replies of all clients.
 //!
-//! A shared connection can't wait for one client, so the proxy must take every reply that the server sends there. When the buffered replies
-//! exceed the budget, the proxy closes the client that has the most.
+//! A shared connection can't wait for one client, so the proxy must read every reply that the server sends there. When the buffered replies
+//! exceed the budget, the proxy closes (*evicts*) the client with the most buffered bytes.
 //!
-//! The largest reply of a client that reads does not count. Many clients may ask for one large value at once, and none of them can get a
-//! byte before the pipeline batch's barrier. [`OUTBOXES_BYTES_MAX`] limits those replies too.
+//! While a client keeps reading, its largest reply does not count. The reason is that many clients may ask for one large value at once, and
+//! none of them can get a byte before the barrier that ends their pipeline batch. [`OUTBOXES_BYTES_MAX`] still limits the total, including
+//! those replies.
 
 use crate::hold::Outbox;
 use redoubt_env::Env;
@@ -17,11 +18,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
 
-/// Replies count in whole steps, so small replies take no lock.
+/// A client's buffered bytes are rounded down to a multiple of this size, so small replies need no lock.
 const STEP_BYTES: usize = CLIENT_READ_BYTES_MIN;
 /// The accounts are summed up again after this much growth.
 const REVIEW_BYTES: usize = 1024 * 1024;
-/// The minimum exemption of a client that reads. It covers the buffer of a dedicated connection.
+/// At least this many bytes don't count for a client that keeps reading. That covers the buffer of a dedicated connection.
 const EXEMPT_BYTES_MIN: usize = 1024 * 1024;
 /// A client that takes none of its released replies for this long counts as not reading.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
@@ -48,7 +49,7 @@ struct Account {
     bytes: usize,
     /// The bytes that don't count while the client reads.
     exempt: usize,
-    /// Since when the client has taken nothing. `None` while the proxy holds all of its replies.
+    /// Since when the client has read none of its released replies. `None` while the proxy holds all of its replies.
     unread_since: Option<BootTime>,
     /// Signals the client's task to close the connection.
     evicted: Arc<AtomicBool>,
@@ -125,7 +126,7 @@ pub(super) struct Charge {
     budget: Arc<Budget>,
     bytes: usize,
     has_unread: bool,
-    /// The account and its eviction flag, while the client has a step or more.
+    /// The account and its eviction flag, while the client has at least `STEP_BYTES` buffered.
     account: Option<(usize, Arc<AtomicBool>)>,
 }
 
@@ -139,7 +140,7 @@ impl Charge {
         }
     }
 
-    /// Records the client's replies, of which one may have `largest` bytes. An eviction wakes `waker`.
+    /// Records the size of the client's replies. The largest of them may have `largest` bytes. An eviction wakes `waker`.
     pub(super) fn set(&mut self, replies: &Outbox, largest: usize, env: &Env, waker: impl FnOnce() -> Waker) {
         let bytes = replies.len() - replies.len() % STEP_BYTES;
         let state = (bytes, bytes > 0 && replies.has_unread());

@@ -1,6 +1,6 @@
 //! Moves bytes between one client and its dedicated connection to the server.
 //!
-//! This is the shell around [`Requests`] and [`Replies`]. One task moves bytes in four directions. It waits for releases, the session's
+//! This module does the I/O for [`Requests`] and [`Replies`]. One task moves bytes in four directions. It waits for releases, the session's
 //! end, backpressure and the release deadline. It writes only released replies. Once the session is over or the deadline has passed, it
 //! writes nothing more and drops the connection, as if the server had died.
 //!
@@ -43,7 +43,7 @@ pub(super) enum Ended {
     Delivered,
     /// The connection is dropped at once, for this reason.
     Dropped(&'static str),
-    /// Its unread replies exceeded the memory budget.
+    /// The client's unread replies exceeded the memory budget.
     Evicted,
     /// The client has all its replies and no longer needs a dedicated connection.
     Loose,
@@ -102,11 +102,11 @@ pub(super) struct Connection {
     cache: Option<Cache>,
     /// When the client was last read.
     heard_at: BootTime,
-    /// Waits for the next barrier, which shows whether the server is busy.
+    /// Waits for the next barrier (the proxy's `INFO replication`), whose reply shows whether the server is busy.
     asking: Option<BoxFuture<'static, ()>>,
-    /// Whether that barrier has just been answered.
+    /// Whether the reply to that barrier has just arrived.
     has_asked: bool,
-    /// Whether the memory budget keeps the server from being read.
+    /// Whether reading from the server is paused, because the memory budget is exceeded.
     waits_for_budget: bool,
     lapse: Watched<Lapse>,
     /// When the client first got a reply after it asked for invalidations or messages.
@@ -119,7 +119,7 @@ pub(super) struct Connection {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientRead {
     Requests,
-    /// Only to detect its close, after a protocol error. A blocked command must not outlive its client.
+    /// The client made a protocol error, and is read only to detect when it closes. A blocked command must not outlive its client.
     EndOnly,
     Ended,
 }
@@ -147,7 +147,7 @@ impl ReadSize {
 }
 
 impl Connection {
-    /// Creates a connection. `upstream` must be proven.
+    /// Creates a connection. The caller must have checked that `upstream` reaches the session's server process.
     pub(super) fn new(
         env: Env,
         session: Arc<Session>,
@@ -191,8 +191,9 @@ impl Connection {
         }
     }
 
-    /// Serves the client until the connection ends. Once `drains` is ready, it ends as soon as the client has the replies to its commands
-    /// so far. Returns a client that no longer needs a dedicated connection, for the caller to serve further.
+    /// Serves the client until the connection ends. Once `drains` is ready, the connection ends as soon as the client has the replies to
+    /// the commands that it has sent so far. If the client no longer needs a dedicated connection, returns it, and the caller continues to
+    /// serve it.
     ///
     /// # Errors
     /// When the connection has ended. The error says how.
@@ -262,11 +263,12 @@ impl Connection {
         }
         // Register before querying the hold, or a release in between would wake no task.
         self.replies.waiter().register(cx.waker());
-        // Take the round before reading, so that the reads happen at that round or later.
+        // Note the current invalidation round before reading, so that the reads happen in that round or a later one.
         let asked = self.cache.as_ref().map(|cache| cache.begin_turn());
         for round in 1.. {
             let mut progress = false;
-            // A caching client's invalidations must be read: a writer's reply waits only for those.
+            // Keep reading for a caching client even over the budget, because the replies to other clients' writes wait for its
+            // invalidations.
             self.waits_for_budget = self.cache.is_none() && charge.must_wait();
             for direction in [
                 Self::write_client,
@@ -441,8 +443,8 @@ impl Connection {
         Step::Idle
     }
 
-    /// Becomes ready when a reply was held, or a request has waited, past the deadline. The timer is set for the oldest of them and left
-    /// alone until it fires, because a timer per reply would cost more than the reply.
+    /// Becomes ready when a reply was held, or a request has waited, past the deadline. One timer is set for the oldest of them, and is not
+    /// changed until it fires. A timer per reply would cost more than handling the reply.
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while let Some(since) = self
             .replies
@@ -473,7 +475,7 @@ pub(super) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
         while client.read(&mut scrap).await? > 0 {}
         io::Result::Ok(())
     };
-    // The connection closes whatever the result.
+    // The connection is closed whether or not this succeeds.
     let _ = env.timeout(CLIENT_LINGER, drained).await;
 }
 

@@ -1,9 +1,9 @@
 //! Serves clients that need a dedicated connection while a script keeps the server busy.
 //!
-//! No connection can be proven then (H9), because the server refuses INFO, like nearly every command, while the script runs. But the client
-//! that wants to kill the script may have just connected, and many libraries begin with HELLO or AUTH. So the client is served over an
-//! unproven connection until a proven one exists. The client gets the server's own replies. No command that reads or writes data goes over
-//! the unproven connection, whichever process is at its other end and whether or not it is still busy:
+//! A connection is *proven* once INFO shows that it reaches the session's server process (H9). That is impossible while a script runs,
+//! because the server then refuses nearly every command. But the client that wants to kill the script may have just connected, and many
+//! libraries begin with HELLO or AUTH. So the client is served over an unproven connection until a proven one exists, and gets the server's
+//! own replies. No command that reads or writes data ever goes over the unproven connection, even if the server is no longer busy:
 //!
 //! | the client sends | the server gets |
 //! |---|---|
@@ -44,11 +44,11 @@ const UNKNOWN: &[&[u8]] = &[b"REDOUBT-ABORTS"];
 pub(super) struct Desk {
     /// The commands that changed the connection's state, as they were sent.
     said: Vec<(RequestHead, Bytes)>,
-    /// Whether a transaction is open, and whether it is aborted already.
+    /// `Some` while a transaction is open. The value says whether the transaction is already aborted.
     multi: Option<bool>,
 }
 
-/// What a possibly busy server gets for a command.
+/// The command that a possibly busy server gets for a client's command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Passed {
     /// The command itself, which concerns the connection or the running script.
@@ -62,7 +62,7 @@ impl Passed {
         let is = |word: &&str| head.is(0, word);
         let kills = (is(&"script") || is(&"function")) && head.is(1, "kill");
         let transacts = ["multi", "exec", "discard", "reset", "quit"].iter().any(is);
-        // In a transaction these would only be queued.
+        // Inside a transaction, the server would only queue these commands.
         let connects = ["hello", "auth", "unwatch"].iter().any(is) && !in_multi;
         if transacts || connects || (kills && !in_multi) {
             Passed::Same
@@ -296,7 +296,7 @@ impl Desk {
             () if is("multi") && !refused => self.multi = Some(false),
             () if is("discard") && !refused => self.multi = None,
             () if is("reset") && !refused => {
-                // Keep RESET itself, since it also clears state from before the client came here.
+                // Remember the RESET itself, because it also clears state that the client had before the server became busy.
                 *self = Desk::default();
                 self.said.push((head, command));
             }

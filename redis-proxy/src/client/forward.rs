@@ -1,16 +1,16 @@
 //! Forwards a standby's clients to the serving cell.
 //!
 //! ```text
-//! client ─ first bytes ─▶ this cell ─ ECHO of a word that only cells send ─▶ the serving cell
+//! client ─ first bytes ─▶ this cell ─ ECHO of a marker that only cells send ─▶ the serving cell
 //!                                   ◀─ its reply ─ from here on, bytes are copied both ways
 //! ```
 //!
-//! No client is forwarded twice: a standby that receives the word refuses it and closes the connection. So a standby must read a client's
+//! No client is forwarded twice: a standby that receives the marker refuses it and closes the connection. So a standby must read a client's
 //! first bytes before it forwards. That costs nothing, since a client always speaks first.
 //!
 //! A stock server or another journal's cell may have taken a dead writer's address (H26). So the standby first sends an *introduction* that
-//! names the writer's holder id, and forwards no client unless the other proxy confirms it. A writer of an earlier release confirms only
-//! the name of a named journal. It gets clients only while it renews its lease.
+//! names the writer's holder id, and forwards a client only if the other proxy confirms that id. A writer of an earlier release can confirm
+//! only the name of a named journal. Such a writer gets clients only while it renews its lease.
 
 use super::arrival::{Arrival, TOO_MANY, turn_away};
 use super::thread_state::{Common, asked_to_drain};
@@ -48,14 +48,14 @@ const AGAIN: Duration = Duration::from_millis(20);
 pub(super) enum Passed {
     /// The client's connection has ended.
     On,
-    /// No serving cell was reached. The client comes back, with the bytes that were read from it.
+    /// No serving cell was reached. The caller gets the client back, with the bytes that were read from it.
     Back(Arrival),
 }
 
 /// The introductions that this cell confirms.
 pub(super) struct Introductions {
     of_holder: Vec<u8>,
-    /// `None` for `default`, whose cells of earlier releases neither send nor confirm an introduction.
+    /// `None` for the journal `default`. Its cells of earlier releases neither send nor confirm an introduction.
     of_journal: Option<Vec<u8>>,
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn hear_introduction(common: &Common, arrival: &mut Arrival) ->
     } = &common.introductions;
     if of_journal.is_none() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
-        // A client that sends part of a command and closes is served too. The server decides what to do with it.
+        // A client that sends part of a command and closes is served too. The server decides what to do with those bytes.
         if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
             return Some(());
         }
@@ -262,7 +262,7 @@ fn end_of_answer(answer: &[u8]) -> io::Result<Option<usize>> {
         Some(from + at + 2)
     };
     Ok(match answer.first() {
-        // The echoed word has no line break, so its length need not be parsed.
+        // The echoed marker has no line break, so its length need not be parsed.
         Some(b'$') => line(0).and_then(line),
         // An error, for example because a login is required.
         _ => line(0),

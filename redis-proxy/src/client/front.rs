@@ -58,7 +58,8 @@ pub async fn listen(
     Ok(Box::new(Listeners::new(all)))
 }
 
-/// What happens on a connection before its first command. The header of a load balancer comes before what that passes on.
+/// Returns the steps that precede a connection's first command, if there are any: the load balancer's PROXY header, and then the TLS
+/// handshake.
 pub(crate) fn prepare(
     env: &Env,
     header: bool,

@@ -1,8 +1,8 @@
 //! Refuses the client commands that would break Redoubt's guarantees.
 //!
-//! A command's *head*, its name and first arguments, usually decides. Otherwise the whole command does. A command is refused if the
-//! deciding argument can't be seen. Nothing is guaranteed about what a script or a module does inside the server. This module must not know
-//! a connection: it asks [`super::peers`] which ones are the proxy's own.
+//! A command's *head* (its name and first arguments) is usually enough to decide. If not, the whole command is inspected. A command is
+//! refused if the deciding argument lies beyond the bytes that the proxy buffers. Nothing is guaranteed about what a script or a module
+//! does inside the server. This module must not know a connection: it asks [`super::peers`] which connections are the proxy's own.
 //!
 //! `docs/semantics.md` lists the refused commands and the reasons.
 
@@ -30,7 +30,8 @@ pub enum Verdict {
     ForwardUnlessSetRepl(RefusalCode),
     /// Answer it in place of the server.
     Answer(Wait),
-    /// Pause in the proxy, if the server would allow the client to. The command is refused where its reply can't be seen.
+    /// Pause clients in the proxy, if the server would allow this client to do so. If the proxy can't see the server's reply, it refuses
+    /// the command with this code.
     Pause(Asked, RefusalCode),
     /// Refuse it.
     Refuse(RefusalCode),
@@ -247,7 +248,7 @@ static RULES: &[Rule] = &[
     ),
 ];
 
-/// Judges a command by its head, or by the `whole` command if the head is not enough.
+/// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
 pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> Verdict {
     let name = head.name();
     for (code, rule) in RULES.iter().enumerate() {
@@ -265,7 +266,7 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
             }
             match judged {
                 Judged::Passes => {}
-                // The server does not run it, and answers with its own error.
+                // The server rejects this command for its number of arguments, and sends its own error.
                 Judged::Refused if peers.has_wrong_arity(head) => {}
                 Judged::Refused => return Verdict::Refuse(code),
                 Judged::Unseen if matches!(rule.check, Check::Script { .. }) => {
@@ -297,7 +298,7 @@ pub fn names_set_repl(bytes: &[u8]) -> bool {
 enum Judged {
     Passes,
     Refused,
-    /// The verdict depends on arguments that the head does not fully show.
+    /// The outcome depends on arguments that the head does not fully show.
     Unseen,
     Pauses(Asked),
 }

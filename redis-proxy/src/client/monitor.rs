@@ -1,7 +1,8 @@
 //! Hides the proxy's own commands from MONITOR.
 //!
-//! A line's text alone decides, by the rules in [`super::own_commands`]. The server shows no argument of AUTH, and the proxy's AUTH comes
-//! right before one of its marked commands. So an AUTH line waits for the next line.
+//! The filter decides from a line's text alone, by the rules in [`super::own_commands`]. AUTH is special, because the server shows none of
+//! its arguments. The proxy's AUTH always comes right before one of its marked commands, so an AUTH line is held back until the next line
+//! arrives.
 //!
 //! A client's line is shown as the server sent it, except that the script that replaces a WAIT is shown as that WAIT. This module must not
 //! know a connection.
@@ -100,7 +101,7 @@ impl Monitor {
         if self.own.is_next(from, command) {
             // Hide the line.
         } else if let Some(at) = find(command, super::wait::SHOWN_BEFORE) {
-            // The client's command follows the script that answers it.
+            // The script replaces a WAIT, and has the client's original command as its arguments. Show only that command.
             let begin = frame.len() - 2 - command.len();
             out.extend_from_slice(&frame[..begin]);
             out.extend_from_slice(&command[at..]);

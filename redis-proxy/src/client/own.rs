@@ -1,7 +1,7 @@
-//! Moves clients to a dedicated connection and back.
+//! Moves clients to a dedicated connection and back. A *proven* connection is known to reach the session's server process.
 //!
-//! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. When a client
-//! gets the error that there is no connection for it, none of its pending commands has been executed.
+//! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. If no
+//! connection is available, the client gets an error, and none of its pending commands has been executed.
 
 use super::arrival::{Arrival, TOO_MANY, turn_away};
 use super::budget::warn_of_eviction;
@@ -67,7 +67,7 @@ pub(super) async fn serve_alone(common: &Common, arrival: Arrival) -> Option<Arr
         moved: Moved {
             scanner: RequestScanner::new(),
             first: None,
-            // An empty table has no plain commands, so the client never moves to a shared connection.
+            // An empty table marks no command as shareable, so the client never moves to a shared connection.
             plain: Arc::default(),
             owed: BytesMut::new(),
             desk: Desk::default(),
@@ -107,7 +107,7 @@ async fn go_on(
     let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
     let mut proven = match proven {
         Ok(proven) => proven,
-        // While replies are owed, the client would mistake the error for one of them, or for part of one.
+        // Send the error only if no replies are pending. Otherwise the client would mistake it for one of them, or for part of one.
         Err(Some(error)) if moving.moved.owed.is_empty() => {
             turn_away(&common.env, arrival.conn, &error).await;
             return None;
@@ -144,7 +144,7 @@ async fn introduce(
     }
     let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
     let answers = proven.control.call_all(&commands, deadline).await?;
-    // The replies to the names don't matter.
+    // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
     let granted =
         protocol == Protocol::Resp2 || answers.first().and_then(version_of) == Some(Protocol::Resp3);
     if granted {

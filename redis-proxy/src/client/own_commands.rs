@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 /// The end of a marked command, as the server shows it. The command must also start with one of `OWN_BEGINS`.
 const OWN_END: &[u8] = b" \"redoubt\"";
 const OWN_BEGINS: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
-/// The commands that follow a marked command and can't carry the word. The server does not show all of them in every output.
+/// For each marked command, its *followers*: the commands that come after it and can't carry the marker word. Some outputs omit some of
+/// them.
 const FOLLOWERS: [(&[u8], Followers); 5] = [
-    // The proof of a connection.
+    // These commands check that a connection reaches the session's server process.
     (b"\"INFO\" \"server\" \"redoubt\"", &[b"\"CLIENT\" \"INFO\""]),
     // The capture link.
     (
@@ -80,6 +81,6 @@ impl OwnCommands {
 /// Whether the command is one that the proxy sends, and ends with its marker word.
 pub(super) fn is_marked(command: &[u8]) -> bool {
     let is_word = command.ends_with(OWN_END) && OWN_BEGINS.iter().any(|begin| command.starts_with(begin));
-    // The number of a pipeline batch.
+    // This `ECHO` carries the number of a pipeline batch.
     is_word || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
 }

@@ -1,8 +1,8 @@
 //! Tracks the proxy's own server connections and their users, which a client's command must not touch.
 //!
 //! Each connection is registered from when the server reports its id until it is closed. A connection that is still being opened is not
-//! registered: if a client kills it, the proxy just opens another. A connection that a client receives belongs to that client. Each session
-//! has its own registry, since ids are valid only in one server process.
+//! registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection no longer
+//! counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
 use super::faults::Faults;
 use crate::commands::ByName;
@@ -127,7 +127,7 @@ impl Peers {
         self.lock().faults.unwrap_or_default()
     }
 
-    /// Takes the number of each command's arguments from the server's answer to `COMMAND`.
+    /// Records how many arguments each command takes, from the server's reply to `COMMAND`.
     pub(crate) fn set_arities(&self, commands: &Value) {
         self.lock().arities = ByName::of(commands, |command| {
             command.arity().filter(|_| !command.has_subcommands())

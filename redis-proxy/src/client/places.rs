@@ -7,7 +7,7 @@ use redoubt_types::limits::REPLY_BYTES_MAX;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// One client's place. It moves with the client from task to task, until the client leaves.
+/// One client's slot under the limit. It moves with the client from task to task, until the client leaves.
 #[derive(Debug)]
 pub(super) struct Permit {
     _place: OwnedSemaphorePermit,
@@ -25,7 +25,7 @@ impl Permit {
     }
 }
 
-/// The places for clients. Cheap to clone.
+/// The limit on connected clients: each client takes one slot. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Places {
     free: Arc<Semaphore>,
@@ -34,7 +34,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// Creates `clients_max` places.
+    /// Creates a limit of `clients_max` clients.
     pub fn new(clients_max: usize) -> Self {
         let all = u32::try_from(clients_max).unwrap_or(u32::MAX);
         Places {
@@ -56,12 +56,12 @@ impl Places {
         self.budget.used() as u64
     }
 
-    /// Returns the number of places in use.
+    /// Returns the number of connected clients.
     pub fn taken(&self) -> u64 {
         u64::from(self.all).saturating_sub(self.free.available_permits() as u64)
     }
 
-    /// Takes a place, if one is free.
+    /// Takes a slot, if one is free.
     pub(super) fn take(&self, seat: Seat) -> Option<Permit> {
         let place = self.free.clone().try_acquire_owned().ok()?;
         Some(Permit {

@@ -20,9 +20,9 @@ pub(super) enum Protocol {
 /// The state that a `HELLO` sets on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hello<'a> {
-    /// Only a version, if the server grants it, and this name, if any.
+    /// It sets only a version, if the server accepts that version, and possibly this client name.
     Version(Option<&'a [u8]>),
-    /// Possibly other state too.
+    /// It may set other state too.
     More,
 }
 

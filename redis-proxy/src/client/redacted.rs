@@ -12,8 +12,8 @@ use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REDACTED_BYTES_MAX;
 use std::collections::VecDeque;
 
-/// How many replies are examined after a command whose reply has no number. It exceeds the number of messages that usually come in between.
-/// It is small because a client may have stored a value that looks like such a reply.
+/// How many replies are examined by content when the proxy does not know the position of the reply to redact. The number exceeds the
+/// messages that usually come first. It is kept small, because a client may have stored a value that looks like such a reply.
 const LOOKS: u32 = 64;
 /// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
@@ -126,7 +126,7 @@ impl Redactor {
         self.awaited.push_back((number, redacted));
     }
 
-    /// Expects a reply that has no number, and must be recognised by its content.
+    /// Expects a reply whose position is unknown, so that it must be recognised by its content.
     pub fn expect_any(&mut self) {
         self.looks = LOOKS;
     }
@@ -137,7 +137,7 @@ impl Redactor {
     }
 
     /// Appends the redacted `bytes` to `out`. `frames` lists the frames that end in `bytes`, and is updated to their new ends. `answered`
-    /// replies came before them.
+    /// is the number of replies before these frames.
     pub fn show(
         &mut self,
         bytes: &[u8],
@@ -251,7 +251,7 @@ fn string(frame: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Applies `change` to the text of a bulk or verbatim string. Both return `None` if nothing changes.
+/// Applies `change` to the text of a bulk or verbatim string. If `change` returns `None`, the text is unchanged and the result is `None`.
 fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec<u8>> {
     let kind = char::from(*frame.first().filter(|kind| matches!(kind, b'$' | b'='))?);
     let said = std::str::from_utf8(string(frame)?).ok()?;
@@ -323,7 +323,8 @@ fn info(text: &str, own: &[OwnConnection]) -> Option<String> {
     Some(out)
 }
 
-/// Removes the proxy's own connections, except shared ones, which stand for their clients. Returns `None` if there are none to remove.
+/// Removes the proxy's own connections from `CLIENT LIST`. Shared connections stay, since they represent clients. Returns `None` if nothing
+/// is removed.
 fn client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &&str| {
         let id = line

@@ -1,7 +1,8 @@
 //! Carries the replies of a dedicated connection from the server to the client's [`Outbox`].
 //!
-//! This module finds where replies end, turns a marker's error into the refusal's text, hides the proxy's own commands, and classifies each
-//! reply for the outbox. It decides nothing about release, and must not know a socket or a clock.
+//! This module finds where replies end, hides the proxy's own commands, and classifies each reply for the outbox. A *marker* is an unknown
+//! command that the proxy sent in place of a refused one. This module replaces the marker's error with the refusal's text. It decides
+//! nothing about release, and must not know a socket or a clock.
 
 use super::inspect::RefusalCode;
 use super::monitor::Monitor;
@@ -121,7 +122,7 @@ impl Replies {
             .get_or_insert_with(|| Monitor::new(at_boundary, authenticates));
     }
 
-    /// Marks replies for redaction by their numbers. `any` adds a reply that has no number.
+    /// Marks replies for redaction by their numbers. `any` says that one more reply, at an unknown position, must be redacted.
     pub fn expect_redacted(&mut self, answers: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
         if answers.is_empty() && !any {
             return;
@@ -207,7 +208,7 @@ impl Replies {
         if self.outbox.incoming().len() == start {
             return;
         }
-        // One ticket covers all of them, since they were received together.
+        // One ticket (a place in the release order) covers all these replies, since they were received together.
         let ticket = self.waiter.ticket();
         let has_caches = self.waiter.has_caches();
         let mut held = 0;
@@ -262,8 +263,8 @@ impl Replies {
         }
     }
 
-    /// Whether invalidations are delayed only by the client itself, or by replies that wait for `round`. An unread invalidation behind a
-    /// very large reply does not count, because a server would deliver it just as late.
+    /// Whether this client's invalidations count as delivered for `round`. They do if only the client itself, or replies that wait for
+    /// `round`, delay them. An unread invalidation behind a very large reply is ignored, because a server would deliver it just as late.
     pub fn has_told(&self, round: Round) -> bool {
         !self.has_invalidations() || self.waiter.has_told(&self.outbox, round)
     }

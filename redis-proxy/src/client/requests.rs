@@ -5,7 +5,7 @@
 //! replaces the error's text ([`super::replies`]). For the same reasons, a WAIT becomes a script that returns its reply, and a CLIENT PAUSE
 //! becomes a command that needs the same permissions.
 //!
-//! No byte of a command is forwarded before its head was inspected. This module must not know a socket.
+//! No byte of a command is forwarded before its *head* (its name and first arguments) was inspected. This module must not know a socket.
 
 mod kinds;
 
@@ -52,7 +52,7 @@ pub struct Passed {
     pub asked: bool,
     /// The replies to redact, with their numbers.
     pub redacted: Vec<(u64, Redacted)>,
-    /// Whether a reply without a number must be redacted.
+    /// Whether a reply at an unknown position must be redacted.
     pub redacts_any: bool,
     /// The client's protocol error. It is reported once.
     pub error: Option<Offence>,
@@ -68,7 +68,7 @@ pub enum Offence {
     Midway(String),
 }
 
-/// Why a command that can return any reply is not forwarded.
+/// Why a command is not forwarded now. This concerns commands such as scripts, whose reply could look like a busy server's refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Doubt {
     /// The server is busy. The command must be refused once all earlier ones are answered.
@@ -85,7 +85,7 @@ pub struct Requests {
     /// The prefix of every marker's name.
     marker_prefix: Arc<str>,
     route: Route,
-    /// Whether a head was taken but not yet the first bytes of its command.
+    /// Whether the scanner has returned a command's head, but not yet the first bytes of that command.
     body_due: bool,
     /// The bytes so far of a command whose route depends on them.
     undecided: BytesMut,
@@ -94,7 +94,7 @@ pub struct Requests {
     failed: bool,
     /// The next command, if its head was already scanned. A client may bring it from a shared connection.
     first: Option<RequestHead>,
-    /// The table of plain commands, if the client may return to a shared connection.
+    /// The table of commands that may use a shared connection, if the client may return to one.
     plain: Option<Arc<Plain>>,
     ties: Ties,
     /// The names that the client has set for itself.
@@ -115,7 +115,7 @@ pub struct Requests {
     queued: (usize, Vec<(usize, Redacted)>),
     /// Set while commands that may write are held back.
     held: Option<Arc<Writes>>,
-    /// Whether the next command is held back for that reason.
+    /// Whether the next command is held back because it may write.
     stalled: bool,
     /// Whether a script keeps the server busy.
     server_is: ServerIs,
@@ -230,8 +230,9 @@ impl Requests {
         self.stalled
     }
 
-    /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that ran could return the same
-    /// error. So scripts are forwarded only to a free server, and the proxy's own refusal is certain.
+    /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that did run could return the same
+    /// error. So scripts are forwarded only to a free server. While it is busy, the proxy refuses them itself and so knows that they did
+    /// not run.
     pub fn server_is(&mut self, server_is: ServerIs) {
         self.server_is = server_is;
     }
@@ -279,7 +280,7 @@ impl Requests {
         std::mem::take(&mut self.changes_functions)
     }
 
-    /// Whether a WAIT is sent when its pause ends, even without new input.
+    /// Whether a WAIT is pending. It is sent when its pause ends, even without new input.
     pub fn is_paused(&self) -> bool {
         self.paused.is_some()
     }
@@ -384,7 +385,7 @@ impl Requests {
                         self.whole = self.commands;
                     }
                     if let Route::ForwardUnlessSetRepl(code) = self.route {
-                        // The same number of bytes decides, however the command is split.
+                        // Always search the same number of bytes, however the command was split into reads.
                         self.undecided.extend_from_slice(&bytes);
                         if !last && self.undecided.len() < REQUEST_HOLD_BYTES_MAX {
                             continue;
@@ -412,8 +413,8 @@ impl Requests {
         passed
     }
 
-    /// Returns why this command must not be forwarded now. That is the case if a busy server's refusal could be confused with the command's
-    /// own replies. A script can return any reply, and MONITOR any number of them.
+    /// Returns why this command must not be forwarded now, if a busy server's refusal could be confused with the command's own replies. For
+    /// example, a script can return any reply, and MONITOR any number of replies.
     fn doubt_of(&self, head: &RequestHead) -> Option<Doubt> {
         let doubt = match self.server_is {
             ServerIs::Free => return None,
@@ -511,8 +512,8 @@ impl Requests {
     }
 }
 
-/// Appends the shortest bytes that make a server reply with `error` at the start of a command. The client's own bytes would do if the
-/// server were as strict as the proxy's scanner.
+/// Appends the shortest bytes that make a server reply with `error` at the start of a command. The client's own bytes can't be used,
+/// because the server may be less strict than the proxy's scanner.
 fn provoke(error: RequestError, output: &mut BytesMut) {
     let endless = |begin: &[u8], output: &mut BytesMut| {
         output.put_slice(begin);

@@ -80,8 +80,8 @@ async fn serve_here(common: &Common, arrival: Arrival) -> Option<Arrival> {
     })
 }
 
-/// Passes a client to the worker of this session or a later one, since none of its bytes were forwarded yet. Returns the client as
-/// [`serve_here`] does.
+/// Passes a client to the current session's worker. A later session's worker may take it too, since none of its bytes were forwarded yet.
+/// Returns the client if another cell serves by now.
 async fn show_in(common: &Common, mut arrival: Arrival) -> Option<Arrival> {
     let mut door = common.door.subscribe();
     loop {
@@ -101,7 +101,7 @@ async fn show_in(common: &Common, mut arrival: Arrival) -> Option<Arrival> {
             Ok(()) => return None,
             Err(back) => arrival = back.0,
         }
-        // That worker is gone. Wait until `door` shows its successor, or that there is none.
+        // That worker is gone. Wait until the channel is replaced or removed.
         if door.changed().await.is_err() {
             return None;
         }

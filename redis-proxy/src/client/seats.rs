@@ -1,12 +1,12 @@
 //! Chooses the thread that serves a new client.
 //!
-//! Clients on one thread share pipeline batches. The first thread also captures and commits, so it releases replies without waking another.
-//! Few clients are therefore fastest together. The threads are filled in order, up to `fill` clients each. After that a client goes to the
-//! thread with the least work. It stays there until it disconnects.
+//! Clients on one thread share pipeline batches. The first thread also captures and commits, so it releases replies without waking another
+//! thread. A small number of clients is therefore served fastest on that one thread. The threads are filled in order, up to `fill` clients
+//! each. After that a new client goes to the thread with the least work. A client stays on its thread until it disconnects.
 
 use std::sync::Arc;
 
-/// Capturing and appending cost the first thread about as much as serving all clients divided by this number.
+/// The first thread also captures and appends. That counts as one extra client for every this many clients of the proxy.
 const CAPTURE_PART: usize = 20;
 
 /// Counts the clients of each thread.

@@ -63,7 +63,8 @@ pub(super) struct Common {
     pub(super) options: Options,
     /// Whether the proxy is stopping. It then accepts no new clients and no new commands.
     pub(super) draining: watch::Receiver<bool>,
-    /// The prefix of every marker's name. It is random per process, so that no client can guess it.
+    /// The prefix of every marker, an unknown command that the proxy sends in place of a refused command. It is random per process, so that
+    /// no client can guess it.
     pub(super) marker_prefix: Arc<str>,
     /// The introductions that this cell confirms or sends when a client is forwarded.
     pub(super) introductions: forward::Introductions,
@@ -85,7 +86,7 @@ pub(super) fn asked_to_drain(common: &Common) -> impl Future<Output = ()> + Send
             std::future::pending::<()>().await;
         }
         // Let the runtime poll the network, so that all bytes that have arrived can be read. A timer fires only after such a poll. Yielding
-        // is not enough, because the caller may poll this future again first.
+        // is not enough, because the caller may poll this future again before the runtime polls the network.
         env.sleep(DRAIN_LISTENS).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Tracks the state that keeps a client on a dedicated connection.
 //!
-//! The client may share again when its commands have left no state on the connection, and it has sent only plain ones for a while. This
-//! module must not know a connection.
+//! The client may share again when its commands have left no state on the connection, and it has sent only *plain* commands for a while.
+//! Those are commands that a shared connection accepts. This module must not know a connection.
 
 use super::protocol::{Hello, hello};
 use redoubt_resp::request::RequestHead;
@@ -49,7 +49,7 @@ const LEAVES_NOTHING: &[&str] = &[
     "xreadgroup",
 ];
 
-/// A client's ties.
+/// The state that a client has on its dedicated connection.
 #[derive(Debug, Default)]
 pub(super) struct Ties {
     multi: bool,
@@ -62,8 +62,8 @@ pub(super) struct Ties {
 }
 
 impl Ties {
-    /// Records a forwarded command. A plain one leaves no state. It counts towards sharing again only if a shared connection would accept
-    /// it, that is, whole and as an array.
+    /// Records a forwarded command. A plain command leaves no state. It counts towards sharing again only if it arrived whole and as an
+    /// array, since a shared connection accepts no other form.
     pub(super) fn passed(&mut self, head: &RequestHead, is_plain: bool, is_whole_array: bool) {
         if is_plain && is_whole_array {
             self.plain_streak = self.plain_streak.saturating_add(1);
@@ -76,19 +76,19 @@ impl Ties {
         let is = |word: &&str| head.is(0, word);
         let alone = head.arg_count == 1;
         match () {
-            // With arguments it is an error, and changes nothing.
+            // MULTI with arguments is an error, and changes nothing.
             () if is(&"multi") && alone => self.multi = true,
             () if is(&"watch") => self.watching = true,
-            // Inside a MULTI these clear the queue and the watches, whatever their result. Outside they are errors.
+            // Inside a MULTI, EXEC and DISCARD clear the queue and the watches, even if they fail. Outside a MULTI they are errors.
             () if is(&"exec") || (is(&"discard") && alone) => {
                 self.watching &= !self.multi;
                 self.multi = false;
             }
-            // Inside a MULTI it is only queued.
+            // Inside a MULTI, UNWATCH is only queued.
             () if is(&"unwatch") && alone => self.watching &= self.multi,
             () if is(&"multi") || is(&"discard") || is(&"unwatch") => {}
             () if is(&"script") && head.is(1, "debug") => self.bound = true,
-            // Inside a MULTI it might never be executed.
+            // Inside a MULTI, HELLO might never be executed.
             () if matches!(hello(head), Some(Hello::Version(_))) && !self.multi => self.said_hello = true,
             () if LEAVES_NOTHING.iter().any(is) => {}
             () => self.bound = true,

@@ -1,6 +1,6 @@
-//! Decides when a client's requests may be forwarded.
+//! Decides when a client's requests may be forwarded to the server.
 //!
-//! Both limits of the session's [pressure](crate::pressure) must allow it. This module must not know a socket.
+//! The session's [pressure](crate::pressure) has two limits, and both must allow more requests. This module must not know a socket.
 
 use crate::session::Session;
 use crate::watched::Watched;
@@ -8,11 +8,11 @@ use redoubt_env::net::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// One client's turn.
+/// Makes one client wait until its requests may be forwarded.
 pub(super) struct Turn {
     session: Arc<Session>,
     backpressure: Watched<bool>,
-    /// The wait for the next barrier, if one is needed.
+    /// The future that waits for the next barrier. It is set while the client must wait for a barrier.
     fence: Option<BoxFuture<'static, ()>>,
 }
 

@@ -1,20 +1,20 @@
-//! Implements `WAIT` and `WAITAOF`. The journal counts as one replica, and its disks as the fsync.
+//! Implements `WAIT` and `WAITAOF`. The journal counts as one replica, and a write to its disks counts as the fsync.
 //!
 //! A reply leaves only when all earlier writes of its client are committed. So a fixed reply of 1 is true by the time that the client reads
-//! it, and the proxy need not check anything. The server gets a script that reads nothing and returns that reply. This keeps the order, and
-//! works inside MULTI and under CLIENT REPLY. A client that waits for more replicas than exist first waits for its timeout. This module
-//! must not know a clock.
+//! it, and the proxy need not check anything. In place of the command, the server gets a script that reads nothing and returns that reply.
+//! This keeps the replies in order, and works inside MULTI and under CLIENT REPLY. If a client asks for more replicas than exist, the proxy
+//! first waits for the command's timeout. This module must not know a clock.
 
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
 use std::time::Duration;
 
-/// The comments make these scripts unique, because the server caches each script and SCRIPT EXISTS reveals it.
+/// The Lua comments make these scripts differ from any client's script. The server caches each script, and SCRIPT EXISTS would reveal that.
 const WAIT: &str = "return 1 -- Redoubt: WAIT";
 const WAITAOF: &str = "return {1,1} -- Redoubt: WAITAOF";
 
-/// How MONITOR shows the scripts. The client's command follows.
+/// The text with which MONITOR shows each script. The client's original command follows this text.
 pub(super) const SHOWN_BEFORE: [&str; 2] = [
     "\"EVAL_RO\" \"return 1 -- Redoubt: WAIT\" \"0\" ",
     "\"EVAL_RO\" \"return {1,1} -- Redoubt: WAITAOF\" \"0\" ",
@@ -27,7 +27,7 @@ pub struct Wait {
     pub script: &'static str,
     /// The client's command, which MONITOR shows.
     pub asked: Vec<Bytes>,
-    /// How long to wait first. [`Duration::MAX`] if the command has no timeout.
+    /// How long the proxy waits before it sends the script. [`Duration::MAX`] means for ever, for a command without a timeout.
     pub pause: Option<Duration>,
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Config, is_for_all};
 
-/// A cell's TLS ports. Each is empty if other hosts can reach no such port.
+/// The addresses of a cell's TLS ports. An address is empty if the port does not exist, or if other hosts can't reach it.
 #[derive(Debug)]
 pub(crate) struct TlsAddresses {
     pub(crate) clients: String,
@@ -11,7 +11,7 @@ pub(crate) struct TlsAddresses {
 }
 
 impl Config {
-    /// This cell's plain Sentinel address for other cells. A wildcard host is replaced by the host of --advertise.
+    /// Returns the plain Sentinel address that this cell reports to other cells. The host of --advertise replaces a wildcard host.
     pub fn sentinel_at(&self) -> String {
         match self.sentinel_tls_listen {
             // A loopback address may be the same in all cells. The TLS address then identifies this Sentinel.
@@ -20,7 +20,7 @@ impl Config {
         }
     }
 
-    /// The address that identifies this cell's Sentinel: the plain one, or else the TLS one.
+    /// Returns the address that identifies this cell's Sentinel: the plain address if there is one, and otherwise the TLS address.
     pub(crate) fn own_sentinel(&self) -> String {
         let plain = Some(self.sentinel_at()).filter(|at| !at.is_empty());
         plain.unwrap_or_else(|| self.tls_addresses().sentinel)

@@ -5,7 +5,7 @@ use redoubt_types::limits::{OTHER_OPEN_FILES, SPARES_MAX};
 
 /// The most connections to the port of --stale-reads, if the open files allow that many.
 const STALE_READERS_MAX: usize = 4096;
-/// The open files of each additional thread: those of its runtime, and a shared connection with spares for each RESP version.
+/// The open files that each additional thread needs: those of its runtime, and for each RESP version a shared connection and its spares.
 const THREAD_FILES: usize = 4 + 2 * (1 + SPARES_MAX);
 
 impl Config {
@@ -14,8 +14,8 @@ impl Config {
         OTHER_OPEN_FILES + ((self.threads() - 1) * THREAD_FILES) as u64
     }
 
-    /// Returns how many of `clients_max` clients fit into a limit of `files` open files (`None`: no limit). Further clients are refused at
-    /// once. Otherwise they would wait for a server connection until the deadline.
+    /// Returns how many of `clients_max` clients fit into a limit of `files` open files (`None`: no limit). The proxy refuses further
+    /// clients at once. If it accepted them, they would wait for a server connection until the deadline.
     pub fn clients_that_fit(&self, files: Option<u64>) -> usize {
         let Some(files) = files else {
             return self.clients_max;
@@ -30,8 +30,8 @@ impl Config {
         self.clients_max.min(usize::try_from(fit).unwrap_or(usize::MAX))
     }
 
-    /// Returns how many dedicated connections shared clients may have with a limit of `files` open files. They must leave enough for the
-    /// journal, capture and barriers.
+    /// Returns how many shared clients may move to a dedicated connection, given a limit of `files` open files. Enough files must remain
+    /// for the journal, capture and barriers.
     pub fn own_that_fit(&self, files: Option<u64>) -> usize {
         let left = files.map(|files| {
             files
@@ -41,8 +41,8 @@ impl Config {
         left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
     }
 
-    /// Reserves files for the stale-reads port, and returns its connection limit. Each connection takes two files from those for dedicated
-    /// connections.
+    /// Reserves files for the stale-reads port, and returns its connection limit. Each of its connections takes two files from the budget
+    /// for dedicated connections.
     pub fn take_stale_readers(&mut self) -> usize {
         let readers = (self.own_max / 4).min(STALE_READERS_MAX);
         self.own_max -= 2 * readers;

@@ -1,17 +1,17 @@
-//! Lets a read leave without a commit if no uncommitted effect has touched its keys.
+//! Lets a read leave without waiting for a commit if no uncommitted effect has touched its keys. Such a read is *clean*.
 //!
-//! This is the shell around [`Touched`]: a lock, and the end of the indexed stream, which tasks can wait for. Capture feeds the index, and
-//! the tasks that hold replies query it.
+//! This module wraps the index [`Touched`] in a lock, and lets tasks wait until the stream is indexed up to an offset. Capture feeds the
+//! index, and the tasks that hold replies query it.
 //!
-//! **Why such a read may leave at once.** The read was executed before its barrier, so every effect that it can have seen ends at or before
-//! the barrier offset. Once the stream is captured up to there, all of those effects are indexed. If all effects that may have touched its
-//! keys are committed, the read shows only durable data, whatever happens to the other effects. It is current by the same rule as any reply
-//! (H14).
+//! **Why a clean read may leave at once.** The read was executed before its barrier, so every effect that it can have seen ends at or
+//! before the barrier offset. Once the stream is captured up to that offset, all of those effects are indexed. If all effects that may have
+//! touched its keys are committed, the read shows only durable data, even if the other effects are lost. The rule that keeps any reply from
+//! being stale applies to the read too (H14).
 //!
-//! In the order of all commands, the read takes its place at the journal's committed end when it leaves. Every write that was acknowledged
-//! before the read was sent lies before that place. No effect between that place and the read's execution touches its keys, so the read has
-//! the same result at both. This also holds for several keys at once. A read never overtakes its client's earlier write, because replies
-//! leave in order.
+//! In the order of all commands, the read counts as executed at the offset that is committed when its reply leaves. Every write that was
+//! acknowledged before the read was sent lies before that offset. No effect between that offset and the read's real execution touches its
+//! keys, so the read has the same result at both points. This also holds for several keys at once. A read never overtakes its client's
+//! earlier write, because replies leave in order.
 //!
 //! Each condition has a test that fails without it: `h21_…` in `client/shared` and `redis-proxy/tests`.
 
@@ -25,7 +25,7 @@ use tokio::sync::watch;
 /// One session's index.
 pub struct CleanReads {
     touched: Mutex<Touched>,
-    /// The server's command table, read when the session begins. Until then every effect is unclear.
+    /// The server's command table, which is read when the session begins. Until then every effect counts as touching all keys.
     keyed: OnceLock<Keyed>,
     indexed: watch::Sender<Offset>,
 }
@@ -50,7 +50,7 @@ impl CleanReads {
         self.keyed.get()
     }
 
-    /// Indexes the transactions that `feed` passes, each with its end and, if available, its bytes.
+    /// Indexes transactions. `feed` gets a callback, and calls it with each transaction's bytes (if available) and end offset.
     pub fn index<T>(&self, feed: impl FnOnce(&mut dyn FnMut(Option<&[u8]>, Offset)) -> T) -> T {
         let mut touched = self.lock();
         let fed = feed(&mut |bytes, end| touched.group(bytes, end, self.keyed.get()));
@@ -72,7 +72,7 @@ impl CleanReads {
     }
 
     fn lock(&self) -> MutexGuard<'_, Touched> {
-        // After a panic the index is still valid. It only ends earlier.
+        // After a panic the index is still valid. It only covers less of the stream.
         self.touched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

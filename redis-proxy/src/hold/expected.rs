@@ -1,4 +1,4 @@
-//! Decides which replies reveal nothing, and so may leave while a script keeps the server busy.
+//! Decides which replies reveal nothing about the data, and so may leave while a script keeps the server busy.
 //!
 //! A busy server refuses barriers for as long as the script runs. It refuses nearly every command at once (`-BUSY …`), but lets clients
 //! authenticate, begin transactions and kill the script. The client that kills the script must get its replies, and all other clients must
@@ -11,11 +11,11 @@
 //!  EVAL "redis.call('SET', 'k', 1) return redis.error_reply('BUSY Redis is busy running a script. …')" 0
 //! ```
 //!
-//! This script has written, and its author can conclude that from the reply. So the command counts too. Such an error proves that a command
-//! was not executed only if the command is built in and runs no script.
+//! This script has written, and its author can conclude that from the reply. So the proxy also considers the command. Only for a built-in
+//! command that runs no script does such an error prove that the command was not executed.
 //!
-//! Inside a transaction nothing is executed before EXEC, not even a script. Only the reply to MULTI shows that a transaction has begun,
-//! because the user may lack the permission for it.
+//! Inside a transaction nothing is executed before EXEC, not even a script. A sent MULTI does not prove that a transaction has begun,
+//! because the user may lack the permission for it. Only the reply to MULTI proves it.
 
 use crate::commands::{ByName, Command};
 use redoubt_env::planted;
@@ -37,7 +37,7 @@ const REFUSALS: &[&[u8]] = &[
     b"-ERR wrong number of arguments for ",
 ];
 
-/// The kind of a command, by what its reply can reveal.
+/// The kind of a command, which determines what its reply can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
     /// A command about the connection or a running script, or one that the proxy refuses. Its reply shows no data.
@@ -56,7 +56,7 @@ pub enum Asked {
     Discard,
 }
 
-/// Whether a whole reply, outside a transaction, is certainly the server's own refusal to execute the command.
+/// Whether a complete reply certainly means that the server itself refused to execute the command. Use it only outside a transaction.
 pub fn is_certain_refusal(asked: Asked, answer: &[u8]) -> bool {
     let is_servers = match asked {
         Asked::NoData | Asked::Read | Asked::Command => true,
@@ -73,7 +73,7 @@ pub fn runs_script(head: &RequestHead) -> bool {
 /// The commands whose replies come from the server itself, and not from a script or module.
 #[derive(Clone, Debug, Default)]
 pub struct ServerCommands {
-    /// Whether each command only reads.
+    /// Maps each of these commands to whether it is read-only.
     own: ByName<bool>,
 }
 
@@ -103,7 +103,7 @@ impl ServerCommands {
                 Asked::NoData
             }
             () if (is("script") || is("function")) && head.is(1, "kill") => Asked::NoData,
-            // Its reply does show the functions, so `Replies` holds it while a change of them is uncommitted.
+            // This reply does show the functions, so `Replies` holds it while a change to the functions is uncommitted.
             () if is("function") && head.is(1, "stats") => Asked::NoData,
             () => match self.own.get(head.name(), None) {
                 Some(true) => Asked::Read,
@@ -114,17 +114,17 @@ impl ServerCommands {
     }
 }
 
-/// The properties of a reply, judged by its command and its text.
+/// The properties of a reply that follow from its command and its text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Answered {
-    /// Whether the reply depends on no data, whatever the server holds.
+    /// Whether the reply is independent of all data in the server.
     pub reveals_nothing: bool,
     /// Whether the command may have changed data.
     pub changes: bool,
 }
 
 impl Answered {
-    /// A reply whose command is unknown.
+    /// The properties to assume for a reply whose command is unknown.
     pub const ANYTHING: Answered = Answered {
         reveals_nothing: false,
         changes: true,
@@ -162,7 +162,7 @@ impl Expected {
         self.in_multi = true;
     }
 
-    /// Judges the next whole reply, which must not be a push.
+    /// Classifies the next complete reply, which must not be a push.
     pub fn answered(&mut self, answer: &[u8]) -> Answered {
         let Some(asked) = self.asked.pop_front() else {
             return Answered::ANYTHING;
@@ -174,7 +174,7 @@ impl Expected {
         }
     }
 
-    /// Judges the next reply, of which only the start has arrived.
+    /// Classifies the next reply, of which only the start has arrived.
     pub fn begins(&self) -> Answered {
         let changes = self.asked.front().is_none_or(|asked| self.changes(*asked));
         Answered {
@@ -186,7 +186,7 @@ impl Expected {
     fn changes(&self, asked: Asked) -> bool {
         match asked {
             Asked::Exec => true,
-            // In a transaction they are only queued.
+            // Inside a transaction these commands are only queued.
             Asked::Command | Asked::Anything => !self.in_multi,
             Asked::NoData | Asked::Read | Asked::Multi | Asked::Discard => false,
         }
@@ -197,7 +197,7 @@ impl Expected {
             // `NOTBUSY` reveals that the script has ended.
             Asked::NoData => !answer.starts_with(b"-NOTBUSY"),
             Asked::Read | Asked::Command | Asked::Anything => {
-                // Any other reply means that no transaction is open. A renamed command may have ended it.
+                // A reply that is neither QUEUED nor an error means that no transaction is open. A renamed command may have ended it.
                 self.in_multi &= answer.starts_with(b"+QUEUED\r\n") || answer.starts_with(b"-");
                 self.in_multi || is_certain_refusal(asked, answer)
             }
@@ -211,7 +211,7 @@ impl Expected {
             }
             Asked::Exec => {
                 self.in_multi = false;
-                // The replies of executed commands come inside an array.
+                // An error means that nothing was executed, because the replies of executed commands come inside an array.
                 answer.starts_with(b"-")
             }
         }

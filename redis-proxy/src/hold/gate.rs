@@ -1,28 +1,30 @@
 //! The gate seals batches of replies, learns their offsets and releases them.
 //!
 //! Every reply passes a gate. All dedicated connections use the session's gate, and each shared connection has its own. The gate decides
-//! for batches, and a client's [`Outbox`](super::Outbox) applies that to its replies. Neither knows a socket, a task or a clock.
+//! for whole batches, and a client's [`Outbox`](super::Outbox) applies the decision to single replies. Neither knows a socket, a task or a
+//! clock.
 //!
 //! ```text
-//!  join ─▶ open ─seal─▶ sealed ─fenced(point, at, round)─▶ fenced ─▶ released
+//!  join ─▶ open ─seal─▶ sealed ─barrier reply (offset, time, round)─▶ waiting ─▶ released
 //! ```
 //!
-//! A batch whose barrier was answered has four conditions. Batches meet each of them in order, and a condition that was met stays met.
+//! Once its barrier is answered, a batch waits for four conditions. Batches meet each condition in order, and a met condition stays met.
 //!
 //! | condition | meaning |
 //! |---|---|
-//! | committed | The journal has committed the stream up to `point`. |
-//! | present | This writer was the only one at some moment after `at`, by its lease or by a quorum round (H14). |
-//! | indexed | The keys of all uncommitted effects up to `point` are known (H21). |
-//! | told | Caching clients have heard `round`, so they have the batch's invalidations. |
+//! | committed | The journal has committed the stream up to the barrier offset. |
+//! | current | The lease or a quorum round proves that no other writer existed at some moment after the barrier's reply (H14). |
+//! | indexed | The keys of all uncommitted effects up to the barrier offset are known (H21). |
+//! | invalidated | Caching clients have confirmed the barrier's round, so they have the batch's invalidations. |
 //!
-//! **The server MUST execute the barrier after every command of the batch.** Then `point` lies at or past all effects that the replies can
-//! show. On a dedicated connection a reply joins when it is received, so its command has run. On a shared one it joins when its command is
-//! sent, and the barrier follows on the same connection. A barrier also covers all earlier batches, so one that the server refuses only
-//! delays its batch (H25).
+//! **The server MUST execute the barrier after every command of the batch.** Then the barrier offset covers all effects that the replies
+//! can show. On a dedicated connection a reply joins the batch when it is received, so its command has run. On a shared connection it joins
+//! when its command is sent, and the barrier follows on the same connection. A barrier also covers all earlier batches. So if the server
+//! refuses a barrier, its batch only has to wait for the next barrier (H25).
 //!
-//! **So a batch is sealed before its barrier is sent.** Suppose that it stayed open until the barrier's reply came. The server answers 100,
-//! another client's `INCR` runs up to 130, and its reply joins. It would leave at 100, while its effects are in no journal.
+//! **So a batch is sealed before its barrier is sent.** Suppose that the batch stayed open until the barrier's reply came. The server
+//! answers the barrier with offset 100. Then another client's `INCR` moves the offset to 130, and its reply joins the batch. That reply
+//! would leave once 100 is committed, while its effects are in no journal.
 
 use super::{Horizon, Round};
 use redoubt_env::planted;
@@ -53,7 +55,7 @@ impl Ticket {
     }
 }
 
-/// A barrier that can't belong to the session, since the offsets of a session never go down.
+/// The error for a barrier offset below the previous one. Such a barrier can't belong to the session, whose offsets never go down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the server's offset went back from {last} to {now}")]
 pub struct FenceWentBack {
@@ -63,14 +65,14 @@ pub struct FenceWentBack {
     pub now: Offset,
 }
 
-/// What a gate has released, as numbers of batches. It applies only to that gate's tickets. An old copy is safe: it releases less.
+/// How many batches a gate has released. It applies only to that gate's tickets. An outdated copy is safe, because it releases less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Released {
-    /// The end of the batches that are committed and present.
+    /// The number of batches that are committed and current.
     pub(super) end: u64,
-    /// The end of the batches whose round caching clients have heard.
+    /// The number of batches whose round all caching clients have confirmed.
     pub(super) told_end: u64,
-    /// The end of the batches that are indexed and present.
+    /// The number of batches that are indexed and current.
     pub(super) reads_end: u64,
     /// A read is clean if no effect past this offset has touched its keys.
     pub(super) committed: Offset,
@@ -110,7 +112,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates a gate that begins with this horizon.
+    /// Creates a gate that begins with this release point.
     pub fn before(horizon: Horizon) -> Self {
         Gate {
             open: BatchId(0),
@@ -191,16 +193,16 @@ impl Gate {
         self.advance();
     }
 
-    /// Records that this writer's lease lasts until `until` (exclusive, less its margin).
+    /// Records that this writer's lease lasts until `until`. That time is exclusive, and the safety margin is already subtracted.
     ///
-    /// A renewal fails if another writer came in between. So it also counts for barriers that were received before it.
+    /// A renewal fails if another writer came in between. So a successful renewal also covers barriers that were received before it.
     pub fn lease(&mut self, until: BootTime) {
         self.horizon.lease(until);
         self.advance();
     }
 
-    /// Records that a quorum has confirmed a round of this epoch that was sent at `sent_at`. It counts for barriers that were received
-    /// strictly earlier: with a coarse clock, an equal reading may belong to a round that was sent first.
+    /// Records that a quorum has confirmed this epoch, in a round that was sent at `sent_at`. The round covers only barriers that were
+    /// received strictly earlier. With a coarse clock, equal times could mean that the round was sent before the barrier was received.
     pub fn round(&mut self, sent_at: BootTime) {
         if planted::on("h14_round_any_time")
             && let Some((_, at)) = self.present.waiting.back()
@@ -211,13 +213,13 @@ impl Gate {
         self.advance();
     }
 
-    /// Records that all caching clients have heard `round`.
+    /// Records that all caching clients have confirmed `round`.
     pub fn heard(&mut self, round: Round) {
         self.heard = round;
         self.advance();
     }
 
-    /// Takes the session's progress: its horizon, the end of the indexed stream, and the last round that caching clients have heard.
+    /// Copies the session's progress: its release point, the end of the indexed stream, and the last round that caching clients confirmed.
     pub fn follow(&mut self, horizon: Horizon, indexed_end: Offset, heard: Round) {
         (self.horizon, self.indexed_end, self.heard) = (horizon, indexed_end, heard);
         self.advance();
@@ -233,7 +235,7 @@ impl Gate {
         }
     }
 
-    /// Returns the batches that would be released if `round` were heard.
+    /// Returns the batches that would be released if all caching clients confirmed `round`.
     pub(super) fn released_after(&self, round: Round) -> Released {
         let told = self.told.waiting.iter().take_while(|(_, needs)| *needs <= round);
         Released {
@@ -242,7 +244,7 @@ impl Gate {
         }
     }
 
-    /// Returns the end of the batches that are committed and present.
+    /// Returns the end of the batches that are committed and current.
     pub fn released_end(&self) -> BatchId {
         BatchId(self.released().end)
     }
@@ -257,7 +259,7 @@ impl Gate {
         self.horizon.committed()
     }
 
-    /// Returns the horizon that barriers are compared with.
+    /// Returns the release point that barriers are compared with.
     pub fn horizon(&self) -> Horizon {
         self.horizon
     }
@@ -273,12 +275,12 @@ impl Gate {
     }
 }
 
-/// One condition: each batch waits until some rising value has reached the batch's own.
+/// One release condition. Each batch requires a value, and waits until a rising value, such as the committed offset, has reached it.
 #[derive(Debug, Default)]
 struct Condition<T> {
-    /// The number of batches that have met it.
+    /// The number of batches that have met the condition.
     end: u64,
-    /// The rest, oldest first. An entry also stands for the batches between it and the previous entry.
+    /// The waiting batches and their required values, oldest first. An entry also stands for the batches since the previous entry.
     waiting: VecDeque<(BatchId, T)>,
 }
 
@@ -286,7 +288,7 @@ impl<T: Copy + Ord> Condition<T> {
     fn require(&mut self, batch: BatchId, value: T) {
         let is_full = self.waiting.len() >= HOLD_BATCHES_MAX;
         match self.waiting.back_mut() {
-            // Both wait for the higher value, which can only delay the earlier batch.
+            // Merge the two entries. Both batches then wait for the higher value, which can delay a batch but never release it early.
             Some(last) if is_full || value <= last.1 => *last = (batch, value.max(last.1)),
             _ => self.waiting.push_back((batch, value)),
         }

@@ -1,21 +1,21 @@
-//! The horizon is the progress that a barrier is compared with before its replies may leave.
+//! The release point is the session's progress. A barrier's replies may leave only when this progress covers the barrier.
 
 use redoubt_env::planted;
 use redoubt_types::{BootTime, Offset};
 
-/// How far the journal has committed, and until when this writer is known to have been the only one.
+/// How far the journal has committed, and until when this proxy is known to have been the only writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Horizon {
     committed: Offset,
-    /// Barriers that were answered *before* this time are current. The lease made this writer the only one until then, or a quorum
-    /// confirmed a round that began then.
+    /// Barriers that were answered *before* this time are current: no other writer existed yet. The proof is a lease that lasts until this
+    /// time, or a quorum round that began at this time and was confirmed.
     sole_until: BootTime,
-    /// Whether the lease extends `sole_until`. Otherwise only rounds do.
+    /// Whether the lease extends `sole_until`. Otherwise only quorum rounds extend it.
     believes_lease: bool,
 }
 
 impl Horizon {
-    /// Creates the horizon of a session that begins at the offset `committed`, with a lease until `sole_until`.
+    /// Creates the release point of a session that begins at the offset `committed`, with a lease until `sole_until`.
     pub fn new(committed: Offset, sole_until: BootTime) -> Self {
         Horizon {
             committed,
@@ -24,7 +24,7 @@ impl Horizon {
         }
     }
 
-    /// Creates the horizon of a session that begins at the offset `committed` and trusts no lease.
+    /// Creates the release point of a session that begins at the offset `committed` and trusts no lease.
     pub fn by_rounds(committed: Offset) -> Self {
         Horizon {
             committed,
@@ -40,8 +40,8 @@ impl Horizon {
 
     /// Records that the lease lasts until `until`, by this machine's clock.
     ///
-    /// A clock that stood still while the machine was paused shows a valid lease long after it has ended. Where that can happen, only
-    /// rounds count. They use the clock only to order events in this process.
+    /// A clock that stood still while the machine was paused shows a valid lease long after the lease has ended. On such machines only
+    /// quorum rounds count. Rounds use the clock only to order events in this process.
     pub fn lease(&mut self, until: BootTime) {
         if self.believes_lease || planted::on("h14_quorum_reads_by_lease") {
             self.extend(until);

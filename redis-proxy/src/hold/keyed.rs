@@ -1,7 +1,8 @@
 //! Decides which commands touch only the keys that they name.
 //!
-//! It uses the server's command table (`COMMAND`). A command that is not known to name all its keys is unclear (H21). That covers modules'
-//! commands, scripts, commands on a whole database, and reads with incomplete key specifications. This module must not know a connection.
+//! The decision uses the server's command table (`COMMAND`). A command that is not known to name all its keys is *unclear*, and counts as
+//! touching every key (H21). Examples are modules' commands, scripts, commands on a whole database, and reads with incomplete key
+//! specifications. This module must not know a connection.
 
 use crate::commands::{ByName, Command};
 use redoubt_resp::reply::Value;
@@ -22,8 +23,8 @@ pub enum Effect {
 const NOTHING: &[&str] = &[
     "exec", "multi", "ping", "publish", "replconf", "select", "spublish",
 ];
-/// Reads whose reply may show more than their keys' values. `PFCOUNT` also shows the server's cache, which it writes without an effect of
-/// its own.
+/// Reads whose reply may show more than their keys' values. `PFCOUNT` also shows a count that the server caches, and the server writes that
+/// cache without a separate effect.
 const NOT_ONLY_THEIR_KEYS: &[&str] = &["pfcount"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ impl Keyed {
     }
 }
 
-/// Returns whether a command reads or writes the keys that it names. `None` if it may touch others, or names none.
+/// Returns whether a command reads or writes the keys that it names. Returns `None` if it may touch other keys, or names no key.
 fn kind_of(command: &Command<'_>) -> Option<Kind> {
     /// With these flags, a read may use keys that its argument positions don't show.
     const MORE_THAN_NAMED: &[&str] = &["movablekeys", "module", "blocking", "may_replicate"];

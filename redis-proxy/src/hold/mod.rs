@@ -1,19 +1,19 @@
 //! Holds every reply until it may leave.
 //!
-//! This is the shell around the [`gate`]: a lock, a watermark that clients read without the lock, and the wakers of waiting clients. A
-//! client is woken when its ticket is released or the server becomes busy, and not at every commit. This module must not know what a reply
-//! looks like, or which client it belongs to.
+//! This module wraps the [`gate`] in a lock. It adds counters of released batches, which clients read without the lock, and the wakers of
+//! waiting clients. A client is woken when its ticket is released or the server becomes busy, and not at every commit. This module must not
+//! know what a reply looks like, or which client it belongs to.
 //!
 //! It has three kinds of users:
 //!
-//! - Clients take tickets ([`Waiter`]).
+//! - Clients take a ticket for each reply ([`Waiter`]). The ticket names the reply's batch.
 //! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::fenced`]).
-//! - The append side reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
+//! - The task that appends to the journal reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
 //!
 //! A write's reply also waits until caching clients have its invalidations (`caches`). [`CleanReads`] decides which reads need no commit.
 //!
-//! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing,
-//! according to [`Expected`], may then leave.
+//! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing about
+//! the data, according to [`Expected`], may then leave.
 
 mod caches;
 mod clean;
@@ -53,7 +53,7 @@ use tokio::sync::{Notify, watch};
 pub enum ServerIs {
     /// The server replied a moment ago.
     Free,
-    /// The server refused the last of the proxy's own commands as busy.
+    /// The server answered the proxy's last command of its own with `BUSY`.
     Busy,
     /// The server may have become busy since it was last asked.
     Unasked,
@@ -64,11 +64,11 @@ pub enum ServerIs {
 pub struct Busy {
     /// The server's error.
     pub says: Arc<str>,
-    /// When the server was last asked. It may be free again by now, so a command that arrived later is not refused on this basis.
+    /// When the proxy last asked the server. The server may be free again by now, so this refusal does not apply to later commands.
     pub asked_at: BootTime,
 }
 
-/// One session's hold, cheap to clone.
+/// Holds the replies of one session. It is cheap to clone.
 #[derive(Clone)]
 pub struct Hold {
     shared: Arc<Shared>,
@@ -81,7 +81,7 @@ struct Shared {
     released_end: AtomicU64,
     /// Notified when the open batch gets its first reply.
     joined: Notify,
-    /// A copy of the gate's horizon, for the gates of shared connections.
+    /// A copy of the gate's release point, for the gates of shared connections.
     horizon: watch::Sender<Horizon>,
     /// When the newest barrier that replies depend on was answered.
     fenced_at: watch::Sender<BootTime>,
@@ -93,7 +93,7 @@ struct Shared {
     free_at: AtomicU64,
     /// The caching clients, which must get a write's invalidations before its reply leaves.
     caches: Arc<Caches>,
-    /// The end of the batches whose round the caching clients have heard.
+    /// The number of batches whose round all caching clients have confirmed.
     told_end: AtomicU64,
     /// The number of clients that have sent a change of the server's functions, and have not got its reply.
     function_changes: AtomicU64,
@@ -103,7 +103,7 @@ struct State {
     gate: Gate,
     /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
     waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
-    /// The clients whose batch is released, but still waits for the caching clients.
+    /// The clients whose batch is committed and current, but still waits for the caching clients.
     waiting_untold: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
 }
 
@@ -113,7 +113,7 @@ impl Hold {
         Hold::before(Horizon::new(committed, lease_until), env)
     }
 
-    /// Creates the hold of a session that begins with this horizon.
+    /// Creates the hold of a session that begins with this release point.
     pub fn before(horizon: Horizon, env: Env) -> Self {
         let state = State {
             gate: Gate::before(horizon),
@@ -143,8 +143,8 @@ impl Hold {
         Waiter::of(self.clone())
     }
 
-    /// Waits until the open batch has a reply and no other batch waits for its barrier, and seals it. The barrier task MUST send the
-    /// barrier only after this: see [`gate`]. Cancel-safe.
+    /// Waits until the open batch has a reply and no other batch waits for its barrier. Then seals the open batch. The barrier task MUST
+    /// send the barrier only after this: see [`gate`]. Cancel-safe.
     pub async fn next_batch(&self) -> BatchId {
         loop {
             let joined = self.shared.joined.notified();
@@ -173,8 +173,8 @@ impl Hold {
         fenced
     }
 
-    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this, and [`Hold::fenced`] does it for
-    /// the others.
+    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and [`Hold::fenced`]
+    /// calls it for dedicated connections.
     pub fn note_fence(&self, at: BootTime) {
         self.shared.fenced_at.send_if_modified(|newest| {
             let is_newer = *newest < at;
@@ -183,7 +183,7 @@ impl Hold {
         });
     }
 
-    /// Waits until replies depend on a barrier that is not known to be current. Cancel-safe.
+    /// Waits until a quorum round is needed: some replies depend on a barrier that is not known to be current. Cancel-safe.
     pub async fn wants_round(&self) {
         let horizon = self.horizon();
         let mut fenced_at = self.shared.fenced_at.subscribe();
@@ -191,12 +191,12 @@ impl Hold {
         let _ = fenced_at.wait_for(|at| !horizon.borrow().is_present(*at)).await;
     }
 
-    /// Begins a round of the caching clients, after a barrier was answered. The barrier's replies wait until they have heard it.
+    /// Begins a round of invalidations, after a barrier was answered. The barrier's replies wait until all caching clients confirm it.
     pub fn begin_round(&self) -> Round {
         self.shared.caches.begin()
     }
 
-    /// Subscribes to the last round that all caching clients have heard.
+    /// Subscribes to the last round that all caching clients have confirmed.
     pub fn heard(&self) -> watch::Receiver<Round> {
         self.shared.caches.heard()
     }
@@ -211,8 +211,8 @@ impl Hold {
         self.shared.function_changes.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Records that such a client has got its replies. A client that leaves earlier stays counted, since its change may be executed at any
-    /// time.
+    /// Records that a client that changed the functions has got its replies. A client that disconnects earlier stays counted, because the
+    /// server may still execute its change at any time.
     pub(crate) fn end_function_change(&self) {
         self.shared.function_changes.fetch_sub(1, Ordering::SeqCst);
     }
@@ -231,10 +231,10 @@ impl Hold {
     }
 
     /// Records an append's response: everything before `end` is committed. `sent_at` is when the successful attempt was handed to the
-    /// network. `lease` is the lease's duration, and `margin` is the part that its holder subtracts.
+    /// network. `lease` is the lease's duration, and the writer subtracts `margin` from it for safety.
     ///
-    /// Only a new commit renews the lease and counts as a quorum round. A `duplicate`, the success of a retry, proves only that its bytes
-    /// are committed (H14).
+    /// Only a new commit renews the lease and counts as a quorum round. A `duplicate` is the response to a retry of bytes that the journal
+    /// already has. It proves only that those bytes are committed (H14).
     pub fn on_appended(
         &self,
         end: Offset,
@@ -260,7 +260,7 @@ impl Hold {
         });
     }
 
-    /// Records that a quorum, asked at `sent_at` or later, confirmed this epoch as the writer's.
+    /// Records that a quorum confirmed that this epoch is still the newest. The quorum was asked at `sent_at` or later.
     pub fn on_confirmed(&self, sent_at: BootTime) {
         self.change(|gate| gate.round(sent_at));
     }
@@ -278,16 +278,16 @@ impl Hold {
         wakers.map(Arc::as_ptr).collect::<BTreeSet<_>>().len() as u64
     }
 
-    /// Subscribes to the horizon, for the gates of shared connections.
+    /// Subscribes to the release point, for the gates of shared connections.
     pub fn horizon(&self) -> watch::Receiver<Horizon> {
         self.shared.horizon.subscribe()
     }
 
-    /// Records that the server has answered one of the proxy's own commands. The caller MUST do this before it uses the barrier from that
-    /// reply. Otherwise a client could get a reply that waited for the barrier, and then be refused because of an older `BUSY`.
+    /// Records that the server has answered one of the proxy's own commands. The caller MUST do this before it uses the barrier offset from
+    /// that reply. Otherwise a client could get a reply that waited for the barrier, and then be refused because of an older `BUSY`.
     ///
-    /// A reply from before a script began looks like one that waited for its end, so either clears "busy". Commands then wait for the next
-    /// refusal instead of getting this one.
+    /// The proxy can't distinguish a reply from before a script began and a reply from after its end, so both clear the busy state. If the
+    /// script still runs, commands then wait until the server refuses the proxy again.
     pub fn server_is_free(&self) {
         let now = self.shared.env.now().since_boot().as_nanos() as u64;
         self.shared.free_at.store(now, Ordering::Relaxed);
@@ -322,7 +322,8 @@ impl Hold {
     }
 
     /// Records that the server refused one of the proxy's own commands with the error `says`, because a script keeps it busy. The command
-    /// was sent at `asked_at`, when the count was `times_free`. The refusal is ignored if the server was found free since.
+    /// was sent at `asked_at`, and `times_free` is the count of that moment. The refusal is ignored if the server was found free since
+    /// then.
     pub fn server_is_busy(&self, says: &str, times_free: u64, asked_at: BootTime) {
         let mut begins = false;
         self.shared.busy.send_if_modified(|told| {
@@ -337,7 +338,7 @@ impl Hold {
             true
         });
         if begins {
-            // Further barriers must detect when the script ends.
+            // Keep sending barriers, to detect when the script ends.
             self.ask_for_fence();
             let state = self.lock();
             for waker in state.waiting.iter().flat_map(|(_, wakers)| wakers) {

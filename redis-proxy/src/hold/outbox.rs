@@ -4,15 +4,15 @@
 //!  client ◀─ released │ held, in pieces │ incoming ◀─ server
 //! ```
 //!
-//! Incoming bytes become held only with a [`Ticket`]. Held bytes can't be read, and become released only through a gate's [`Released`].
-//! They leave in order, so a piece that waits keeps back everything behind it. The first piece leaves when its batch meets these
-//! [conditions](super::gate):
+//! Incoming bytes become held only with a [`Ticket`]. Held bytes can't be read, and become released only through a gate's [`Released`]. A
+//! *piece* is a run of held bytes that leave together. Pieces leave in order, so a waiting piece blocks all later ones. The first piece
+//! leaves when its batch meets these [conditions](super::gate):
 //!
 //! | piece | conditions | why these are enough |
 //! |---|---|---|
-//! | any | committed, present, told | Everything that it shows is durable, and no other writer came before it. |
-//! | changes nothing | committed, present | It has caused no invalidation. |
-//! | clean read | indexed, present | No uncommitted effect has touched its keys ([`CleanReads`](super::CleanReads)). |
+//! | any | committed, current, invalidated | Everything that it shows is durable, and no other writer had taken over. |
+//! | changes nothing | committed, current | It has caused no invalidation. |
+//! | clean read | indexed, current | No uncommitted effect has touched its keys ([`CleanReads`](super::CleanReads)). |
 //! | reveals nothing | none while the server is busy | It depends on no data ([`Expected`](super::Expected)). |
 //! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
 //!
@@ -38,9 +38,9 @@ pub struct ReplyKind {
 /// How certain it is that a reply is only an invalidation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Invalidates {
-    /// It is a push that only the server can send.
+    /// The reply is a push that only the server can send.
     Surely,
-    /// It is a message, which a script could have made up.
+    /// The reply looks like an invalidation message, but a script could have made it up.
     Maybe,
 }
 
@@ -76,7 +76,7 @@ impl Piece {
 }
 
 impl ReplyKind {
-    /// Returns a kind that waits at least as long as each of the two.
+    /// Returns a kind that waits at least as long as `self` and at least as long as `other`.
     fn merged(self, other: Self) -> Self {
         ReplyKind {
             answered: Answered {
@@ -144,13 +144,13 @@ impl Outbox {
     /// Holds the first `len` incoming bytes.
     ///
     /// # Panics
-    /// When there are fewer, because later bytes would then leave with this ticket.
+    /// When fewer than `len` bytes are incoming. Bytes that arrive later would otherwise leave with this ticket.
     pub fn hold(&mut self, len: usize, ticket: Ticket, kind: ReplyKind, now: BootTime) {
         let incoming = self.incoming().len();
         assert!(len <= incoming, "can't hold {len} of {incoming} bytes");
         self.held_end += len;
         let received = self.incoming_since.take().unwrap_or(now);
-        // Too many pieces would keep the server from being read.
+        // The proxy stops reading from the server when there are too many pieces, so merge pieces before that limit is near.
         let is_crowded = self.held.len() >= CLIENT_HELD_PIECES_MAX / 2;
         match self.held.back_mut().filter(|last| last.ticket == ticket) {
             Some(last) if last.kind == kind => last.len += len,
@@ -172,10 +172,10 @@ impl Outbox {
         }
     }
 
-    /// Appends the proxy's own reply to a command that no server got. It waits only for the replies before it.
+    /// Appends the proxy's own reply to a command that was not forwarded. This reply waits only for the replies before it.
     ///
     /// # Panics
-    /// When a reply is incoming, because that would leave in this reply's place.
+    /// When a server's reply is incoming. Its bytes would otherwise leave in place of the proxy's reply.
     pub fn refuse(&mut self, answer: &[u8]) {
         assert_eq!(self.held_end, self.bytes.len(), "a reply is incoming");
         self.bytes.extend_from_slice(answer);
@@ -215,7 +215,7 @@ impl Outbox {
     /// Takes all bytes.
     ///
     /// # Panics
-    /// When some are not released.
+    /// When some bytes are not released.
     pub fn take_released(&mut self) -> BytesMut {
         assert_eq!(self.released_end, self.bytes.len(), "a held reply would leave");
         std::mem::take(self).bytes
@@ -226,7 +226,7 @@ impl Outbox {
         self.invalidations > 0
     }
 
-    /// Whether `released` would let all invalidations leave, or the client itself keeps them back by not reading.
+    /// Whether `released` would let all invalidations leave. Also true if the client itself delays them, because it does not read.
     pub(super) fn would_tell(&self, released: &Released, early: &impl EarlyRelease) -> bool {
         let mut kept = self
             .held
@@ -248,7 +248,7 @@ impl Outbox {
         self.released_end < self.bytes.len()
     }
 
-    /// Whether the client has not taken some released bytes.
+    /// Whether some released bytes still wait to be written to the client.
     pub(crate) fn has_unread(&self) -> bool {
         self.released_end > 0
     }

@@ -1,12 +1,12 @@
 //! Indexes the keys that effects have touched, to decide whether a read can have seen uncommitted data.
 //!
-//! A key is never called clean if an uncommitted effect up to [`Touched::indexed`] may have touched it. An unclear effect counts as
-//! touching every key (H21). This module must not know a reply, a client or a connection.
+//! A key is *dirty* if an uncommitted effect up to [`Touched::indexed`] may have touched it. The index never reports a dirty key as clean.
+//! An effect whose keys are unclear counts as touching every key (H21). This module must not know a reply, a client or a connection.
 //!
 //! Every argument of an effect counts as a key, in every database. That needs no knowledge of key positions, and can only add keys (H21:
 //! `MOVE` and `COPY` name databases that no key specification shows). Keys are hashed into *slots*, and each slot stores where its last
-//! effect ended. Two keys in one slot count as one. So nothing is ever removed, memory is constant, and the only possible error is to call
-//! a clean key dirty.
+//! effect ended. Two keys in one slot count as the same key. So nothing is ever removed, memory is constant, and the only possible error is
+//! to report a clean key as dirty.
 //!
 //! The index stores the end of the *transaction*, not of the command within it. Half a transaction may be on the disks of a majority and
 //! never join the journal (H3).
@@ -26,7 +26,7 @@ pub struct ReadKeys {
 }
 
 impl ReadKeys {
-    /// Returns the slots of a command that touches only the keys that it names. `None` if the head does not show all arguments.
+    /// Returns the slots of a command that touches only the keys that it names. Returns `None` if `head` holds only some of the arguments.
     pub fn of(head: &RequestHead) -> Option<Self> {
         if head.args.len() < head.arg_count {
             return None;
@@ -79,7 +79,7 @@ impl Touched {
         self.indexed = end;
     }
 
-    /// Marks the keys that the transaction names. Returns whether it can touch no others.
+    /// Marks the keys that the transaction names. Returns true if the transaction can touch no other keys.
     fn touch_named(&mut self, group: &[u8], end: Offset, keyed: &Keyed) -> bool {
         for command in commands(group) {
             let Ok(command) = command else {
@@ -112,7 +112,7 @@ impl Touched {
     }
 }
 
-/// Returns the slot of a key. It hashes only as many bytes as a command's head shows of an argument.
+/// Returns the slot of a key. Only the start of a long key is hashed, because a request's head holds only the start of each argument.
 fn slot_of(key: &[u8]) -> u32 {
     let shown = &key[..key.len().min(REQUEST_HEAD_ARG_BYTES_MAX)];
     crc32fast::hash(shown) % TOUCHED_SLOTS as u32

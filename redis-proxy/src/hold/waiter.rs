@@ -12,7 +12,7 @@ use std::task::{Poll, Waker};
 pub struct Waiter {
     hold: Hold,
     waker: Arc<AtomicWaker>,
-    /// The first and the last batch that the client has joined since it last had nothing to wait for.
+    /// The first and the last batch that the client has joined. The range starts anew once all its batches are released.
     joined: Option<(BatchId, BatchId)>,
 }
 
@@ -51,7 +51,7 @@ impl Waiter {
 
     /// Returns what the session's gate has released. Dedicated connections get no clean reads.
     pub fn progress(&self) -> Released {
-        // Both only rise, so the order of these loads does not matter.
+        // Both counters only rise, so the order of these loads does not matter.
         Released {
             end: self.hold.shared.released_end.load(Ordering::Acquire),
             told_end: self.hold.shared.told_end.load(Ordering::Acquire),
@@ -60,13 +60,13 @@ impl Waiter {
         }
     }
 
-    /// Whether the invalidations in `outbox` wait only for `round`, or for the client itself.
+    /// Whether the invalidations in `outbox` wait only for `round`, or for the client to read.
     pub fn has_told(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
         outbox.would_tell(&released, self)
     }
 
-    /// Whether the ticket's batch is committed and present.
+    /// Whether the ticket's batch is committed and current.
     pub fn is_released(&self, ticket: Ticket) -> bool {
         self.progress().unchanging(ticket)
     }
@@ -126,7 +126,7 @@ impl Drop for Waiter {
         {
             wakers.retain(|w| !Arc::ptr_eq(w, &self.waker));
         }
-        // Batches without clients would pile up as well.
+        // Remove batches without clients too, or they would pile up in the same way.
         state
             .waiting
             .retain(|(batch, wakers)| *batch < first || !wakers.is_empty());

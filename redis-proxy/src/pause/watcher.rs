@@ -69,8 +69,8 @@ impl Watcher {
         }
     }
 
-    /// Returns the current pause, and wakes the task when that changes. Until the writing commands are known, a write pause covers all
-    /// commands.
+    /// Returns the kind of the current pause, and wakes the task when the pause changes. Until the proxy knows which commands may write, a
+    /// write pause covers all commands.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Kind> {
         let Some(Paused { until, kind }) = self.paused.follow(cx) else {
             self.end = None;

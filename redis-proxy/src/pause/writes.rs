@@ -25,7 +25,7 @@ impl Writes {
         Writes { names }
     }
 
-    /// Whether this command may write. It is false for EXEC, which depends on the queued commands.
+    /// Whether this command may write. Returns false for EXEC, because only the queued commands show whether EXEC writes.
     pub fn may_write(&self, head: &RequestHead) -> bool {
         let mut name = head.name().to_ascii_lowercase();
         if self.names.contains(name.as_slice()) {

@@ -1,8 +1,8 @@
-//! Saves a former master's dataset to a file before the server is fed again, if it holds writes that the journal lacks.
+//! Saves a former master's dataset to a file if it holds writes that the journal lacks. This happens before the server becomes a replica.
 //!
 //! Usually these writes were never acknowledged, but an administrator may still want them. After most of the journal's nodes were lost
 //! (docs/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is not
-//! saved if the server has written only what every master writes by itself, as after each handover.
+//! saved if the extra bytes are only commands that every master writes by itself, such as PING. That is the case after each handover.
 
 use super::look::{Look, Past};
 use crate::adopt::snapshot::Snapshot;
@@ -21,9 +21,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The most extra bytes that are inspected. A master hardly writes more by itself, so with more the dataset is saved without a check.
+/// The most bytes beyond the journal that are inspected. A master rarely writes more by itself, so with more the dataset is simply saved.
 const LOOKED_AT_MAX: u64 = 64 * 1024;
-/// How long those bytes may take to arrive.
+/// How long the server may take to send the inspected bytes.
 const COMES_WITHIN: Duration = Duration::from_secs(5);
 /// The commands that a master writes to its stream by itself.
 const ITS_OWN: [&str; 3] = ["ping", "select", "replconf"];
@@ -51,7 +51,7 @@ impl Former<'_> {
                 lineage: journal.lineage,
                 tail: journal.position.tail,
             }),
-            // The journal does not respond, so assume that it has nothing.
+            // The journal does not respond, so assume that it has none of the server's bytes.
             Err(_) => offset.get(),
         };
         if own == 0 || (own <= LOOKED_AT_MAX && self.wrote_nothing(own).await) {
@@ -60,7 +60,7 @@ impl Former<'_> {
         let name = format!("aside-{offset}-{}.rdb", &run_id.to_string()[..8]);
         let path = dir.join(name);
         if self.env.files().open(&path, Mode::Read).is_ok() {
-            // An earlier attempt has saved it, and may have ended right after the rename.
+            // An earlier attempt has saved the file. It may have stopped right after the rename, so sync the directory.
             self.env.files().sync_dir(dir).map_err(|e| e.to_string())?;
             return Ok(Some((path, own)));
         }
@@ -75,7 +75,7 @@ impl Former<'_> {
 
     /// Writes the dataset to `part`, and makes it durable as `path`. Both lie in `dir`.
     async fn save(&self, part: &Path, path: &Path, dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
-        // Test the directory first, so that the server does not fork in vain.
+        // Test first that the directory is writable, so that the server does not fork for nothing.
         self.env.files().open(part, Mode::CreateNew)?;
         self.env.files().remove(part)?;
         let snapshot = Snapshot::ask(self.env, self.upstream, self.look.server.run_id).await?;

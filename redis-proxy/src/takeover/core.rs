@@ -1,28 +1,29 @@
 //! The one way to become master, as a pure state machine.
 //!
-//! It decides the order of the steps, and what happens when one fails. A replica goes through these steps:
+//! It decides the order of the steps, and what happens when a step fails. To *feed* a server is to replicate the journal to it through the
+//! cell's replay. A replica goes through these steps:
 //!
 //! 1. Acquire the next epoch.
-//! 2. Wait until the replica is fed exactly to the final tail.
+//! 2. Wait until the replica is fed exactly to the journal's final tail.
 //! 3. Record the session.
 //! 4. Send REPLICAOF NO ONE.
-//! 5. Attach capture, and check the overlap.
+//! 5. Attach capture, and check that the server's last bytes equal the journal's (the *overlap*).
 //! 6. Record the lineage.
 //! 7. Serve.
 //!
-//! A live master is resumed or demoted instead, and a foreign server is refused. Exactly one action is pending at a time, and every event
-//! is its result. The exception is [`Event::Fenced`], which may come at any time while an epoch is held. This module knows no socket,
-//! journal or clock. It follows the rules in docs/protocol.md.
+//! A server that is already a master is either resumed or demoted. A *foreign* server, whose data is not from this journal, is refused.
+//! Exactly one action is pending at a time, and every event is its result. The exception is [`Event::Fenced`], which may come at any time
+//! while an epoch is held. This module knows no socket, journal or clock. It follows the rules in docs/protocol.md.
 //!
 //! No two steps may be swapped:
 //!
-//! - The session record precedes REPLICAOF NO ONE. Otherwise a proxy that dies between the two leaves a master that the journal can't
-//!   distinguish from one that wrote under an older epoch.
-//! - When a live master is resumed, capture precedes the session record. An adopted server is never fed while there is no record. If its
-//!   capture is refused, its data may exist nowhere else (H22).
+//! - The session record precedes REPLICAOF NO ONE. Otherwise a proxy could die between the two and leave a master without a record. The
+//!   journal could not distinguish that master from a master that wrote under an older epoch.
+//! - When a live master is resumed, capture precedes the session record. An adopted server may hold data that exists nowhere else, and it
+//!   is safe from being fed only while there is no record. So no record may exist if its capture is refused (H22).
 //! - The lineage record precedes serving and the first append. Otherwise a takeover finds bytes under an unknown replid, or clients write
-//!   to a server whose history has no name.
-//! - The check (H16) follows the grant, because the tail is not final before it.
+//!   to a server whose replid the journal does not know.
+//! - The check of the replica's position (H16) follows the grant of the epoch, because the tail is not final before the grant.
 
 mod phase;
 
@@ -36,7 +37,7 @@ use redoubt_env::planted;
 use redoubt_types::{Epoch, LineageStep, Offset, ReplId, RunId};
 use std::time::Duration;
 
-/// How often to inspect a server that is being fed, or is absent. On average a takeover waits half of this.
+/// How often to inspect a server that is being fed, or is not running. On average a takeover waits half of this.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How often to inspect a server at the start of feeding. It usually lacks only the bytes that were in flight.
 const LOOK_FIRST_EVERY: Duration = Duration::from_millis(5);
@@ -44,23 +45,23 @@ const LOOK_FIRST_EVERY: Duration = Duration::from_millis(5);
 const LOOK_FIRST_FOR: Duration = Duration::from_millis(500);
 /// The pause before retrying a server or a journal that did not answer.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// The longest pause between a standby's requests for the lease. The notice that the lease is free may come late, as when the node that
-/// sends it has died.
+/// The longest pause between a standby's requests for the lease. The standby polls because the notice that the lease is free may come late,
+/// for example when the node that should send it has died.
 const LEASE_EVERY: Duration = Duration::from_millis(100);
-/// The start of a standby's reason for waiting.
+/// The first words of the reason that a standby gives for waiting.
 pub(super) const STANDS_BY: &str = "another writer has the lease";
 /// How often to inspect a refused server. An administrator has to act first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
-/// How long a replica may make no progress before the lease is released for another cell (H18). It is longer than a replica's own
-/// reconnect, which takes a second.
+/// How long a replica may make no progress before the lease is released for another cell (H18). It is longer than the second that a replica
+/// needs to reconnect.
 const FEED_STALL_MAX: Duration = Duration::from_millis(2500);
-/// The pause after the second failure in a row. It doubles with each further one.
+/// The pause after the second failure in a row. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause between attempts.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A session that lasted this long counts as a success, so the next attempt begins at once.
 const SESSION_GOOD: Duration = Duration::from_secs(10);
-/// The longest that serving is delayed for another cell's wall clock (H10). A clock that is years ahead must not stop everything.
+/// The longest wait for this cell's wall clock to reach the previous writer's (H10). A clock that is years ahead must not stop everything.
 const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The state machine. One per process.
@@ -75,13 +76,13 @@ pub struct Takeover {
     foreign_past: bool,
     /// The server process whose backlog is configured.
     prepared: Option<RunId>,
-    /// A live master that can't be resumed. Its capture was refused once, and would be again.
+    /// A live master that can't be resumed. It has refused capture once, and would refuse again.
     unresumable: Option<RunId>,
-    /// A server process that no feeding can repair, and the reason. Its bytes differed from the journal's, or it skipped commands or could
-    /// have (H17). The reason is remembered, because enough further bytes would hide the evidence.
+    /// A server process whose data no feeding can repair, and the reason. Its bytes differed from the journal's, or it may have skipped
+    /// commands (H17). The reason is remembered, because the evidence disappears once the server has received enough further bytes.
     poisoned: Option<(RunId, String)>,
-    /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no other epoch until
-    /// the replay works, or it would keep winning the lease against cells that can serve (H18).
+    /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no new epoch until the
+    /// replay works. Otherwise it would keep winning the lease against cells that can serve (H18).
     unfed: Option<Unfed>,
     /// The number of failed attempts in a row.
     failures: u32,
@@ -90,7 +91,7 @@ pub struct Takeover {
 /// How the replay failed.
 #[derive(Clone, Copy, Debug)]
 enum Unfed {
-    /// It feeds another journal.
+    /// The replay feeds the server from another journal.
     Foreign,
     /// The server stopped at this position.
     StalledAt(Offset, ReplId),
@@ -177,11 +178,11 @@ impl Takeover {
             }
             (Phase::AwaitingWall(path, run_id, replid), _) => self.serve(path, run_id, replid),
             (Phase::RecordingSession(path, _), Event::Failed(why)) if path.past.is_unserved() => {
-                // Once the record exists, a gap to the journal no longer protects the server from being demoted. So don't retry the record:
-                // the capture link may be gone by then.
+                // Don't retry the record, because the capture link may be gone by then. Once the record exists, the adopted server can be
+                // demoted, even if it has writes that the journal lacks.
                 self.again(why)
             }
-            // The record may or may not exist. The journal accepts the same one twice.
+            // The record may or may not exist. Repeating it is safe, because the journal accepts the same record twice.
             (Phase::RecordingSession(path, look), Event::Failed(_)) => self.record_session(path, look),
             (Phase::RecordingLineage(path, run_id, replid), Event::Failed(_)) => {
                 self.record_lineage(path, run_id, replid)
@@ -262,7 +263,7 @@ impl Takeover {
             return Action::Describe;
         }
         if !look.replication.link_up {
-            // A cell that held the epoch without data to serve would keep every other cell waiting.
+            // Don't acquire the epoch yet. A cell that holds the epoch but has no data to serve keeps every other cell waiting.
             return self.wait(
                 LOOK_EVERY,
                 format!("the server waits for its replay {}", self.replay),
@@ -275,7 +276,7 @@ impl Takeover {
         !look.is_master() && look.master_address().as_deref() == Some(self.replay.as_str())
     }
 
-    /// Asks for the lease again if the replay that failed works by now.
+    /// Checks a replay that failed earlier, and asks for the lease again if the replay works now.
     fn check_replay(&mut self, look: &Look, past: &Past) -> Action {
         if let Some(why) = look.foreign_stream(past) {
             return self.refuse(why);
@@ -325,9 +326,10 @@ impl Takeover {
         if let (true, Some(why)) = (look.is_known(past), look.not_to_be_fed(past.session.as_ref())) {
             return self.refuse(why);
         }
-        // Don't demote an adopted server's replicas either. They may hold its data if it is gone.
+        // Demote no server during an adoption, not even a replica of the adopted server. If that server is gone, its replicas may hold its
+        // data.
         if past.is_unserved() && !planted::on("h22_demotes_what_is_being_adopted") {
-            // A resumed adoption may bring the journal within reach of the server's backlog again.
+            // Allow another try. A resumed adoption may move the journal's tail back into the range of the server's backlog.
             self.unresumable = None;
             return self.refuse(unserved(look));
         }
@@ -350,7 +352,8 @@ impl Takeover {
         } else {
             own
         };
-        // The flag stays set: an unused epoch of this process does not make the epoch before it its own.
+        // Never clear the flag here. If this process held the previous epoch but did not serve, another process may still be the last that
+        // served.
         self.foreign_past |= self.last_epoch.map(Epoch::next) != Some(grant.epoch);
         self.last_epoch = Some(grant.epoch);
         self.phase = Phase::Beginning(Path { grant, past });
@@ -393,7 +396,8 @@ impl Takeover {
     /// Checks whether the replica holds exactly the journal's bytes (H16).
     fn fed(&mut self, path: Path, run_id: RunId, progress: Progress, look: Box<Look>, t: Moment) -> Action {
         if look.foreign_stream(&path.past).is_some() {
-            // Or this epoch is fenced, and the server has the next one's bytes. The next description shows which.
+            // Either the replay feeds another journal, or this epoch is fenced and the server has the next epoch's bytes. The next
+            // description of the journal shows which.
             self.unfed = Some(Unfed::Foreign);
             let why = format!("the server holds bytes that the journal lacked at the grant: it is {look}");
             return self.release(path.grant.epoch, why, false);
@@ -517,13 +521,14 @@ impl Takeover {
         self.name(path, run_id, replid, t)
     }
 
-    /// Serves once the lineage has the server's replid.
+    /// Records the server's replid in the lineage, unless it is already there. Serving must wait for that.
     fn name(&mut self, path: Path, run_id: RunId, replid: ReplId, t: Moment) -> Action {
         if planted::on("serve_before_lineage") {
             return self.serve(path, run_id, replid);
         }
         if replid == path.past.lineage.last().replid {
-            // The proxy that recorded it may have died before its clock had reached the previous writer's.
+            // Still wait for the wall clock. The proxy that recorded the replid may have died before its clock had reached the previous
+            // writer's.
             return self.named(path, run_id, replid, t);
         }
         self.record_lineage(path, run_id, replid)
@@ -539,8 +544,8 @@ impl Takeover {
         Action::RecordLineage(step)
     }
 
-    /// Waits for the wall clock, once the replid is in the lineage. Keys expire by the master's clock, so a new cell with a slow clock
-    /// would show keys that the previous one showed as expired (H10).
+    /// Waits until the wall clock has passed the previous writer's, and then serves. Keys expire by the master's clock, so a new cell with
+    /// a slow clock would show keys that the previous cell had shown as expired (H10).
     fn named(&mut self, path: Path, run_id: RunId, replid: ReplId, t: Moment) -> Action {
         let lease_ms = u64::try_from(path.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
         let passed_at = path.grant.previous_wall.ms().saturating_add(lease_ms);

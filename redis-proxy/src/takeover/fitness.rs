@@ -11,9 +11,9 @@ use redoubt_resp::fitness::Fitness;
 pub struct Settings {
     /// `databases`.
     pub databases: u64,
-    /// `replica-read-only`: only the master has written.
+    /// `replica-read-only`. If it is on, only the master has written to the replica.
     pub read_only: bool,
-    /// `replica-ignore-maxmemory`: only the master has evicted keys.
+    /// `replica-ignore-maxmemory`. If it is on, the replica has evicted no keys by itself.
     pub ignores_maxmemory: bool,
     /// Modules, with their versions.
     pub modules: Vec<(String, u64)>,
@@ -28,8 +28,8 @@ pub fn fitness_of(look: &Look) -> Fitness {
     )
 }
 
-/// Returns why no base can be made of a server's data, judged by its reply `dump` to `FUNCTION DUMP`. Such a server can still serve. The
-/// only cost is space, because the journal is never trimmed.
+/// Returns why no base can be made of a server's data. `dump` is the server's reply to `FUNCTION DUMP`, which contains its RDB version.
+/// Such a server can still serve. The only cost is disk space, because the journal is never trimmed.
 pub fn not_to_be_folded(dump: &[u8]) -> Option<String> {
     let why = reads_files_of(dump).err()?;
     Some(format!(
@@ -46,8 +46,9 @@ impl Look {
             .filter(|_| !planted::on("h17_any_server"))
     }
 
-    /// Returns why this replica must not be promoted, however far it was fed. A cell's server starts as a replica, so every failed command
-    /// since its start came from the journal. One is too many, even from long before this takeover.
+    /// Returns why this replica must not be promoted, even if it has the whole journal. A cell's server starts as a replica, so every
+    /// command that has failed on it came from the journal. A single failure forbids the promotion, even if it happened long before this
+    /// takeover.
     pub fn not_to_be_promoted(&self, last: Option<&Session>) -> Option<String> {
         if let Some(why) = self.not_to_be_fed(last) {
             return Some(why);

@@ -1,6 +1,7 @@
 //! Decides from one inspection of the server whether it may be promoted, resumed or demoted, and why not.
 //!
-//! It does no I/O: it takes an INFO reply and the journal's state, and returns a verdict.
+//! It does no I/O: it takes an INFO reply and the journal's state, and returns a decision. A server is *fed* while it replicates the
+//! journal from the cell's replay.
 
 use super::fitness::{Settings, fitness_of};
 use redoubt_client::{Description, Session as SessionRecord};
@@ -47,10 +48,11 @@ impl From<Description> for Past {
 }
 
 impl Past {
-    /// Whether the journal comes from an adoption, and no proxy has served its server yet. That server then has writes that exist nowhere
-    /// else, and no client has a guarantee for the journal's data (H22).
+    /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. That server then has writes that exist
+    /// nowhere else, and no client was promised that the journal's data is durable (H22).
     ///
-    /// A proxy records a session before it appends a byte. An adoption never records one.
+    /// A proxy records a session before it appends a byte, and an adoption never records a session. So bytes without a session mean an
+    /// adoption.
     pub fn is_unserved(&self) -> bool {
         self.session.is_none() && self.tail > Offset::ZERO
     }
@@ -115,15 +117,15 @@ impl Look {
     /// Whether this *master* is the server of the journal's last session, with no other history in between. Capture may then continue from
     /// the journal's tail.
     ///
-    /// The run_id alone would do if only the proxy ever changed a server, and the replid alone already identifies the process. Both are
-    /// checked.
+    /// Both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The run_id alone would be
+    /// enough if only the proxy ever changed a server.
     pub fn resumable(&self, past: &Past) -> bool {
         let last = past.lineage.last().replid;
         let r = &self.replication;
         let directly = r.replid == last;
         let Some(record) = &past.session else {
-            // From here on, a failover can lose the writes that the journal lacks. Allow no more of them than any master may have. A
-            // resumed adoption copies the rest.
+            // Once the adopted server is served, a failover can lose the writes that the journal lacks. So allow no more of them than any
+            // master may have uncommitted. If there are more, the adoption must be resumed to copy them.
             let gap = r.offset.since(past.tail);
             return directly && past.is_unserved() && gap.is_some_and(|gap| gap <= UNCOMMITTED_BYTES_MAX);
         };
@@ -133,8 +135,8 @@ impl Look {
         record.run_id == self.server.run_id && named && !planted::on("resume_nothing")
     }
 
-    /// Whether the server's data belongs to the journal's history, with or without a suffix of its own. It can then be fed again without
-    /// losing an acknowledged write.
+    /// Whether the server's data belongs to the journal's history. The server may have added writes of its own at the end. Such a server
+    /// can be fed again without losing an acknowledged write.
     pub fn is_known(&self, past: &Past) -> bool {
         let known = |id: &ReplId| past.lineage.end_of(id, past.tail).is_some();
         if planted::on("foreign_is_fed") {
@@ -144,8 +146,7 @@ impl Look {
         known(&self.replication.replid) || (before.is_some_and(known) && !planted::on("stale_is_foreign"))
     }
 
-    /// Returns why this replica's stream is not the journal's (H26). The journal must have been asked after the server, or its tail must be
-    /// final.
+    /// Returns why this replica's stream is not the journal's (H26). `past` must be newer than the server's state, or have a final tail.
     pub(crate) fn foreign_stream(&self, past: &Past) -> Option<String> {
         let r = &self.replication;
         let end = past.lineage.end_of(&r.replid, past.tail);
@@ -160,9 +161,9 @@ impl Look {
 
     /// Returns how many bytes at the end of this *master's* history the journal lacks.
     ///
-    /// The journal may not know its replid. Suppose that it was promoted from X at 300 and wrote up to 350 under Y, and the nodes that knew
-    /// Y are lost. The surviving journal ends at 200, under X. The server's history is X's up to 300, so it holds 150 bytes that exist
-    /// nowhere else. If the point where the histories diverge is unknown, all bytes count.
+    /// The journal may not know the master's replid. Suppose that the server was promoted at offset 300 of replid X, and then wrote up to
+    /// 350 under replid Y. The nodes that knew Y are lost, and the surviving journal ends at 200, under X. The server's history equals X's
+    /// up to 300, so it holds 150 bytes that exist nowhere else. If the point where the histories diverge is unknown, all bytes count.
     pub fn beyond(&self, past: &Past) -> u64 {
         let r = &self.replication;
         let end_of = |id: &ReplId| past.lineage.end_of(id, past.tail);

@@ -1,8 +1,8 @@
 //! Runs the takeover, the one way in which a server becomes the master that serves clients.
 //!
-//! [`core`] decides the next action, and [`Cell`] performs it and returns its result as an event. The epoch's lease is renewed throughout.
-//! Clients see a session only while the core says to serve, and the lease of an epoch that can't serve is not renewed. This module knows
-//! nothing of clients.
+//! [`core`] decides the next action. [`Cell`] performs the action and returns its result as an event. While the takeover holds an epoch,
+//! the epoch's lease is renewed. The renewals stop if the epoch can't serve. Clients see a session only while the core says to serve. This
+//! module knows nothing of clients.
 
 mod aside;
 pub mod core;
@@ -58,9 +58,9 @@ pub struct Cell {
     config: Config,
     client: Client,
     upstream: Upstream,
-    /// Random per process, so that a lease binds one process (H14).
+    /// The id under which this process holds the lease. It is random per process, so that a lease belongs to exactly one process (H14).
     holder: HolderId,
-    /// The port that clients connect to. `reached_at` is where other cells reach this one.
+    /// The port that clients connect to. `reached_at` is the address at which other cells reach this cell.
     port: u16,
     reached_at: Option<String>,
     /// The current writer, according to the journal.
@@ -193,7 +193,7 @@ impl Cell {
         self.give_back(RPC_DEADLINE).await;
     }
 
-    /// Releases the lease, if there is one. Nothing may be served under it any more.
+    /// Releases the lease, if this cell holds it. The caller must have stopped serving under it.
     async fn give_back(&mut self, deadline: Duration) {
         let Some(epoch) = self.epoch else { return };
         let ended = self.served.then(|| self.env.wall());
@@ -270,7 +270,7 @@ impl Cell {
                 action => tokio::select! {
                     biased;
                     _ = stopped.wait_for(|stops| *stops) => return,
-                    // The lease may be released before it expires.
+                    // The lease may be released before it expires, so stop waiting when the writer changes.
                     Ok(()) = news.changed(), if waits_for_lease => Event::Done,
                     why = fenced(self.keeper.as_ref()) => Event::Fenced(why),
                     event = self.performer.perform(action) => event,
@@ -319,11 +319,11 @@ impl Cell {
         let began = self.env.now();
         let reason = match (self.keeper.take(), self.performer.take_link()) {
             (Some(keeper), Some(link)) => self.session(serving, keeper, link, stop).await,
-            // Only a bug leads here, and starting over costs one epoch.
+            // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
         if matches!(reason, EndReason::Shutdown | EndReason::ServerChanged(_)) {
-            // A cell with a working server then need not wait for the lease.
+            // Release the lease, so that a cell with a working server need not wait until it expires.
             self.give_back(GIVE_BACK_DEADLINE).await;
         }
         Event::Ended {
@@ -395,7 +395,7 @@ impl Cell {
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
         if self.hand_over.send_replace(None).is_some() {
-            // No other cell took over, so the server's writes may still be paused for the handover.
+            // A handover was requested, but no other cell took over. The server's writes may still be paused for it, so resume them.
             let goes_on = still::go_on(&session, &self.env);
             drop(self.env.timeout(PROVE_DEADLINE, goes_on).await);
         }
@@ -411,7 +411,7 @@ impl Cell {
             }
             tracing::info!(epoch = %grant.epoch, "another cell is to take over");
             leaving.leave();
-            // A client without a reply by then is blocked on something that may never happen.
+            // Limit the wait. A client that has no reply by then is blocked on something that may never happen.
             let left = env
                 .timeout(HAND_OVER_CLIENTS_MAX, leaving.presence.all_left())
                 .await;

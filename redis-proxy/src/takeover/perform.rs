@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// How long one operation on the journal is retried. It is longer than an election, so that losing a leader does not restart the takeover.
 const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
-/// How often a step that a test holds checks whether it may continue.
+/// When a test has paused a step, this is how often the step checks whether it may continue.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
 /// The number of attempts to save a former master's dataset. There is a limit because a full disk must not leave a cluster without a
 /// standby.
@@ -24,7 +24,7 @@ const ASIDE_ATTEMPTS: u32 = 3;
 /// The pause between those attempts, so that a brief fault does not use them all up.
 const ASIDE_PAUSE: Duration = Duration::from_secs(2);
 
-/// Acts for the core on the server and the journal, and keeps the capture link until the session begins.
+/// Performs the core's actions on the server and the journal, and keeps the capture link until the session begins.
 pub(super) struct Performer {
     env: Env,
     client: Client,
@@ -131,7 +131,7 @@ impl Performer {
             }
             Action::Wait { pause, refused, .. } => {
                 if refused {
-                    // The address may lead to the right server by the next inspection.
+                    // Close the connection, because the address may lead to a different server by the next inspection.
                     self.server.leave();
                 }
                 self.env.sleep(pause).await;
@@ -141,7 +141,7 @@ impl Performer {
         }
     }
 
-    /// Saves the dataset of a master that has writes that the journal lacks, before it is overwritten.
+    /// If the server is a master with writes that the journal lacks, saves its dataset before the demotion overwrites it.
     ///
     /// # Errors
     /// When the server must not be demoted yet.

@@ -1,7 +1,7 @@
 //! Inspects and changes the cell's server for the takeover.
 //!
-//! A command that changes the server goes over a connection on which the server has just named the expected process (H9). A master is never
-//! changed on the basis of an older inspection.
+//! A command that changes the server is sent only on a connection on which the server has just reported the expected run_id (H9). A master
+//! is never changed on the basis of an older inspection.
 
 use super::fitness::{Settings, not_to_be_folded};
 use super::look::{Look, Promotion};
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// How long one command may take. It is longer than the fork of a large server.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Why a request to the server failed, for now.
+/// Why a request to the server failed. A later attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
     #[error("the server can't be asked: {0}")]
@@ -48,7 +48,7 @@ impl Server {
         }
     }
 
-    /// Closes the connection. The next inspection reaches whichever server listens at the address then.
+    /// Closes the connection. The next inspection connects again, and may reach a different server at the same address.
     pub(crate) fn leave(&mut self) {
         self.control = None;
     }
@@ -123,8 +123,9 @@ impl Server {
         Ok(value.unwrap_or_default().to_owned())
     }
 
-    /// Makes the replica's backlog permanent, and large enough for a burst of expiries while the link is cut (H13). A larger configured
-    /// size stays. This happens while the server is still a replica, since some versions empty the backlog when it is resized.
+    /// Makes the replica's backlog permanent, and large enough for a burst of expiries while the capture link is down (H13). A larger
+    /// configured size is kept. This is done while the server is still a replica, because some versions empty the backlog when it is
+    /// resized.
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), ServerError> {
         let look = self.look_again(run_id).await?;
         if look.is_master() {
@@ -142,7 +143,8 @@ impl Server {
         self.set("repl-backlog-ttl", "0").await
     }
 
-    /// Returns why no base can be made of this server's data (H24). If the proxy's user may not ask, the first compaction reveals it.
+    /// Returns why no base can be made of this server's data (H24). If the proxy's user lacks the permission for this check, the problem
+    /// shows only at the first compaction.
     pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
         let dump = self.call("FUNCTION DUMP", &[b"FUNCTION", b"DUMP"]).await.ok()?;
         not_to_be_folded(dump.as_bytes().unwrap_or_default())
@@ -195,8 +197,8 @@ impl Server {
         }
         self.ok("REPLICAOF", &[b"REPLICAOF", host.as_bytes(), port.as_bytes()])
             .await?;
-        // A handover may have paused its writes, and it then applies no stream. If the proxy's user may not unpause, the pause ends within
-        // a second.
+        // A handover may have paused the server's writes, and a paused replica does not apply the stream. If the proxy's user may not
+        // unpause, the pause ends by itself within a second.
         let _ = self.call("CLIENT UNPAUSE", &[b"CLIENT", b"UNPAUSE"]).await;
         Ok(())
     }

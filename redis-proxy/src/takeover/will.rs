@@ -1,8 +1,8 @@
-//! Records a proxy's epoch in a file, so that its successor on the same machine can release the lease.
+//! Records a proxy's epoch in a file, so that the next proxy process on the same machine can release the lease.
 //!
-//! Otherwise every cell has to wait until that lease lapses. The kernel keeps the file locked for as long as the predecessor's process
-//! lives. So a successor that can lock the file knows that nothing is served under that epoch any more. A copy of the file proves nothing,
-//! and neither does a record from before the machine's last boot.
+//! Otherwise every cell has to wait until that lease lapses. The kernel keeps the file locked for as long as the process that wrote it
+//! lives. So a new process that can lock the file knows that nothing is served under that epoch any more. A copy of the file proves
+//! nothing, and neither does a record from before the machine's last boot.
 
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Mode, read_small};
@@ -40,8 +40,8 @@ fn read(env: &Env, path: &Path) -> Option<String> {
 }
 
 impl Will {
-    /// Locks the file in `dir`. Also returns the epoch of the previous process, if that has certainly died. Returns `None` when the file
-    /// can't be locked, because another proxy uses it or this one may not write there.
+    /// Locks the file in `dir`. Also returns the epoch of the previous process, if that process has certainly died. Returns `None` when the
+    /// file can't be locked, because another proxy uses it or this proxy may not write to `dir`.
     pub(super) fn open(env: &Env, dir: &Path, journal: &JournalName) -> Option<(Will, Option<Had>)> {
         // Cells of different journals may share the directory.
         let path = match journal.is_default() {
@@ -67,7 +67,7 @@ impl Will {
         Some((will, left))
     }
 
-    /// Records this process's epoch. It need not reach the disk, because a machine's crash also ends every process that served there.
+    /// Records this process's epoch. The record is not synced, because a machine's crash also ends every process that served there.
     pub(super) fn write(&self, had: Had) {
         let state = if had.served { "served" } else { "granted" };
         let text = format!("{} {} {} {state}\n", self.seal, had.epoch.get(), had.holder.get());

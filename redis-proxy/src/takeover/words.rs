@@ -28,7 +28,7 @@ pub enum Action {
     RecordLineage(LineageStep),
     /// Serve clients until the session ends.
     Serve(Box<Serving>),
-    /// Make the server a replica of the replay, if it is still this process and is not one already.
+    /// Make the server a replica of the replay, if it still has this run_id and is not yet such a replica.
     Demote(RunId),
     /// Release the epoch's lease.
     Release(Epoch),
@@ -123,7 +123,7 @@ pub enum Event {
     CaptureDiffers(String),
     /// The action failed, and a retry may succeed. It may or may not have taken effect.
     Failed(String),
-    /// The journal refused the action, and would again.
+    /// The journal refused the action, and would refuse it again.
     Refused(String),
     /// The named journal does not exist, or is not the one that this process knew.
     JournalGone(String),

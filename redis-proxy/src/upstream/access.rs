@@ -1,6 +1,6 @@
 //! Holds the server's address and the proxy's credentials for it.
 //!
-//! Each of the proxy's own connections starts from these. A password never appears in an error or a log. This module must not know which
+//! Each of the proxy's own connections is opened with these. A password never appears in an error or a log. This module must not know which
 //! commands a connection carries.
 
 use redoubt_env::Env;

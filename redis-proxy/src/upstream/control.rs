@@ -23,7 +23,8 @@ const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A server connection for the proxy's own commands.
 ///
-/// After any failure, or a call that was dropped before its reply came, the connection is out of step. Every further call then fails.
+/// After any failure, or after a call was dropped before its reply came, replies can no longer be matched to commands. The connection is
+/// then *out of step*, and every further call fails.
 pub struct Control {
     env: Env,
     /// Marks the connection as the proxy's own. This field precedes the connection, so that it is dropped first.
@@ -98,7 +99,8 @@ impl Control {
     /// # Errors
     /// As [`Control::call`], and when the server refuses RESET.
     pub async fn reset(&mut self, deadline: Duration) -> io::Result<()> {
-        // RESET can't carry the marker word, so the command before it hides it from MONITOR.
+        // RESET can't take the argument that marks the proxy's own commands. The marked INFO before it makes the proxy hide it from
+        // MONITOR.
         let commands: &[&[&[u8]]] = &[&[b"INFO", b"reset", OWN], &[b"RESET"]];
         let answers = self.call_all(commands, deadline).await?;
         let answer = answers.last();

@@ -1,16 +1,16 @@
 //! Sends the barrier, one `INFO replication` for each batch of replies, and interprets the server's reply.
 //!
-//! A batch gets its barrier offset only from one well-formed reply that has the role, replid and offset together. The barrier is sent after
-//! the batch was sealed, on a connection that is proven by run_id (H9).
+//! A batch gets its barrier offset only from a single well-formed reply that contains the role, the replid and the offset. The barrier is
+//! sent after the batch was sealed, on a connection on which the server has reported the session's run_id (H9).
 //!
-//! A busy server is asked again, without a time limit (H11, H25). A lost connection is opened and proven again, and the barrier is
-//! repeated. That is safe, because a later barrier covers at least as much. If barriers fail for another reason, such as a hang, an ACL or
-//! a renamed command, the session ends after a while. Its replies could never be released, and the next takeover reports the cause to the
-//! administrator.
+//! A busy server is asked again, without a time limit (H11, H25). A lost connection is opened and checked again, and the barrier is
+//! repeated. That is safe, because a later barrier covers at least as much. Barriers can also fail for other reasons, such as a hang, an
+//! ACL or a renamed command. The session then ends after a while, because its replies could never be released. The next takeover reports
+//! the cause to the administrator.
 //!
 //! One barrier is in flight at a time, and the next batch fills meanwhile. So more clients mean more replies per barrier.
 //!
-//! The same task runs the rounds of the caching clients ([`Hold::tell_caches`](crate::hold::Hold::tell_caches)).
+//! The same task runs the rounds of invalidations for caching clients ([`Hold::tell_caches`](crate::hold::Hold::tell_caches)).
 
 use super::{Control, OWN, ProveError, busy_is_no_answer, prove};
 use crate::hold::{BatchId, ServerCommands};
@@ -24,7 +24,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How many times longer barriers may go unanswered if the server answers on other connections.
+/// If the server answers on other connections, barriers may go unanswered this many times longer than usual.
 const SLOW_SERVER_FACTOR: u32 = 4;
 
 /// The barrier's command.
@@ -39,9 +39,9 @@ pub(crate) enum Meaning {
     Busy(String),
     /// The server is unreachable or does not reply. The batch waits.
     NotYet,
-    /// The reply is not a valid one for a barrier, for this reason.
+    /// The reply is not a valid barrier reply, for this reason.
     Failed(String),
-    /// The server is no longer the session's.
+    /// The server is no longer the master that this session began with.
     Changed(String),
 }
 
@@ -221,15 +221,15 @@ fn not_reached(error: &io::Error) -> Meaning {
 
 /// Returns what a reply to `INFO replication` means for the session.
 pub(crate) fn meaning_of(session: &Session, answer: &Value) -> Meaning {
-    // H14: the lease is released after the session's end, while the horizon still counts it. A thread that has not seen the end yet must
-    // not release the replies that it has received since.
+    // H14: the lease is released after the session ends, but the release point still treats it as valid. A thread that has not noticed the
+    // end yet must not release the replies that it has received since.
     if let Some(reason) = session.ended() {
         return Meaning::Changed(reason.to_string());
     }
     match fence_of(answer) {
         FenceAnswer::Master { replid, offset } => {
-            // H9: offsets of different histories can't be compared. After an outside REPLICAOF and REPLICAOF NO ONE, a server keeps its
-            // run_id and continues in a new history, whose offset need not be lower.
+            // H9: offsets of different histories can't be compared. If someone else sends REPLICAOF and then REPLICAOF NO ONE, the server
+            // keeps its run_id but continues in a new history. Its offset there need not be lower, so only the replid shows the change.
             if replid != session.replid && !planted::on("h09_fence_ignores_replid") {
                 return Meaning::Changed(format!("its replid is {replid}, not {}", session.replid));
             }
@@ -237,7 +237,7 @@ pub(crate) fn meaning_of(session: &Session, answer: &Value) -> Meaning {
         }
         // H11: a busy server is not gone.
         FenceAnswer::Busy if planted::on("h11_busy_is_gone") => Meaning::Changed("it is busy".to_owned()),
-        // H25: `BUSY` is no barrier offset either. A script's published messages go out before its effects are in the stream.
+        // H25: `BUSY` gives no barrier offset. A script's published messages go out before its effects are in the stream.
         FenceAnswer::Busy if planted::on("h25_busy_is_a_fence") => Meaning::Point(session.hold.committed()),
         FenceAnswer::Busy => Meaning::Busy(answer.as_error().unwrap_or("BUSY").to_owned()),
         FenceAnswer::NotMaster if planted::on("h25_any_role_is_a_fence") => {

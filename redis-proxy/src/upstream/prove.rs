@@ -1,8 +1,8 @@
 //! Proves that a connection leads to the session's server process (H9).
 //!
-//! One name or address may lead two connections to two servers. A server that was killed and restarted answers at the same port, with older
-//! data and plausible offsets. So no client's bytes pass over a connection until the server has named the session's `run_id` on that same
-//! connection. A connection can't change its process later.
+//! Two connections to the same name or address may reach different servers. A server that was killed and restarted answers at the same
+//! port, with older data and plausible offsets. So no client's bytes pass over a connection until the server has reported the session's
+//! `run_id` on that same connection. An open connection always stays with the same process.
 
 use super::{Control, OWN};
 use crate::client::faults::Faults;
@@ -18,7 +18,7 @@ use std::io;
 
 /// A connection to the session's server process.
 pub struct Proven {
-    /// The connection. Only the proof has passed over it.
+    /// The connection. It has carried only the commands that check the process.
     pub control: Control,
 }
 
@@ -102,8 +102,8 @@ pub(crate) async fn unproven(session: &Session, env: &Env) -> io::Result<Control
     Ok(Control::over(env, conn))
 }
 
-/// Rejects the replies of a busy or loading server. The server's description is kept for a whole session, so a temporary error must not be
-/// taken for it.
+/// Rejects the replies of a busy or loading server. The proxy keeps the server's description for a whole session, so it must not mistake a
+/// temporary error for that description.
 ///
 /// # Errors
 /// When one of the replies is `BUSY` or `LOADING`. A retry may succeed.

@@ -1,7 +1,7 @@
 //! Pauses a master's writes during a handover, so that no key expires or is evicted.
 //!
-//! The master then has written nothing after its last captured byte when another cell takes over, and can be fed from there. Otherwise it
-//! would need a full sync. It still does if it sends its replicas a PING at that moment.
+//! When another cell takes over, the old master has then written nothing after its last captured byte, and can replicate from there.
+//! Otherwise it would need a full sync. It still needs a full sync if it happens to send its replicas a PING at that moment.
 
 use super::prove::prove;
 use crate::session::Session;
@@ -9,7 +9,7 @@ use redoubt_env::Env;
 use redoubt_types::limits::PROVE_DEADLINE;
 use std::io;
 
-/// The length of the pause. It must last until the other cell has the lease and this cell has seen that.
+/// The length of the pause. It must last until the other cell has the lease and this cell has learned of that.
 const MILLISECONDS: &[u8] = b"1000";
 
 /// Pauses the writes of the session's server. On return, the server has sent its earlier writes to its replicas.
@@ -21,7 +21,7 @@ pub(crate) async fn be_still(session: &Session, env: &Env) -> io::Result<()> {
         let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
         let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", MILLISECONDS, b"WRITE"];
         let paused = control.call(paused, PROVE_DEADLINE).await?;
-        // The server answers this in its next event loop round, and writes to its replicas before that.
+        // The server answers PING in the next iteration of its event loop, and writes to its replicas before that iteration.
         control.call(&[b"PING"], PROVE_DEADLINE).await?;
         match paused.as_error() {
             None => Ok(()),

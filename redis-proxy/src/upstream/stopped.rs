@@ -1,10 +1,10 @@
 //! Ends the session early when the server has stopped and a standby can take over.
 //!
-//! A silent server may be running a long command, and a failover would only move that command to the next server. So silence
-//! alone ends a session only after the release deadline. A server that also uses no CPU time is not computing.
+//! A silent server may be running a long command, and a failover would only move that command to the next server. So silence alone ends a
+//! session only after the release deadline. But a silent server that also uses no CPU time is not running a command, and counts as stopped.
 //!
-//! The proxy reads the CPU time from `/proc`. The server's process id may name another process here: the server can be on another
-//! host, or in another container. The proxy uses the id only if that process has the age and the CPU time that the server reports.
+//! The proxy reads the CPU time from `/proc`. The server's process id may name another process here, because the server can be on another
+//! host or in another container. The proxy uses the id only if that process has the age and the CPU time that the server reports.
 
 use super::{OWN, prove};
 use crate::cells::report::{REPORT_LIFE, Seen};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The pause between two checks. Silence counts in checks, so a pause of the proxy itself does not count.
+/// The pause between two checks. Silence is measured in checks and not in time, so a pause of the proxy itself does not count as silence.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// After this many checks without a reply, the proxy sends a barrier and watches the server's CPU time.
 const SUSPECT_AFTER: u32 = 4;
@@ -102,7 +102,7 @@ impl StopWatch {
             .into_iter()
             .filter_map(|(_, status)| status.ok())
             .map(|s| s.cells);
-        // Only this journal's leader knows this process.
+        // Use the node whose reports include this process. Only this journal's leader has them.
         let cells = cells.rfind(|cells| cells.iter().any(|(cell, _)| cell.holder == self.me))?;
         let mut fit = cells
             .into_iter()
@@ -161,7 +161,8 @@ impl Process {
     fn matches(&self, since_boot: Duration, before: &Report, after: &Report) -> bool {
         let cpu_s = self.cpu_ticks as f64 / TICKS_PER_SECOND;
         let age_s = since_boot.as_secs_f64() - self.start_ticks as f64 / TICKS_PER_SECOND;
-        // The kernel rounds two times down to ticks. The server counts whole seconds, and starts a moment after its process.
+        // Allow for rounding. The kernel rounds both user and system time down to ticks. The server counts its uptime in whole seconds, and
+        // begins to count a moment after its process has started.
         (before.cpu_s - 0.03..=after.cpu_s + 0.01).contains(&cpu_s)
             && (before.uptime_s - 2.0..=after.uptime_s + 5.0).contains(&age_s)
     }

@@ -28,9 +28,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
-/// The timeout for something that must happen.
+/// The timeout for an event that must happen.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
-/// The wait for something that must not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
+/// How long a test waits to check that an event does not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
 pub(crate) const A_WHILE: Duration = Duration::from_millis(150);
 const LEASE: Duration = Duration::from_secs(3600);
 

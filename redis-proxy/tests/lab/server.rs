@@ -50,10 +50,10 @@ impl Server {
         panic!("redis-server did not start");
     }
 
-    /// Attaches a replica briefly, because a server counts offsets only once it has had one.
+    /// Attaches a replica briefly, because a server counts offsets only once it has had a replica.
     ///
-    /// The first run of the server's timer sends a PING to any replica, which would add to the offset. So this first waits for that run. It
-    /// is over once the server reports its memory use, which the timer samples just before the PING.
+    /// The first run of the server's timer sends a PING to any replica, which would add to the offset. So this function first waits for
+    /// that run. The run is over once the server reports its memory use, because the timer samples the memory just before the PING.
     async fn begin_counting(&self, env: &Env) {
         let mut timer = self.control(env).await;
         loop {
@@ -66,7 +66,7 @@ impl Server {
         }
         let mut replica = env.net().connect(&self.addr).await.unwrap();
         let (mut seen, mut control) = (BytesMut::new(), self.control(env).await);
-        // Send them one at a time, because a server refuses a PSYNC while a reply is pending.
+        // Send the commands one at a time, because a server refuses a PSYNC while a reply is pending.
         for (ask, answer) in [
             ("REPLCONF capa eof capa psync2\r\n", "+OK"),
             ("PSYNC ? -1\r\n", "+FULLRESYNC"),

@@ -223,8 +223,8 @@ fn catches_a_script_that_is_believed() {
     );
 }
 
-/// Loads an endless function through the proxy, and calls it directly on the server. Returns a client on database 9, then the loader and
-/// the caller.
+/// Loads an endless function through the proxy, and calls it directly on the server. Returns a client that has selected database 9, and the
+/// two clients that loaded and called the function.
 async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [Client; 2]) {
     let (mut client, mut loader, mut caller) = (lab.client().await, lab.client().await, lab.direct().await);
     lab.commit_all().await;

@@ -12,13 +12,13 @@ use tokio::io::AsyncReadExt;
 const CLIENTS: usize = 6;
 const ROUNDS: usize = 120;
 
-/// Each token that a client saw confirmed or read, with the committed offset just after the reply.
+/// Each token that a client wrote or read, with the offset that was committed just after the reply. A token is a unique value.
 type Told = Arc<Mutex<Vec<(String, Offset)>>>;
 
 /// Stands in for capture and the journal. Reads the server's stream from before the first write, and commits it slowly in small steps.
 async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done: Arc<AtomicBool>) {
     let mut replica = lab.stream(from).await;
-    // Read about one effect at a time, so that commits stop between the effects of replies that share a barrier.
+    // Read about one effect at a time, so that some commits cover only part of the effects of a batch.
     let mut chunk = vec![0; 90];
     while !done.load(Ordering::Relaxed) {
         lab.env.sleep(Duration::from_micros(100)).await;
@@ -36,7 +36,7 @@ async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done:
     }
 }
 
-/// Writes this client's tokens and reads those of others. Records each token as soon as its reply arrives.
+/// Writes this client's tokens and reads the tokens of other clients. Records each token as soon as its reply arrives.
 async fn client(lab: Arc<Lab>, number: usize, told: Told) {
     let mut client = lab.client().await;
     for round in 0..ROUNDS {

@@ -7,7 +7,7 @@ async fn config(direct: &mut Client, name: &str, value: &str) {
     direct.expect("+OK\r\n").await;
 }
 
-/// Returns the start of an ECHO whose argument has `bytes` bytes, with the first `sent` of them.
+/// Returns the start of an ECHO command. Its argument has `bytes` bytes, of which only the first `sent` are included.
 fn echo(bytes: usize, sent: usize) -> Vec<u8> {
     let mut out = format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n").into_bytes();
     out.resize(out.len() + sent, b'x');
@@ -156,7 +156,7 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
             break;
         }
     }
-    // The socket buffers hold more on top of the limit.
+    // The socket buffers hold some messages too, so the client is dropped later than the limit of 8 MB.
     assert!((8..100).contains(&dropped), "it was dropped at {dropped} MB");
     let got = slow.rest().await;
     assert!(got.starts_with(b"*3\r\n$7\r\nmessage\r\n"));

@@ -21,7 +21,7 @@ async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
     let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
     for round in 0..3 {
-        // Each client gets a dedicated connection, which the proxy proves, or uses a shared one. Each reply needs a barrier.
+        // Make the proxy send commands of its own. It checks each new dedicated connection, and sends a barrier for each reply.
         let mut client = lab.client().await;
         client
             .send(format!(

@@ -1,4 +1,4 @@
-//! The server's reports about its clients and their commands leave out the proxy's own connections.
+//! Tests that the server's reports about clients and commands omit the proxy's own connections.
 
 use crate::lab::{Lab, SOON};
 use redoubt_env::net::Conn;
@@ -53,7 +53,7 @@ async fn client_list_shows_clients() {
     client.send("CLIENT SETNAME me\r\nCLIENT ID\r\n").await;
     client.expect("+OK\r\n:").await;
     client.line().await;
-    // Take the list first, because a connection that opens meanwhile is not registered yet.
+    // List the proxy's connections before CLIENT LIST runs. A connection that opens meanwhile is not registered yet.
     let own = lab.session.peers.own();
     assert!(own.len() >= 2, "{own:?}");
     client.send("CLIENT LIST\r\n").await;

@@ -188,7 +188,7 @@ async fn what_is_wrong_is_told_by_the_server_and_pauses_nothing() {
         .await;
     one.line().await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
-    // This end is beyond the clock's range, so the pause lasts until CLIENT UNPAUSE.
+    // This pause would end beyond the clock's range, so it lasts until CLIENT UNPAUSE.
     one.send("CLIENT PAUSE 9223372036854775807 WRITE\r\n").await;
     one.expect("+OK\r\n").await;
     other.send_unanswered("INCR n\r\n").await;

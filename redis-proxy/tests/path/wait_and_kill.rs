@@ -1,4 +1,4 @@
-//! Tests WAIT, which the proxy answers for the server, and which connections a client may kill. The server is real.
+//! Tests, with a real server, the proxy's implementation of WAIT, and which connections a client may kill.
 
 use crate::lab::{Lab, Plan, SOON};
 use redoubt_env::planted::assert_catches;

@@ -1,4 +1,4 @@
-//! Runs one compaction, from the start of the turn to the commit.
+//! Runs one compaction, from the start of the scratch server to the commit of the new base.
 
 use super::candidates::Candidate;
 use super::live::{Live, LiveError};
@@ -82,7 +82,7 @@ impl Fold<'_> {
         let journal = shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
         let mut scratch = Scratch::start(&shared.env, &config.scratch, &journal).await?;
         let (server, live, at) = self.live(&journal, scratch.announced()).await?;
-        // The master's backlog may have dropped these bytes by the time that the base is saved.
+        // Read the master's uncommitted bytes now. Its backlog may have dropped them by the time the base is saved.
         let uncommitted = match at < live.at {
             true => Some(self.stream_of(&server, (live.replid, at..live.at)).await?),
             false => None,

@@ -12,7 +12,7 @@ use redoubt_env::net::{UNIX, host_of, is_loopback};
 use std::fmt;
 use std::net::IpAddr;
 
-/// The leader gives a replay with this load the turn only if no other replay offers.
+/// The load to report as a last resort: the leader then picks this replay to compact only if no other replay offers to.
 const LAST_RESORT: u32 = u32::MAX;
 
 /// A server that may be compared with a new base.
@@ -25,7 +25,8 @@ pub(super) struct Candidate {
     pub(super) is_trusted: bool,
     /// Whether that address uses TLS. With `None`, the replay's settings decide.
     pub(super) is_tls: Option<bool>,
-    /// The addresses under which a replay may know it. All of them are reloaded if it differs. The master has none.
+    /// The addresses under which a replay may know this server. If the server differs from the journal, the replicas at all these addresses
+    /// get a full sync. The list is empty for the master.
     pub(super) links: Vec<String>,
 }
 
@@ -47,7 +48,8 @@ pub(super) struct Servers<'a> {
 }
 
 impl Servers<'_> {
-    /// Returns the load that the replay reports in its offer. A replay that reaches no server leaves the turn to the master's replay.
+    /// Returns the load that the replay reports when it offers to compact. A replay that reaches no server reports the highest load, so
+    /// that the master's replay is preferred.
     pub(super) fn load(&self) -> u32 {
         let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
         match self.own.len() {
@@ -74,7 +76,7 @@ impl Servers<'_> {
             .own
             .iter()
             .map(|own| replica(&own.address, own.showed_password));
-        // Another host's loopback address leads to this host's server, which may be the master.
+        // A loopback address that another host reports would connect to this host's server, which may be the master.
         let is_master = |address: &String| self.reachable().any(|u| u.is_master && u.address == *address);
         let others = others.iter().filter(|address| !is_master(address));
         let others = others.map(|address| replica(address, self.is_port_of_a_cell(address)));
@@ -83,8 +85,8 @@ impl Servers<'_> {
 
         let (masters, mut standbys): (Vec<_>, Vec<_>) = self.reachable().partition(|u| u.is_master);
         standbys.retain(|standby| all.iter().all(|listed| listed.address != standby.address));
-        // A standby's proxy may know its server under another address than the replay does. A needless reload is better than a
-        // standby that differs and can be promoted.
+        // A standby's proxy and the replay may know the same server under different addresses, so list every address that could match. A
+        // needless full sync is better than a standby that differs from the journal and can be promoted.
         let listed: Vec<String> = all.iter().map(|listed| listed.address.clone()).collect();
         let links_of = |standby: &Upstream| {
             let mut at_its_port = listed.clone();
@@ -94,7 +96,7 @@ impl Servers<'_> {
             } else {
                 at_its_port
             };
-            // Another replay may feed it under this address.
+            // Another replay may feed the standby under this address.
             links.extend((!is_local(&standby.address)).then(|| standby.address.clone()));
             links
         };
@@ -112,7 +114,7 @@ impl Servers<'_> {
         all
     }
 
-    /// Returns the cells' servers whose address leads to the same server from here as from their proxy.
+    /// Returns the cells' servers that this replay can reach at the same address as their proxy does.
     fn reachable(&self) -> impl Iterator<Item = &Upstream> {
         self.upstreams
             .iter()
@@ -123,8 +125,8 @@ impl Servers<'_> {
         !self.network.is_empty() && upstream.network == self.network
     }
 
-    /// Whether `address` is a cell's host with its server's port. A replay on a host without a cell reaches the server there. Other replays
-    /// have a safer address.
+    /// Whether `address` consists of a cell's host and the port of that cell's server. Only a replay on a host without a cell trusts such
+    /// an address. Other replays have a safer address to use.
     fn is_port_of_a_cell(&self, address: &str) -> bool {
         let matches =
             |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);
@@ -138,7 +140,7 @@ fn port_of(address: &str) -> Option<&str> {
     address.rsplit_once(':').map(|(_, port)| port)
 }
 
-/// Whether an address leads to a different server on each host.
+/// Whether an address is valid only on its own host: a Unix socket, a loopback address or a wildcard address.
 fn is_local(address: &str) -> bool {
     let host = host_of(address);
     address.starts_with(UNIX)

@@ -14,7 +14,7 @@ use redoubt_types::{Offset, ReplId};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Adds the setting that cures a refused login.
+/// If `error` is a refused login, adds a hint that names the setting to change.
 fn with_next_step(error: live::LiveError) -> live::LiveError {
     let live::LiveError::Refused(why) = &error else {
         return error;
@@ -155,8 +155,8 @@ impl Fold<'_> {
         }
     }
 
-    /// Returns the server's offset once that is committed. A base holds only committed writes (H19), so it returns the journal's tail
-    /// if a master stays ahead of it.
+    /// Waits until the server's offset is committed, and returns that offset. If the server is a master that stays ahead of the journal,
+    /// returns the journal's tail instead, because a base may hold only committed writes (H19).
     async fn wait_until_committed(&self, server: &Candidate, live: &Live) -> Result<Offset, FoldError> {
         let env = &self.shared.env;
         let wait = if server.is_master {

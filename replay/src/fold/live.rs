@@ -124,7 +124,8 @@ impl Link {
         })
     }
 
-    /// Asks for the stream after `held`. Returns the replid and offset of the RDB that the server sends instead, if it does.
+    /// Asks for the stream after offset `held`. Returns `None` if the server continues from there. If the server starts a full sync
+    /// instead, returns the replid and offset of its RDB.
     async fn ask(
         &mut self,
         identity: ReplicaIdentity,

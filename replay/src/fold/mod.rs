@@ -1,12 +1,13 @@
-//! Compacts the journal into a new base, beside normal operation.
+//! Compacts the journal into a new base, while normal operation continues.
 //!
-//! A *scratch* server gets the journal's base and the stream after it over a replica link, up to one exact offset (H20). It writes its RDB
-//! while it is still a replica, because otherwise the RDB would lack the selected database. A live server must then hold the same data at
-//! the same offset (H19); comparing a scratch server with itself would prove nothing. Only then is the RDB uploaded to the nodes and
-//! committed as the base. If any step fails, the old base and all editlogs are unchanged, and the scratch directory is removed.
+//! A temporary *scratch* server gets the journal's base and the stream after it over a replica link, up to one exact offset (H20). It
+//! writes its RDB while it is still a replica, because otherwise the RDB would lack the selected database. A *live* server (a running
+//! replica or the master) must then hold the same data at the same offset (H19); comparing a scratch server with itself would prove
+//! nothing. Only then is the RDB uploaded to the nodes and committed as the base. If any step fails, the old base and all editlogs are
+//! unchanged, and the scratch directory is removed.
 //!
-//! In data-path order: [`turn`] waits for this replay's turn, [`candidates`] and [`choose`] select the live server, [`live`] reads its
-//! dataset and offset, and [`build`] runs all the steps.
+//! In data-path order: [`turn`] waits until the leader picks this replay to compact, [`candidates`] and [`choose`] select the live server,
+//! [`live`] reads its dataset and offset, and [`build`] runs all the steps.
 
 mod build;
 mod candidates;

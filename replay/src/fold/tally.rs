@@ -26,7 +26,7 @@ pub(crate) struct Folded {
 }
 
 impl FoldTally {
-    /// Records a compaction that produced `base` in the time `took`.
+    /// Records a compaction that produced `base`. `took` is how long it ran.
     pub(crate) fn done(&mut self, base: &Base, took: Duration) {
         self.done += 1;
         self.last = Some(Folded {

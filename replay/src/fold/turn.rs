@@ -1,4 +1,5 @@
-//! Waits for this replay's turn to compact. Every second it sends the leader an offer, or the progress of its running compaction.
+//! Waits until the leader gives this replay the *turn*: the right to run the next compaction. Every second the replay sends the leader an
+//! offer to compact, or the progress of its running compaction.
 
 use super::build::Fold;
 use super::choose::servers;
@@ -18,8 +19,8 @@ struct Running {
     progress: Arc<Mutex<String>>,
 }
 
-/// Checks in advance whether this replay can compact. A journal that no replay can compact is never trimmed, so administrators need a
-/// warning while there is still space.
+/// The reason why this replay can't compact, if any, checked in advance. A journal that no replay can compact is never trimmed, so
+/// administrators need a warning while there is still space.
 #[derive(Default)]
 struct Doubt {
     program: Option<Program>,

@@ -1,8 +1,8 @@
-//! One memory budget for the buffers of all links.
+//! One memory budget for the buffers of all links. A link is one replica's connection.
 //!
-//! A link reserves as much as it would hold if its replica read nothing. The first links get large buffers, and later ones small
-//! buffers. When the budget is used up, a new link replaces the link that has been stalled longest. If none is stalled, the new link
-//! is refused. No link ever waits for another.
+//! A link reserves as much memory as it would use if its replica read nothing. The first links get large buffers, and later links get small
+//! buffers. When the budget is used up, a new link replaces the link that has been stalled longest. If none is stalled, the new link is
+//! refused. No link ever waits for another.
 
 use crate::config::{
     LARGE_LINK_BYTES, LARGE_LINKS_MAX, LINKS_BYTES_MAX, SMALL_BASE_LINK_BYTES, SMALL_LINK_BYTES,
@@ -41,7 +41,7 @@ impl Budget {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reserves memory for `link`. Returns `None` if links that are not stalled hold it all.
+    /// Reserves memory for `link`. Returns `None` if too little is free, even after closing the stalled links.
     pub(super) fn reserve(&self, link: u64, sends_base: bool, now: BootTime) -> Option<Share<'_>> {
         let mut all = self.lock();
         let used = |all: &BTreeMap<u64, Reservation>| all.values().map(|r| r.bytes).sum::<usize>();

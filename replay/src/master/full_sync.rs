@@ -106,7 +106,7 @@ impl FullSync {
     }
 }
 
-/// Writes `bytes`, and fails if the replica reads nothing for too long. A stock replica is stuck by then.
+/// Writes `bytes`, and fails if the replica reads nothing for too long. A stock replica that reads nothing for that long is stuck.
 async fn write(env: &Env, writer: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> Result<(), LinkError> {
     while !bytes.is_empty() {
         let written = env.timeout(REPLICA_SILENCE_MAX, writer.write(bytes)).await;

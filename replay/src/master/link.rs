@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter, split};
 
-/// Why a link ended other than by its plan.
+/// Why a link ended unexpectedly. A link ends normally when its replid ends.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error("the replica closed the connection")]
@@ -56,12 +56,12 @@ pub(crate) enum LinkError {
     Stalled,
 }
 
-/// A replica that has sent PSYNC. Dropping this removes it from the registry, even if the link's task is cancelled.
+/// A replica that has sent PSYNC. Dropping this value removes the replica from the registry, even if the link's task is cancelled.
 struct Replica {
     shared: Arc<Shared>,
     id: u64,
     address: String,
-    /// Whether it is receiving a base. It sends nothing meanwhile.
+    /// Whether the replica is receiving a base. It sends nothing meanwhile.
     takes_base: AtomicBool,
 }
 
@@ -243,7 +243,8 @@ async fn give_answer<'a>(
         base,
         ..
     } = description;
-    // The span's creator chose its base, and some node has the stream after that base.
+    // A span is the fixed range of the journal that a rebuild or compaction feeds. Its creator has chosen the base, and some node has the
+    // stream after that base.
     let base = shared.span.as_ref().map_or(base, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = if shared.span.is_some() { base_at } else { beginning };
@@ -348,7 +349,7 @@ async fn stream(
         let mut buffered = BufWriter::with_capacity(LINK_BUFFER_BYTES, &mut writer);
         let fed = feed(replica, share, plan, &mut buffered).await;
         if fed.is_err() {
-            // The buffered bytes are verified, so the replica may have them. The flush must not hide or delay the error.
+            // The buffered bytes are verified, so it is safe to send them. The flush must not hide or delay the error.
             let _unsent = replica.shared.env.timeout(CLOSE_DEADLINE, buffered.flush()).await;
         }
         let next = fed?;
@@ -376,7 +377,7 @@ async fn stream(
 /// Marks the replica as online once it has caught up with the tail (H29). Never ends.
 async fn mark_online(replica: &Replica) -> std::convert::Infallible {
     let (shared, mut catch_up) = (&replica.shared, CatchUp::default());
-    // A span has its own end, and no clients read from its server.
+    // Skip this when feeding a span (a fixed range): it does not follow the tail, and no clients read from its server.
     while shared.span.is_none() {
         let held = shared.registry().held(&replica.address, replica.id);
         if let Some(held) = held
@@ -411,8 +412,8 @@ async fn drain(shared: &Shared, reader: &mut (impl AsyncRead + Unpin)) {
     let _late = shared.env.timeout(CLOSE_DEADLINE, closed).await;
 }
 
-/// Sends the bytes that the plan allows. Returns the step that ended the link's replid, or `None` at the end of a span. It flushes `writer`
-/// before it waits for the journal, so only entries that are ready together share a write.
+/// Sends the bytes that the plan allows. Returns the lineage step that ended the link's replid, or `None` at the end of a span (a fixed
+/// range). It flushes `writer` before it waits for the journal, so a write combines only entries that are already available.
 async fn feed(
     replica: &Replica,
     share: &Share<'_>,

@@ -9,8 +9,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The accepted passwords of a port. Servers get a new password one by one, so both the file's current content and its content at the start
-/// or the last SIGHUP are valid.
+/// The accepted passwords of a port. Servers get a new password one by one, so two passwords are valid: the file's current content, and the
+/// content that was loaded at the start or at the last SIGHUP.
 pub(super) struct PortPassword {
     loaded: watch::Receiver<String>,
     file: Option<PathBuf>,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::config::{DIFFERING_TOLD_MAX, REPLICA_ADDRESSES_MAX};
 
-/// Returns a replica's `host:port`. It uses the announced values, and takes the rest from the peer address.
+/// Returns a replica's `host:port`. Uses the `ip` and `port` that the replica announced, and takes any missing part from `peer`.
 pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String {
     let (peer_ip, peer_port) = peer.rsplit_once(':').unwrap_or((peer, "0"));
     // The address is displayed and sent to the journal, so accept only a plausible name.
@@ -85,7 +85,7 @@ pub(crate) struct Registry {
     differing: BTreeSet<String>,
     /// The differing replicas of other replays, until they are reported to the leader.
     elsewhere: BTreeSet<String>,
-    /// The links that must close because their replica differs.
+    /// The ids of the links that must close because their replica differs from the journal.
     expelled: BTreeSet<u64>,
 }
 
@@ -170,8 +170,8 @@ impl Registry {
         }
     }
 
-    /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync. If it
-    /// has no link here, it is queued for a report to the replay that feeds it.
+    /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync. If the
+    /// replica has no link here, its address is queued for a report, which the leader passes to the replay that feeds it.
     pub(crate) fn differs(&mut self, address: &str) {
         let link = self.links.get(address);
         self.expelled.extend(link.map(|link| link.id));

@@ -21,7 +21,8 @@ use redoubt_types::{Base, BootTime, Offset};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-/// A range of the journal to feed. Each address must get the base before it may continue, whatever offset it claims.
+/// A fixed range of the journal, which a rebuild, restore or compaction feeds to a server. Each server must get the base before it may
+/// continue the stream, whatever offset it claims.
 pub(crate) struct Span {
     /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
@@ -73,8 +74,8 @@ impl Shared {
         }
     }
 
-    /// Creates the state for feeding `span` to a server that is known to be empty. The server may have been a replica of this journal
-    /// before it was emptied. It would then ask to continue from data that it no longer has.
+    /// Creates the state for feeding `span` to a server that is known to be empty. The server always gets the base first. It may have been
+    /// a replica of this journal before it was emptied, and would then ask to continue from data that it no longer has.
     pub(crate) fn for_rebuild(env: Env, client: Client, span: Span, password: Option<String>) -> Self {
         Shared {
             span: Some(span),

@@ -95,7 +95,7 @@ pub async fn rebuild(
     let place = resolve(&env, &client, moment).await?;
     let goal = place.here.at;
     let this_side = target.this_side().await.map_err(unreachable)?;
-    // Setting the old value changes nothing, and shows whether the server allows CONFIG.
+    // Set the password to its current value. This changes nothing, and shows whether the server allows CONFIG.
     let own_password = match target.master_password().await {
         Ok(own) if target.set_master_password(&own).await.is_ok() => Some(own),
         _ => {

@@ -1,6 +1,7 @@
 //! Decides from a server's INFO whether it may be rebuilt, and whether the rebuild is complete. This module is pure.
 //!
-//! A server that holds any data is left alone. A promotion counts only if the promoted server names the goal as the end of its old replid.
+//! A server that holds any data is left alone. The rebuild is complete only if the server, now a master, reports that its old replid ends
+//! at the goal offset.
 
 use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
 use redoubt_types::{Offset, ReplId};

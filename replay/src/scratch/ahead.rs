@@ -1,8 +1,8 @@
-//! Takes a scratch server beyond the journal's tail, to the offset of a master's RDB.
+//! Advances a scratch server beyond the journal's tail, to the offset of a master's RDB.
 //!
-//! A full journal commits nothing until it has a new base, and its master has always executed one more write by then. So no live server is
-//! at a committed offset. The scratch server first saves the base at the tail. It then gets the master's uncommitted bytes and saves again.
-//! The second RDB is only compared with the master's (H19).
+//! A full journal commits nothing until it has a new base. When the journal becomes full, the master has always executed at least one write
+//! that is not committed. So no live server is at a committed offset. The scratch server first saves the base at the tail. It then gets the
+//! master's uncommitted bytes and saves again. The second RDB is only compared with the master's RDB (H19).
 
 use super::content::{self, Content};
 use super::{RDB, Scratch, ScratchError};
@@ -23,8 +23,8 @@ use tokio::io::AsyncWriteExt;
 const KEPT: &str = "base.rdb";
 
 impl Scratch {
-    /// Feeds `stream`, the bytes `range` of a master's stream, to the server, which is at their start under `replid`. Returns the server's
-    /// content at their end. Keeps the RDB that the server saved earlier.
+    /// Feeds the server `stream`, which holds the bytes `range` of a master's stream. The server must be at the start of `range`, under
+    /// `replid`. Returns the server's content at the end of `range`. Keeps the RDB that the server saved earlier.
     ///
     /// # Errors
     /// When the server can't be fed, or the second RDB can't be saved or read.

@@ -1,7 +1,7 @@
 //! Runs a scratch server: a temporary stock server that is fed the journal up to one offset and then writes its RDB.
 //!
-//! It listens only on a socket in its own directory, which only our user may enter. A directory is in use as long as its lock is held. If a
-//! replay is killed, the next replay removes its leftover server and directory ([`clear_litter`]).
+//! The server listens only on a socket in its own directory, which only this process's user may enter. A directory is in use as long as its
+//! lock is held. If a replay is killed, the next replay removes its leftover server and directory ([`clear_litter`]).
 
 mod ahead;
 mod content;
@@ -192,8 +192,8 @@ impl Scratch {
         Some(format!("{major}.{minor}.{patch}"))
     }
 
-    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. `here` runs concurrently
-    /// and yields the position at the goal, which the RDB must match.
+    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. The future `here` runs
+    /// concurrently. It yields the stream's position at `goal`, which the RDB must match.
     ///
     /// # Errors
     /// When feeding or saving fails, the server skipped a command, or the RDB does not match.
@@ -210,7 +210,8 @@ impl Scratch {
         Ok((here, content))
     }
 
-    /// The first half of [`Scratch::make`]. Returns the replid under which the server was fed.
+    /// The first half of [`Scratch::make`]: feeds the server and makes it save. Returns the replid under which it was fed, and its
+    /// position.
     pub(crate) async fn save_at(
         &mut self,
         client: &Client,

@@ -10,8 +10,8 @@ use redoubt_env::planted;
 use redoubt_types::Db;
 
 impl Follower {
-    /// Executes `batch`, which moves the target from `before` to `after`. The connection must be in a transaction, and is in the next
-    /// transaction afterwards.
+    /// Executes `batch`, which moves the target from `before` to `after`. The connection must be inside a `MULTI`. Afterwards it is inside
+    /// the `MULTI` of the next batch.
     pub(super) async fn commit(
         &mut self,
         target: &mut Target,
@@ -79,8 +79,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Records on the target that it differs from the journal at `place`, so that no later run continues with it. If that fails, only the
-    /// log has the information.
+    /// Writes a mark to the target which says that it differs from the journal at `place`. No later run then continues with this target. If
+    /// the write fails, the damage is only logged.
     async fn mark_broken(&self, place: &Place) {
         let mut broken = self.own.clone();
         broken.stage = Stage::Broken;

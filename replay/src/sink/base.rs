@@ -1,12 +1,12 @@
-//! Turns a base into commands for the target.
+//! Turns a base into commands (*effects*) for the target, the server that client mode writes to.
 //!
 //! The commands give an empty server the contents of an RDB. Each value is sent unchanged with `RESTORE`. Only hashes with expiring fields
-//! are split up, because their serialized form contains expiry times, and all expiry times must be deferred (`expiry`). The filter applies
-//! to the base as it does to the stream.
+//! are split up, because their serialized form contains expiry times, and all expiry times must be deferred (see `expiry`). The filter
+//! applies to the base as it does to the stream.
 //!
-//! The effects are counted, and their bytes have their own chain. Count and chain identify what a partly loaded target holds. A replay that
-//! resumes the load generates the same effects again and compares them. So it never builds on effects that were damaged in transit, or that
-//! another version of this program generated differently.
+//! The effects are counted, and their bytes have their own chain (a running checksum). The count and the chain identify what a partly
+//! loaded target holds. A replay that resumes the load generates the same effects again and compares them. So it never builds on effects
+//! that were damaged in transit, or that another version of this program generated differently.
 //!
 //! This module is pure.
 

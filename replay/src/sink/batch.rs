@@ -11,12 +11,13 @@ use redoubt_resp::stream::encode_command;
 use redoubt_types::{Db, Offset, WallTime};
 use std::collections::BTreeSet;
 
-/// The most commands in a batch of several transactions. They take a millisecond or two on a server.
+/// The maximum number of commands in a batch of several transactions. A server executes that many in a millisecond or two.
 pub(super) const BATCH_COMMANDS_MAX: usize = 1000;
 /// The most bytes in a batch of several transactions.
 pub(super) const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The codes of temporary errors, which end by themselves or when another server takes over the address. A batch that is refused with one
-/// of them has not been applied. A server with a full disk or too few replicas accepts writes from its master, but not from clients.
+/// of them has not been applied. MISCONF (a full disk) and NOREPLICAS (too few replicas) are listed because the batch is not at fault: such
+/// a server accepts the same writes from its master, but not from clients.
 const PASSING: [&str; 8] = [
     "LOADING",
     "BUSY",
@@ -67,18 +68,18 @@ impl Batch {
         self.queued.len()
     }
 
-    /// Returns the databases that the batch selects. A failed SELECT would not abort the batch, so the following commands would run in the
-    /// wrong database.
+    /// Returns the databases that the batch selects. The caller must check that they exist: a failed SELECT would not abort the batch, so
+    /// the following commands would run in the wrong database.
     pub(super) fn selected(&self) -> &BTreeSet<Db> {
         &self.selected
     }
 
-    /// Returns the end of its last transaction.
+    /// Returns the end of the batch's last transaction.
     pub(super) fn end(&self) -> &Place {
         &self.end
     }
 
-    /// Returns the capture time of its last transaction.
+    /// Returns the capture time of the batch's last transaction.
     pub(super) fn captured(&self) -> WallTime {
         self.captured
     }
@@ -136,7 +137,7 @@ impl Batch {
 pub(super) enum Outcome {
     /// The whole batch was applied.
     Applied,
-    /// Another client has written the position. The batch was not applied, unless that write came just after its EXEC.
+    /// Another client has written the position key. The batch was not applied, unless that write came just after the batch's EXEC.
     Moved,
     /// Nothing was applied, for a temporary reason.
     Later(String),

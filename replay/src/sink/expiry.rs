@@ -23,7 +23,7 @@ use redoubt_env::planted;
 use std::borrow::Cow;
 
 /// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. Redis accepts no hash field time past 2^46 ms (the
-/// year 4199), so the shift must be less than half of that. It must also exceed any real expiry time, so that a shifted time can be
+/// year 4199), so the shift must be less than half of that. The shift must also exceed any real expiry time, so that a shifted time can be
 /// recognized.
 pub(super) const DEFER_MS: i64 = 35_000_000_000_000;
 /// The latest expiry time of a hash field, in milliseconds (tested on Redis 7.4 and 8.2).

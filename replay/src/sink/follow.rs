@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// The pause between two attempts to reach the target.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How often the connection may break at the same batch. Some servers close the connection on a request that they reject
+/// How many times the connection may break at the same batch. Some servers close the connection on a request that they reject
 /// (`client-query-buffer-limit`), and would do so for ever.
 const BROKEN_MAX: u32 = 20;
 
@@ -46,7 +46,7 @@ impl From<SinkError> for Over {
 struct Source {
     tail: Tailer,
     groups: Groups,
-    /// The confirmed tail was reached, and no more is wanted.
+    /// Whether the stream has ended: the confirmed tail was reached with `--until-tail`.
     ended: bool,
 }
 
@@ -104,7 +104,7 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
             Some(serving.map_err(|e| SinkError::Metrics(e.to_string()))?)
         }
     };
-    // Report readiness now. The replay waits for both the journal and the target.
+    // Report readiness now, because the replay waits without a limit for both the journal and the target.
     env.tell_service_manager(ServiceState::Ready);
     let journal = confirmed(&env, &client, &config.endpoints).await;
     let own = Position {
@@ -187,7 +187,7 @@ impl Follower {
         let opened = Target::open(&self.env, &self.net, &self.config.into).await;
         let mut target = opened.map_err(|e| self.over(e))?;
         if !self.config.filter.prefixes.is_empty() {
-            // Ask on each connection, because another server may have the address now.
+            // Ask for the key specifications on each connection, because another server may have the address now.
             let commands = target.call(&[b"COMMAND"]).await.map_err(|e| self.over(e))?;
             self.translator.keys = Arc::new(Keys::of(&commands));
         }
@@ -252,7 +252,7 @@ impl Follower {
             .await
             .map_err(|e| self.over(e))?;
         let Some(stored) = stored else {
-            // Count again after the WATCH. From here on, any write of the position is noticed.
+            // Count the keys again after the WATCH. From here on, any write of the position is noticed.
             let state = target.state().await.map_err(|e| self.over(e))?;
             let keys: u64 = state.keys.iter().map(|(_, keys)| keys).sum();
             if keys > 0 {
@@ -267,7 +267,7 @@ impl Follower {
         let position = Position::parse(&stored)
             .ok_or_else(|| self.unfit(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
         let standing = resume(&position, &self.own).map_err(|why| self.unfit(why))?;
-        // This process's write may never have been executed. The position is then still the one found earlier.
+        // This process's last write may never have been executed. The target then still has the position that was read earlier.
         let own = position.writer == self.own.writer || self.found.as_ref() == Some(&position);
         if self.wrote && !own {
             return Err(self.unfit(Unfollowable::Taken(standing.offset())));

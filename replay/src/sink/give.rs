@@ -36,7 +36,7 @@ const COMMANDS_AT_ONCE: usize = 500;
 const BYTES_AT_ONCE: usize = 1024 * 1024;
 /// The pause between two attempts to reach the server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How long one pipeline is retried. It is longer than a failover.
+/// How long one pipeline is retried. It is longer than a failover takes.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The most bytes of a key's name that a message shows.
 const NAME_BYTES_MAX: usize = 100;
@@ -432,7 +432,7 @@ impl Giver<'_> {
         Ok(None)
     }
 
-    /// Sends one command in database 0, with the same retries as a pipeline.
+    /// Sends one command in database 0, and retries it like a pipeline.
     async fn call(&mut self, args: &[&[u8]]) -> Result<(), GiveError> {
         let mut parcel = Parcel::default();
         parcel.push(POSITION_DB, args, Asked::Select(POSITION_DB));

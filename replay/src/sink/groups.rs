@@ -1,7 +1,8 @@
-//! Splits the entries of a tail into transactions.
+//! Splits the journal's entries into transactions.
 //!
-//! It also proves that the bytes continue the history that the target's position names: the position's chain, extended by the bytes, must
-//! equal the chain at the end of every entry. The transactions are the same however the entries are cut. This module is pure.
+//! It also proves that the bytes continue the history that the target has applied. The target's position has a chain (a running checksum).
+//! That chain, extended by the bytes, must equal the journal's chain at the end of every entry. The transactions don't depend on where the
+//! entries begin and end. This module is pure.
 
 use super::position::Place;
 use bytes::{Bytes, BytesMut};
@@ -52,9 +53,9 @@ pub enum GroupsError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) bytes: Bytes,
-    /// The database that is selected before it.
+    /// The database that is selected before the transaction.
     pub(super) db: Db,
-    /// The position after it.
+    /// The position after the transaction.
     pub(super) end: Place,
     /// When the master's proxy captured it.
     pub(super) captured: WallTime,

@@ -27,8 +27,8 @@ enum Begin {
 /// How to find the keys once their beginning is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Find {
-    /// Keys up to `last`, which counts from the first key, or from the end if it is negative. A `limit` above 1 uses only that fraction of
-    /// the remaining arguments.
+    /// The keys run up to index `last`, which counts from the first key, or from the end of the arguments if it is negative. If `limit` is
+    /// above 1, only the first 1/`limit` of the remaining arguments are considered.
     Range { last: i64, step: usize, limit: i64 },
     /// An argument gives the number of keys.
     Counted {
@@ -173,7 +173,7 @@ impl Place {
                         (1..=last).rev().find(is_word)
                     }
                 };
-                // The optional keyword is absent.
+                // If the optional keyword is absent, this specification has no keys.
                 let Some(found) = found else { return Some(()) };
                 found + 1
             }

@@ -1,4 +1,5 @@
-//! Detaches a target by setting its real expiry times.
+//! Detaches a target from the journal. While a target follows the journal, its expiry times are deferred far into the future. Detaching
+//! sets them to their real values.
 //!
 //! This is safe only when no more effects follow (H20, see the `expiry` module). So the first step records in the position that detaching
 //! has begun. That stops a running replay at its next write, and keeps any other replay from starting. Every deferred time is then set to
@@ -23,7 +24,7 @@ const AT_ONCE: &[u8] = b"500";
 /// The result of detaching a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LetGo {
-    /// Everything before this offset was applied to it.
+    /// The target has applied the stream up to this offset.
     pub at: Offset,
     /// The number of keys whose real expiry time was set.
     pub keys: u64,
@@ -165,7 +166,7 @@ async fn fields(target: &mut Target, key: &[u8], done: &mut LetGo) -> Result<(),
             let mut ask: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
             ask.extend(&names);
             let answers = target.ask(&[ask]).await?;
-            // A server that lacks the command has no field expiry times. Neither does a hash that has expired meanwhile.
+            // Stop if there are no times: either the server lacks the command and has no field expiry, or the hash has expired meanwhile.
             let Some(times) = answers.first().and_then(Value::as_array) else {
                 return Ok(());
             };

@@ -1,9 +1,9 @@
 //! Loads the journal's base into an empty target, so that the target can follow the stream from there.
 //!
 //! A target never looks complete before the whole base is applied and its checksum has matched. Until then, its position names the loaded
-//! part and no offset. A replay that finds such a position generates the same effects again, skips those that the target has, and
-//! continues. If the base is gone, or the target's part does not match it, the replay starts again and empties the target in the first
-//! batch.
+//! part and no offset. A replay that finds such a position generates the same effects (commands) again, skips those that the target has,
+//! and continues. If the base is gone, or the loaded part does not match the base, the replay starts again. Its first batch then empties
+//! the target.
 
 use super::SinkError;
 use super::base::BaseEffects;

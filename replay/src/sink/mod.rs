@@ -1,8 +1,8 @@
-//! Client mode: applies the journal in order to any RESP server, as an ordinary client.
+//! Client mode: applies the journal in order to any RESP server (the *target*), as an ordinary client.
 //!
-//! It is for servers that don't accept REPLICAOF. It decides when the journal's bytes go to the target, and where to resume after a failure
-//! on either side. The target holds exactly the result of the stream up to its position (docs/client-mode.md). This holds because the
-//! position is written in the same transaction as the effects that lead to it, and by one program at a time.
+//! This mode is for servers that don't accept REPLICAOF. The target stores its *position* in the journal under one key, and holds exactly
+//! the result of the stream up to that position (docs/client-mode.md). The reason is that the position is written in the same transaction
+//! as the effects that lead to it, and by one program at a time. After a failure on either side, the replay resumes there.
 //!
 //! The outcome of a batch is never guessed. If the connection breaks or no reply comes, the next connection reads the position. A batch
 //! from an abandoned connection can't do harm later either: it follows a WATCH of the position that it was built for, and EXEC does nothing

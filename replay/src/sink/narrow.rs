@@ -64,7 +64,7 @@ pub(super) fn narrowed<'a>(
                 [Cow::Borrowed(args[0]), count].into_iter().chain(kept).collect(),
             ));
         }
-        // Removing data from an included key needs no other key. Neither does adding a member that the command names.
+        // Removing data from an included key does not depend on the excluded key. Adding a member that the command names does not either.
         b"RENAME" | b"RENAMENX" if first_is_in => vec![b"DEL", first],
         b"RPOPLPUSH" | b"BRPOPLPUSH" if first_is_in => vec![b"RPOP", first],
         b"LMOVE" | b"BLMOVE" if first_is_in => {

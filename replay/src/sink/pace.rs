@@ -5,7 +5,7 @@ use redoubt_types::BootTime;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-/// The number of slices per second. A server should not get a whole second's commands at once.
+/// The commands of one second are spread over this many batches, so that a server does not get them all at once.
 const SLICES: u64 = 20;
 
 /// A limit of commands per second.

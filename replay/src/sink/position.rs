@@ -13,7 +13,7 @@ const HEAD: &str = "redoubt-position-1";
 /// The target's stage, which decides what may be done to it next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The target holds only a part of a base, so it equals the journal at no offset.
+    /// The target holds only a part of a base, so its data does not match the journal at any offset.
     Loading(Loading),
     /// The target follows the journal. Its expiry times are deferred.
     Following,
@@ -88,7 +88,7 @@ impl Loading {
 /// A place in one journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Everything before it was applied.
+    /// The target has applied the stream up to this offset.
     pub(crate) offset: Offset,
     /// The chain of the stream before `offset`.
     pub(crate) chain: Chain,

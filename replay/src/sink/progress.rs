@@ -26,7 +26,7 @@ struct Applied {
 }
 
 impl Applied {
-    /// Returns the target's state as a replica. It applies once the position is known.
+    /// Returns the target's state, in the words used for replicas. It is meaningful only once the position is known.
     fn state(&self) -> &'static str {
         if self.has_caught_up { "online" } else { "sync" }
     }

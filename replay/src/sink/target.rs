@@ -21,8 +21,8 @@ use std::time::Duration;
 
 /// The deadline for connecting, and for the replies to small requests.
 const ASK_DEADLINE: Duration = Duration::from_secs(20);
-/// The deadline for one batch. A large FLUSHALL takes a while. A batch that is executed after the deadline does no harm, because it and its
-/// successors each follow a WATCH.
+/// The deadline for one batch. A large FLUSHALL takes a while. A batch that is executed after the deadline does no harm: every batch
+/// follows a WATCH of the position, so only one batch can succeed from each position.
 const APPLY_DEADLINE: Duration = Duration::from_secs(120);
 /// A connection that is slower than this counts as stalled.
 const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;

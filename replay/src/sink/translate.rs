@@ -190,7 +190,7 @@ impl Translator {
             out.extend(flushes);
             return Ok(());
         }
-        // Libraries belong to no database.
+        // Function libraries belong to no database, so the database filter does not apply to them.
         let here = command.is("FUNCTION") || command.is("FLUSHALL") || self.filter.has(db);
         let there = other_db(command, at)?.map_or(here, |to| self.filter.has(to));
         if !here && !there {

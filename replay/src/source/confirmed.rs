@@ -1,7 +1,8 @@
-//! Gets the journal's position as a quorum confirms it (H8).
+//! Gets the journal's position, confirmed by a quorum (H8).
 //!
-//! The quorum confirms the position after the request, however long that takes. A restarted node may know less than was already served. If
-//! its view were used, a replica that is ahead of it would get a full resync, and a rolling restart would cause many of them.
+//! The confirmation always happens after the request, however long that takes. One node's view is not enough, because a restarted node may
+//! know less than the journal has already served. A replica that is ahead of that view would get a full resync, so a rolling restart would
+//! cause many full resyncs.
 
 use crate::config::{CONFIRM_DEADLINE, CONFIRM_PAUSE};
 use redoubt_client::{Client, ClientError, Description};

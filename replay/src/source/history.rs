@@ -18,7 +18,7 @@ pub(crate) struct Standpoint {
 }
 
 impl Standpoint {
-    /// Returns the state at `base`, or at the journal's start if there is no base.
+    /// Returns the position of `base`, or the journal's start if there is no base.
     pub(crate) fn of(base: Option<&Base>) -> Self {
         match base {
             None => Standpoint {
@@ -133,7 +133,7 @@ pub(crate) async fn find(
     if from.at >= tail {
         return Ok(from);
     }
-    // `here` is the end of the last transaction. `chain` and `at` track all bytes read.
+    // `here` is the position after the last whole transaction. `chain` and `at` also cover the bytes of an unfinished transaction.
     let (mut here, mut chain, mut at) = (from, from.chain, from.at);
     let mut scanner = StreamScanner::with_db(from.db);
     let mut tailer = client.tail(from.at, true);
@@ -167,7 +167,7 @@ pub(crate) async fn find(
         chain = chain.extend(&entry.bytes[from..]);
         at = at.advance(entry.bytes.len() as u64);
         if chain != entry.chain_end {
-            // The tail has verified its own chain, so the base's chain may be wrong.
+            // The tailer has already verified the stream's chain, so the fault may be in the base's chain.
             return Err(HistoryError::Chain {
                 at,
                 found: entry.chain_end,

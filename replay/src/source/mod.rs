@@ -1,4 +1,4 @@
-//! Reads the journal: its confirmed position, the stream's state at an offset, and the bytes that a link may send.
+//! Reads from the journal: its confirmed position, the stream's state at an offset, and the bytes that may be sent to a replica.
 
 mod confirmed;
 mod history;

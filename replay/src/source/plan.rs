@@ -1,12 +1,12 @@
-//! Decides which bytes a link may send, and when it must close. This is the pure core of H15.
+//! Decides which bytes a link (the connection to one replica) may send, and when it must close. This is the pure core of H15.
 //!
-//! A link is bound to the replid in the reply to its PSYNC. It sends bytes in order and without a gap, from the offset in that reply. It
-//! sends no byte at or past the end of that replid. It must close as soon as that end is known and reached, even if the successor never
-//! wrote a byte. This module knows no socket, task or clock, nor where the events come from.
+//! A link is bound to the replid in the reply to its PSYNC. It sends bytes in order and without a gap, from the offset in that reply. A
+//! replid ends where the next replid, its successor, begins. The link sends no byte at or past that end. It must close as soon as it
+//! reaches that end, even if the successor never wrote a byte. This module knows no socket, task or clock, nor where the events come from.
 //!
-//! Suppose that the link stayed open. A replica is fed under replid X past offset N, where Y began, and is then promoted. It keeps X as its
-//! second id up to its own end. So it claims that X continued past N, and answers `PSYNC Y` with a full resync. If the link closes at N,
-//! the replica asks `PSYNC X N+1` and gets `+CONTINUE Y`. Both of its ids then end at the right offsets.
+//! Suppose that replid Y began at offset N, but the link stayed open and fed a replica past N under the old replid X. If that replica is
+//! promoted, it keeps X as its second id up to its own offset. It then claims that X continued past N, and answers `PSYNC Y` with a full
+//! resync. If the link closes at N, the replica asks `PSYNC X N+1` and gets `+CONTINUE Y`. Both of its ids then end at the right offsets.
 
 use bytes::Bytes;
 use redoubt_env::planted;
@@ -63,13 +63,13 @@ pub(crate) struct LinkPlan {
     successor: Option<LineageStep>,
     /// No byte at or after this offset may be sent, whatever the journal holds.
     limit: Option<Offset>,
-    /// The end of the bytes passed on.
+    /// The end of the bytes that were handed to the link for sending.
     position: Offset,
 }
 
 impl LinkPlan {
-    /// Creates the plan for a link under the newest replid of `answered`, whose replica has everything before `from`. With a `limit`, the
-    /// link is fed up to that offset and then idles.
+    /// Creates the plan for a link under the newest replid of `answered`. The replica already has all bytes before `from`. With a `limit`,
+    /// the link sends up to that offset and then idles.
     pub(crate) fn new(answered: Lineage, from: Offset, limit: Option<Offset>) -> Self {
         LinkPlan {
             answered,
@@ -84,13 +84,13 @@ impl LinkPlan {
         self.answered.last().replid
     }
 
-    /// Returns the end of the bytes passed on. It starts at `from`.
+    /// Returns the end of the bytes that were handed to the link for sending.
     pub(crate) fn position(&self) -> Offset {
         self.position
     }
 
-    /// Learns the whole lineage from a tail's start. It may be newer than the reply to PSYNC, because a promotion can happen in between. On
-    /// a lagging node it may be older, and then it changes nothing.
+    /// Learns the whole lineage, which a node sends when a tail stream starts. It may be newer than the lineage at the reply to PSYNC,
+    /// because a promotion can happen in between. A lagging node may send an older lineage, which changes nothing.
     ///
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.

@@ -93,7 +93,7 @@ prop_compose! {
     }
 }
 
-/// Feeds the events as a link does. Returns the bytes passed on and the last verdict.
+/// Feeds the events to a plan, as a link does. Returns the bytes to send and the plan's last decision.
 fn run(case: &Case, limit: Option<Offset>) -> (Vec<u8>, Verdict) {
     let mut plan = LinkPlan::new(
         lineage(&case.steps[..case.answered]),
@@ -145,7 +145,7 @@ proptest! {
 
     #[test]
     fn h15_a_replica_follows_all_promotions_by_reconnecting(case in cases()) {
-        // Each link has the newest replid of its moment. Together, the links deliver the whole stream.
+        // Each link uses the replid that is newest when it connects. Together, the links deliver the whole stream.
         let (mut at, mut got) = (case.from, Vec::new());
         for answered in case.answered..=case.steps.len() {
             let events = case.events.iter().filter_map(|e| match e {

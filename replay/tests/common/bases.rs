@@ -90,7 +90,7 @@ impl Bases {
         self.state().given
     }
 
-    /// Sets whether a replay that offers to compact gets the turn.
+    /// Sets whether the journal lets a replay compact when the replay offers to.
     pub fn set_turn(&self, yours: bool) {
         self.state().yours = yours;
     }
@@ -102,7 +102,7 @@ impl Bases {
 
     pub fn offer(&self, request: v1::OfferFoldRequest) -> Result<Response<v1::OfferFoldResponse>> {
         let mut s = self.state();
-        // A turn lasts for one compaction.
+        // The permission lasts for one compaction.
         if matches!(request.state(), v1::FoldState::Done | v1::FoldState::Failed) {
             s.yours = false;
         }

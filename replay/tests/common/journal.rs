@@ -48,7 +48,7 @@ struct State {
     /// The number of entries that the nodes show, if they lag as after a restart without a quorum.
     shown: Option<usize>,
     reports: Vec<v1::ReplicaReport>,
-    /// The differing replicas of each report.
+    /// For each report, the replicas whose data differs from the journal.
     differing: Vec<Vec<String>>,
     upstreams: Vec<v1::Upstream>,
     beginning: u64,
@@ -223,7 +223,7 @@ impl FakeJournal {
         )
     }
 
-    /// Returns the differing replicas of each report.
+    /// Returns, for each report, the replicas whose data differs from the journal.
     pub fn differing(&self) -> Vec<Vec<String>> {
         self.state.lock().unwrap().differing.clone()
     }

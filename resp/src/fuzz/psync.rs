@@ -108,7 +108,7 @@ fn info(bytes: &[u8]) {
     {
         assert!(second.get() < i64::MAX as u64);
     }
-    // A reply counts as a barrier's answer if and only if it names role, replid and offset.
+    // A reply is a valid reply to a barrier if and only if it names role, replid and offset.
     let is_fence = matches!(
         fence_of(&Value::Bulk(bytes.to_vec().into())),
         crate::info::FenceAnswer::Master { .. } | crate::info::FenceAnswer::NotMaster

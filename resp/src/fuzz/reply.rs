@@ -75,7 +75,7 @@ fn rewrite<'a>(
         let before = out.len();
         let done = rewriter.rewrite(piece, &mut out, &mut instead, |f| ends.push(f));
         if done.is_err() {
-            // The split affects how many bytes were copied before an error, but not which frames were.
+            // The split affects how many bytes were copied before an error, but not which whole frames were copied.
             out.truncate(ends.last().map_or(0, |f| f.end));
             return (out.to_vec(), ends, true);
         }

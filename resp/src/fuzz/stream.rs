@@ -17,7 +17,7 @@ pub(super) fn run(input: &[u8]) {
     assert_eq!((&ends, error.is_some()), (&simple, fails), "{error:?}");
     let (mut start, mut db) = (0, Db::default());
     for (end, behind) in ends {
-        // Each transaction must also scan as one on its own, and encoding its commands must reproduce its bytes.
+        // Each transaction must also scan as a single transaction on its own, and encoding its commands must reproduce its bytes.
         let group = &cut.bytes[start..end];
         let mut scanner = StreamScanner::with_db(db);
         let mut found = Vec::new();

@@ -39,8 +39,8 @@ pub struct PsyncRequest {
     pub version: Option<String>,
 }
 
-/// Answers a connecting replica until it sends PSYNC. The caller may send newlines before it answers PSYNC, but only the stream afterwards
-/// (H15).
+/// Answers a connecting replica until it sends PSYNC. The caller may send newlines before its reply to PSYNC. After that reply, it may send
+/// only the stream (H15).
 #[derive(Debug, Default)]
 pub struct MasterHandshake {
     requests: RequestScanner,
@@ -204,7 +204,7 @@ fn next_request(
     Ok(None)
 }
 
-/// Returns all arguments of a request. A head has only the first few, and some replicas list more capabilities.
+/// Returns all arguments of a request. `head` has only the first few, and a replica's list of capabilities can be longer.
 fn all_args(head: Vec<Bytes>, raw: &Bytes) -> Vec<Bytes> {
     match stream::commands(raw).next() {
         Some(Ok(command)) => command.args.iter().map(|arg| raw.slice_ref(arg)).collect(),

@@ -1,4 +1,5 @@
-//! The replica's side of PSYNC. Capture uses it to request a stock master's stream.
+//! The replica's side of PSYNC. The proxy's capture, which reads a stock master's stream as a replica would, uses it to request that
+//! stream.
 
 use crate::number::unsigned;
 use crate::stream::encode_command;
@@ -134,8 +135,8 @@ impl ReplicaHandshake {
         Ok(None)
     }
 
-    /// Whether PSYNC was sent and not yet answered. A master that can continue answers at once. A master that sends newlines instead has
-    /// postponed a full sync, for its diskless delay or while it forks for another one.
+    /// Whether PSYNC was sent and not yet answered. A master that can continue answers at once. If the master sends newlines instead, it
+    /// has postponed a full sync: it waits for its diskless sync delay, or its forked child is busy with another sync.
     pub fn awaits_psync(&self) -> bool {
         self.step == Step::Psync
     }

@@ -29,7 +29,7 @@ fn partial(n: u8, held: u64) -> PsyncAsk {
 
 fn continues(lineage: &Lineage, tail: u64, begin: u64, ask: &PsyncAsk) -> bool {
     let newest = lineage.last().replid;
-    // The base may lie anywhere between them. A replica before the base can still continue.
+    // The base may lie anywhere between `begin` and `tail`. A replica whose offset is before the base can still continue.
     let base = Offset::new(begin + tail.saturating_sub(begin) / 2);
     match answer(lineage, Offset::new(tail), Offset::new(begin), base, ask) {
         PsyncAnswer::Continue { replid, from } => {
@@ -93,7 +93,7 @@ proptest! {
         // The replica's bytes must belong to that replid, and the journal must have all later bytes.
         let next = begins.get(usize::from(n) + 1).copied().unwrap_or(tail);
         let end = begins.get(usize::from(n)).map(|_| next);
-        // Half of the cases lie at an edge or next to one.
+        // Half of the cases lie at the boundary of a range, or one byte away from it.
         let held = match held {
             Err(held) => held,
             Ok((edge, by)) => [begin, end.unwrap_or(tail), tail][edge].saturating_add_signed(by),
@@ -286,7 +286,7 @@ fn acknowledgements_are_offsets() {
     );
 }
 
-/// Runs capture's handshake against `answers`, one per request, fed byte by byte with newlines between.
+/// Runs the replica's handshake against `answers`, one per request. Feeds them byte by byte, with newlines between them.
 fn ask_master(
     auth: bool,
     answers: &[&str],

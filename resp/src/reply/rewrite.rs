@@ -1,7 +1,8 @@
 //! Replaces some of a server's errors with the proxy's own replies.
 //!
-//! The proxy replaces a command that it refuses with an unknown command, whose name is a *marker*. This module then replaces the server's
-//! error for that marker with the refusal. The refusal therefore arrives in order, and the server itself aborts an open MULTI (EXECABORT).
+//! When the proxy refuses a command, it sends the server an unknown command instead, whose name is a *marker*. This module then replaces
+//! the server's error for that marker with the refusal. The refusal therefore arrives in order, and the server itself aborts an open MULTI
+//! (EXECABORT).
 //!
 //! A marker can also be an unknown client type in `CLIENT KILL`. The server sends that error only to users who may kill clients.
 
@@ -28,7 +29,7 @@ pub struct ReplyRewriter {
     held: Vec<u8>,
     /// The replacement for the error line that is being skipped.
     replacement: Option<Bytes>,
-    /// Whether the CR of that line was the last byte.
+    /// Whether the last byte was the CR of the line that is being skipped.
     cr_seen: bool,
 }
 
@@ -65,8 +66,8 @@ impl ReplyRewriter {
         !self.is_holding() && self.scanner.at_boundary()
     }
 
-    /// Whether the beginning of a line is held back, or the rest of a replaced one is awaited. Only
-    /// [`ReplyRewriter::rewrite`] may be called then.
+    /// Whether the rewriter holds back the beginning of a line, or waits for the rest of a line that it replaces. In that state, pass
+    /// further bytes only to [`ReplyRewriter::rewrite`].
     pub fn is_holding(&self) -> bool {
         !self.held.is_empty() || self.replacement.is_some()
     }
@@ -147,8 +148,8 @@ impl ReplyRewriter {
         }
     }
 
-    /// Classifies `held` followed by `byte`: it may still become an error about a marker, it is one up to the closing quote, or it is
-    /// neither.
+    /// Classifies `held` followed by `byte`. The result is `Marker` if `byte` is the quote that closes a marker, `Undecided` if the line
+    /// may still become an error about a marker, and `Other` otherwise.
     fn judge(&self, byte: u8) -> Verdict {
         let at = self.held.len();
         let beginning = self.beginning();

@@ -55,7 +55,7 @@ pub struct ReplyScanner {
     /// Open aggregates, the outermost first.
     levels: Vec<Level>,
     depth_max: DepthMax,
-    /// Whether attributes of the next top-level frame were seen.
+    /// Whether the next top-level frame has begun with attributes.
     attributed: bool,
     /// Type of the top-level frame in progress.
     kind: u8,

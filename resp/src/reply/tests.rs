@@ -194,7 +194,7 @@ fn a_value_of_100_mb_takes_linear_time() {
     assert!(std::mem::size_of::<ReplyScanner>() <= 128);
 }
 
-/// Rewrites `bytes` in pieces; returns the output, its frames and the codes that were asked about.
+/// Rewrites `bytes` in pieces. Returns the output, its frames, and the codes for which the rewriter requested a replacement.
 fn rewrite_in_pieces(bytes: &[u8], cuts: &[usize]) -> (String, Vec<(usize, char)>, Vec<String>) {
     let mut rewriter = ReplyRewriter::new("rdbt:");
     let (mut out, mut ends, mut codes) = (BytesMut::new(), Vec::new(), Vec::new());
@@ -332,7 +332,7 @@ proptest! {
     ) {
         let (mut head, mut rest) = (String::new(), Vec::new());
         for (kind, before, behind) in &levels {
-            // A map has twice as many values, the next level among them.
+            // A map needs an even number of values. The next level counts as one value.
             let behind = behind + usize::from(*kind == '%' && (before + behind + 1) % 2 == 1);
             let values = before + behind + 1;
             let n = if *kind == '%' { values / 2 } else { values };

@@ -28,7 +28,7 @@ fn one_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut arg = Vec::new();
     loop {
         match rest {
-            // Outside quotes, only these four bytes end an argument, although Redis skips more kinds between arguments.
+            // Outside quotes, only these four bytes end an argument. Between arguments, Redis also skips other kinds of whitespace.
             [] | [b' ' | b'\n' | b'\r' | b'\t', ..] => return Some((arg, rest)),
             // A quote may begin in the middle of an argument. Its closing quote always ends the argument.
             [b'"', tail @ ..] => return double_quoted(tail, arg),

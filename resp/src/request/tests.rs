@@ -1,7 +1,7 @@
 use super::*;
 use proptest::prelude::*;
 
-/// A command as it was seen: head (arguments, count) and body.
+/// A command as the scanner reported it: its head (arguments and their count) and its body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Seen {
     args: Vec<Vec<u8>>,
@@ -328,7 +328,7 @@ fn h03_a_100_mb_value_in_64_kb_pieces_takes_linear_time_and_bounded_memory() {
 
 #[test]
 fn a_line_that_trickles_in_is_searched_once() {
-    // 64 KiB byte by byte, many times: searching each from its start at every byte takes fifty times longer.
+    // Feeds lines of 64 KiB byte by byte. A scanner that searched the line from its start for each new byte would take fifty times longer.
     let mut line = vec![b'x'; LINE_BYTES_MAX - 2];
     line.push(b'\n');
     let mut count = vec![b'1'; LINE_BYTES_MAX - 2];

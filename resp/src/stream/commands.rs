@@ -1,4 +1,4 @@
-//! Parses whole commands with their arguments, for callers that read the content (replay's sinks, the CLI, tests).
+//! Parses whole commands with their arguments, for callers that read the content (the replay's client mode, the CLI, tests).
 
 use super::{StreamError, StreamScanner, check_length};
 use crate::number::whole_header;

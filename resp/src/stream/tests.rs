@@ -157,7 +157,7 @@ fn commands_are_iterated_up_to_an_incomplete_one() {
     assert_eq!(bad.rest(), b"\n*1\r\n");
 }
 
-/// Well-formed commands, transactions and selects, and sometimes a wrong one among them.
+/// Generates well-formed commands, transactions and SELECTs, sometimes with an invalid command among them.
 fn any_stream() -> impl Strategy<Value = Vec<u8>> {
     let word = prop_oneof![
         4 => prop::collection::vec(any::<u8>(), 0..20),

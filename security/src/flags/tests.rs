@@ -1,4 +1,4 @@
-//! Connections between two programs, while their certificates change.
+//! Tests connections between two programs while their certificates change.
 #![allow(
     clippy::disallowed_methods,
     reason = "the tests write real files, and TLS reads the real clock"
@@ -32,7 +32,7 @@ impl Ca {
         }
     }
 
-    /// A certificate that is valid for a day from `signed_at`.
+    /// Issues a certificate that is valid for a day from `signed_at`.
     fn sign(&self, name: &str, signed_at: OffsetDateTime) -> ClusterTls {
         let subject = Subject {
             name: name.to_owned(),
@@ -80,7 +80,8 @@ struct Pair {
     connected: Box<dyn Conn>,
 }
 
-/// Returns the server's error and the client's. The server greets, so the client also receives its session tickets.
+/// Connects, or returns the errors of the server and the client. The server sends one byte, so that the client also receives its TLS
+/// session tickets.
 async fn connect(server: &TlsServer, client: &TlsNet) -> Result<Pair, [String; 2]> {
     let mut listener = client.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr();
@@ -137,7 +138,7 @@ async fn every_revocation_list_in_a_ca_file_counts_for_clients_and_for_servers()
         pairs.push(connect(&server, client).await.unwrap());
     }
 
-    // Neither a missing line break, a byte order mark nor a broken key hides a list.
+    // Each revocation list must apply, despite a missing line break, a byte order mark, and a missing key file.
     let [of_bob, of_eve] = [&bob, &eve].map(|tls| ca.revoke(tls).unwrap());
     write_ca(&node, &[ca.own.cert.trim_end(), &of_bob, "\u{feff}", &of_eve]);
     fs::remove_file(node.cluster_key.as_ref().unwrap()).unwrap();

@@ -1,7 +1,7 @@
-//! Counts connections by host and decides which to admit. Pure.
+//! Counts connections by host and decides which to admit. This module does no I/O.
 //!
-//! With 256 connections and a reserve of 64, host A may open all 256, and is refused the next. Host B may then still open 16 from the
-//! reserve. So a host that leaks connections locks out only itself.
+//! Take a limit of 256 connections and a reserve of 64. Host A may open all 256, and its next connection is refused. Host B may then still
+//! open 16 from the reserve. So a host that leaks connections locks out only itself.
 
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A host may use the reserve while it has fewer connections than this.
 const FEW_CONNECTIONS: usize = 16;
-/// These hosts get their few connections even when the reserve is used up: a cell's server reaches its replay from here.
+/// These hosts may open a few connections even when the reserve is used up, because a cell's server connects to its replay locally.
 const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "::1", "::ffff:127.0.0.1"];
 
 /// The limits of one port.
@@ -17,7 +17,7 @@ const LOCAL_HOSTS: [&str; 3] = ["127.0.0.1", "::1", "::ffff:127.0.0.1"];
 pub struct PortLimits {
     /// Maximum open connections, not counting the reserve.
     pub connections: usize,
-    /// Further connections for hosts that have only a few.
+    /// The number of extra connections that a full port accepts from hosts that have only a few open.
     pub reserve: usize,
     /// Maximum new connections per second from one host.
     pub rate: u32,

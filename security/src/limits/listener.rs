@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// How long a refused peer may take to send its request, and then to read the refusal.
 const REFUSAL_DEADLINE: Duration = Duration::from_secs(1);
-/// Maximum refused connections that wait for their refusal. Beyond that the oldest is closed without one.
+/// The maximum number of refused connections that still wait for their error message. Beyond it, the oldest is closed without a message.
 const REFUSALS_MAX: usize = 32;
 
-/// The protocol in which a port refuses.
+/// The protocol in which a port sends its refusals.
 #[derive(Clone, Copy, Debug)]
 pub enum Protocol {
     /// An error reply.
@@ -28,7 +28,7 @@ impl Protocol {
             format!("HTTP/1.1 {status}\r\nretry-after: 1\r\nconnection: close\r\n\r\n{refusal}\n")
         };
         match (self, refusal) {
-            // Client libraries know these words from Redis.
+            // Redis sends this exact text, so client libraries recognize it.
             (Protocol::Resp, Refusal::Full(_)) => "-ERR max number of clients reached\r\n".to_owned(),
             (Protocol::Resp, Refusal::TooFast(_)) => format!("-ERR {refusal}\r\n"),
             (Protocol::Http, Refusal::Full(_)) => http("503 Service Unavailable"),
@@ -37,7 +37,7 @@ impl Protocol {
     }
 }
 
-/// Hands out only the connections that its limits admit. Each counts until it is dropped.
+/// A listener that returns only the connections that its limits admit. Each connection counts towards the limits until it is dropped.
 pub struct Limited {
     env: Env,
     inner: Box<dyn Listener>,
@@ -49,7 +49,7 @@ pub struct Limited {
 }
 
 impl Limited {
-    /// Limits `inner`. The log calls it the `port` port.
+    /// Applies `limits` to the listener `inner`. `port` is the port's name in log messages.
     pub fn wrap(
         env: &Env,
         inner: Box<dyn Listener>,
@@ -107,7 +107,7 @@ impl Listener for Limited {
                     Ok(slot) => return Ok((Box::new(Counted { conn, _slot: slot }) as Box<dyn Conn>, peer)),
                     Err(refusal) => self.refuse(conn, &peer, refusal),
                 }
-                // Lets the refusal go out before a burst of further ones displaces it.
+                // Yield so that the refusal is sent before a burst of further refusals can cancel its task.
                 tokio::task::yield_now().await;
             }
         })

@@ -1,7 +1,8 @@
 //! Bounds the connections that have not yet identified themselves.
 //!
-//! A full lobby can't refuse a new connection, which may come from a node or the writer. Instead it closes the oldest connection of the
-//! host that has the most. A real peer leaves the lobby within a few round trips, so silent connections never keep it out.
+//! At the limit, a port can't refuse a new connection, because it may come from a node or the writer. Instead the port closes the oldest
+//! connection of the host that has the most. A real peer identifies itself within a few round trips, so silent connections never lock it
+//! out.
 
 use super::lock;
 use crate::PacedLog;
@@ -27,7 +28,7 @@ struct Waiting {
     hosts: BTreeMap<String, BTreeMap<u64, oneshot::Sender<()>>>,
 }
 
-/// A connection stays in the lobby until its ticket is dropped.
+/// A connection counts as unidentified until its ticket is dropped.
 pub struct Ticket {
     waiting: Arc<Mutex<Waiting>>,
     host: String,
@@ -38,7 +39,7 @@ pub struct Ticket {
 pub struct Eviction(oneshot::Receiver<()>);
 
 impl Lobby {
-    /// Creates a lobby for `size` connections.
+    /// Creates an empty set that holds at most `size` connections.
     pub fn new(env: &Env, size: usize) -> Self {
         Lobby {
             size,
@@ -47,7 +48,7 @@ impl Lobby {
         }
     }
 
-    /// Lets in a connection from `peer`, `ip:port`.
+    /// Registers a connection from `peer` (`ip:port`). If the set is full, this evicts an older connection.
     pub fn enter(&self, peer: &str) -> (Ticket, Eviction) {
         let mut waiting = lock(&self.waiting);
         let size = self.size;
@@ -106,7 +107,7 @@ impl Drop for Ticket {
 }
 
 impl Eviction {
-    /// Runs `work` unless the connection is evicted first. Once the ticket is dropped, call this at most once more.
+    /// Runs `work` unless the connection is evicted first. After the connection's ticket is dropped, this may be called at most once.
     ///
     /// # Errors
     /// When the connection is evicted. The caller must close it.

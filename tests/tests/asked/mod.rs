@@ -61,7 +61,7 @@ impl Asked {
         journal.describe(SOON).await.expect("the journal answers")
     }
 
-    /// Returns an append whose fields are all valid at this moment. Tests must spoil it before they send it.
+    /// Returns an append whose fields are all valid at this moment. A test must make it invalid before sending it.
     pub async fn right(&self) -> v1::AppendRequest {
         let d = self.described().await;
         v1::AppendRequest {

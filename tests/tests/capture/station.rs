@@ -53,7 +53,7 @@ pub(crate) async fn effects_of(control: &mut Control, round: usize) {
     }
 }
 
-/// Returns a target for the server's stream from its current offset.
+/// Returns the `Target` with which capture attaches to the server's stream at its current offset.
 pub(crate) async fn target(env: &Env, server: &Server) -> Target {
     let info = server.control(env).await.call(&[b"INFO"], SOON).await.unwrap();
     let text = info.as_bytes().unwrap();
@@ -204,7 +204,7 @@ fn node(address: &str, dir: &TempDir) -> Program {
     Program::start("redoubt-journal", &args, &dir.path().join("journal.log"))
 }
 
-/// Acquires an epoch, writes its records and starts the lease, for a session that begins at `target`.
+/// Prepares a session that begins at `target`: acquires an epoch, records the session and the lineage, and starts to renew the lease.
 async fn session(env: &Env, client: &Client, target: &Target) -> (Arc<Session>, Append, DoubleBuffer) {
     let holder = HolderId::new(env.random_nonzero()).unwrap();
     let grant = client

@@ -1,4 +1,4 @@
-//! Matches replies to commands, using the plain server's replies as the guide.
+//! Matches replies to commands. The replies of the plain server, which has no proxy, decide which command each reply belongs to.
 
 use super::frame::Frame;
 use super::generate::{Sent, State};
@@ -6,11 +6,11 @@ use super::rules::{self, Alike};
 use super::table::Covered;
 use std::collections::{BTreeSet, VecDeque};
 
-/// One connection's commands that wait for their replies.
+/// Tracks the commands of one connection that still wait for their replies.
 #[derive(Default)]
 pub(crate) struct Aligned {
     waiting: VecDeque<Sent>,
-    /// The number of confirmed channels of the first waiting command.
+    /// How many channels the server has confirmed so far for the first waiting command.
     confirmed: usize,
     in_multi: bool,
     queued: Vec<Sent>,
@@ -27,7 +27,7 @@ impl Aligned {
         }
     }
 
-    /// Returns the next sentinel command for this connection.
+    /// Returns the next sentinel for this connection. A sentinel is a command that only marks the end of a step.
     pub(crate) fn next_sentinel(&mut self) -> &'static str {
         self.sentinels += 1;
         if self.sentinels.is_multiple_of(2) {
@@ -41,7 +41,7 @@ impl Aligned {
         self.waiting.extend(commands);
     }
 
-    /// Compares the frames from both sides.
+    /// Compares the frames from the plain server with the frames from the proxy.
     ///
     /// # Errors
     /// When the frames differ.
@@ -105,7 +105,7 @@ impl Aligned {
         self.waiting.pop_front()
     }
 
-    /// Records a confirmation. Returns the new number of subscriptions of its kind.
+    /// Records the confirmation of a subscribe or unsubscribe command. Returns how many subscriptions of that kind now exist.
     fn subscribe(&mut self, word: &[u8], frame: &Frame) -> usize {
         let kind = match word {
             b"psubscribe" | b"punsubscribe" => b'p',
@@ -202,8 +202,9 @@ fn pushed_alike(a: &Frame, b: &Frame) -> bool {
 
 /// Sorts the frames whose order may differ between servers.
 ///
-/// A message arrives once for each matching pattern of its subscriber, in hash table order. A flush is announced once for each client that
-/// redirects its invalidations here, in the order of the server's connections. Each announcement uses the null of that client's protocol.
+/// A subscriber gets a message once for each of its patterns that matches, in hash table order. After a flush, a connection gets one
+/// invalidation for each client that redirects to it, in the order of the server's connections. Each invalidation contains the null of that
+/// client's protocol.
 fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
     let mut frames = frames.to_vec();
     let same = |a: &Frame, b: &Frame| (is_pattern(a) && is_pattern(b)) || (is_flush(a) && is_flush(b));

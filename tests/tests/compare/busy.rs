@@ -1,5 +1,5 @@
-//! Compares replies while a script keeps the server busy. A new client sends each of the server's commands to a plain server and through
-//! the proxy.
+//! Compares replies while a script keeps the server busy. Each command that the server knows is sent on a new connection, once to a plain
+//! server and once through the proxy.
 
 use super::rules;
 use redoubt_tests::Raw;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// The commands that are not sent. They would end the script or the server, or get no reply from either side. The proxy answers the last
-/// two with `-BUSY` for new clients (docs/semantics.md).
+/// The commands that are not sent. The first four would end the script or the server, or get no reply from either side. The proxy answers
+/// the last two with `-BUSY` for new clients (docs/semantics.md).
 const UNSAID: [&str; 6] = [
     "script|kill",
     "function|kill",
@@ -67,7 +67,7 @@ pub(crate) async fn compare(commands: &[(String, usize)], plain: u16, (proxy, ma
     for (name, words) in commands {
         let mut args: Vec<Vec<u8>> = name.split('|').map(|word| word.as_bytes().to_vec()).collect();
         if name == "debug" {
-            // The table lists none of its subcommands, and the proxy refuses an unknown one.
+            // The command table lists no subcommands of `DEBUG`, and the proxy refuses an unknown subcommand.
             args.push(b"help".to_vec());
         }
         args.resize((*words).max(args.len()), b"1".to_vec());

@@ -1,7 +1,8 @@
-//! Sends one program to two servers, and compares their replies.
+//! Sends one program, which is a sequence of steps, to a plain server and through the proxy, and compares the replies.
 //!
-//! Commands of different connections never run concurrently. A step ends when, on both sides, all its replies have arrived or its client is
-//! blocked. The plain server's replies determine how many to expect from the proxy.
+//! In a step, one connection sends some commands and then a *sentinel*: a `PING` or `ECHO` that marks the end. Commands of different
+//! connections never run concurrently. A step ends when, on both sides, all its replies have arrived or its client is blocked. The plain
+//! server's replies determine how many replies to expect from the proxy.
 
 use super::align::Aligned;
 use super::frame::{self, Frame};
@@ -11,7 +12,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// How long the proxy may take for replies that the plain server has sent.
+/// How long the proxy may take to send the replies that the plain server has already sent.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One connection to one server.
@@ -47,7 +48,7 @@ impl Line {
         self.frame(Instant::now() + PATIENCE).expect("an answer")
     }
 
-    /// Sends bytes and ignores errors. If the server has closed the connection, its last replies show that.
+    /// Sends bytes and ignores errors. If the server has closed the connection, the caller notices it when it reads the last replies.
     fn send(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
@@ -149,7 +150,7 @@ impl Side {
         for sent in &step.commands {
             match sent.raw {
                 Some(raw) => bytes.extend_from_slice(raw.as_bytes()),
-                // Substitute a command that the plain server also refuses.
+                // The proxy refuses this command, so the plain server gets an unknown command, which it also refuses.
                 None if plain && sent.refused.is_some() => {
                     bytes.extend_from_slice(&array(&[b"REFUSED-BY-THE-PROXY".to_vec()]));
                 }
@@ -184,9 +185,9 @@ fn array(args: &[Vec<u8>]) -> Vec<u8> {
 /// How a step ended on the plain server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Settled {
-    /// Its last command, a sentinel, was answered.
+    /// The server answered the step's last command, the sentinel.
     Answered,
-    /// The sentinel was executed without a recognizable reply, because it was queued or its reply was suppressed.
+    /// The server processed the sentinel but sent no recognizable reply, because it queued the sentinel or suppressed the reply.
     Executed,
     Blocked,
     Closed,
@@ -249,7 +250,8 @@ impl Both {
         self.steps += 1;
         let token = format!("token-{}-{c}", self.steps);
 
-        // Two sentinels alternate. The server reports a client's last command, which must differ from the previous step's sentinel.
+        // `PING` and `ECHO` alternate as sentinels. The server reports only the name of a client's last command, so this step's sentinel
+        // must differ from the previous one.
         let sentinel = self.aligned[c].next_sentinel();
         for (side, plain) in [(&mut self.plain, true), (&mut self.proxied, false)] {
             let bytes = side.encode(&step, plain, &[sentinel, &token]);
@@ -267,7 +269,7 @@ impl Both {
             if due.is_none() && !kills {
                 continue;
             }
-            // Settle the connections that were unblocked or closed.
+            // If this step unblocked or closed the other connection, compare that connection's remaining replies.
             let seen = self.plain.look(other);
             if seen.as_ref().is_none_or(|seen| due.is_some() && !seen.blocked) {
                 self.blocked[other] = None;

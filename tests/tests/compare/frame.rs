@@ -3,7 +3,7 @@
 /// One reply or push.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Frame {
-    /// The type byte and the content: a line, or a string. Nulls are `_`, or `$` and `*` without content.
+    /// The type byte and the content, which is a line or a string. A null has the type `_`, or the type `$` or `*` and no content.
     Leaf(u8, Option<Vec<u8>>),
     /// The type byte and the elements; a map's keys and values alternate.
     All(u8, Vec<Frame>),
@@ -102,7 +102,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<(Frame, usize)> {
             let mut counted = 0;
             while counted < count {
                 let (item, len) = parse(&bytes[at..])?;
-                // Redis 7.0 puts the messages that a transaction causes among its replies, and does not count them.
+                // Redis 7.0 puts the messages that a transaction publishes among its replies, but leaves them out of the array's length.
                 counted += usize::from(!item.is_message());
                 items.push(item);
                 at += len;

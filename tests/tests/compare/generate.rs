@@ -1,4 +1,4 @@
-//! Generates programs: the next command, its arguments and its connection.
+//! Generates random test programs. It chooses each command, its arguments, and the connection that sends it.
 
 use super::grammar::{Argument, Command, Kind};
 use super::rules;
@@ -13,7 +13,7 @@ pub(crate) struct Sent {
     /// The command's name in the server's table. It is empty for malformed input.
     pub(crate) name: String,
     pub(crate) args: Vec<Vec<u8>>,
-    /// The name that the proxy's error uses for it, if the proxy refuses it.
+    /// If the proxy refuses this command, the name that its error message gives the command.
     pub(crate) refused: Option<&'static str>,
     /// Whether CLIENT REPLY suppresses its reply.
     pub(crate) silent: bool,
@@ -67,8 +67,8 @@ pub(crate) struct Step {
 }
 
 impl Step {
-    /// Unblocks `blocked` from the first connection, whose state is `state`. Discards an open transaction first, since it would queue the
-    /// command.
+    /// Returns a step in which the first connection unblocks the connection `blocked`. `state` is the first connection's state. If a
+    /// transaction is open there, the step discards it first, because it would queue the command.
     pub(crate) fn unblock(blocked: usize, state: State) -> Step {
         let args = vec![b"CLIENT".to_vec(), b"UNBLOCK".to_vec(), special::id_of(blocked)];
         let mut commands = vec![Sent::new("client|unblock", args)];
@@ -116,7 +116,8 @@ pub(crate) struct State {
     pub(crate) subscribed: bool,
 }
 
-/// The number of connections. The first two never leave a request unanswered, the next two also subscribe, and the rest also block.
+/// The number of connections. The first two neither subscribe nor stay blocked. The next two may subscribe. The rest may also block without
+/// a timeout.
 pub(crate) const CONNECTIONS: usize = 8;
 const SUBSCRIBERS: usize = 2;
 const BLOCKERS: usize = 4;
@@ -265,7 +266,8 @@ impl Generator {
                 here
             });
             let (command, _) = found.expect("weights add up");
-            // Don't subscribe in a transaction either, because one command can yield several confirmations.
+            // Only the subscribing connections may subscribe, and never in a transaction, because one command can yield several
+            // confirmations.
             let subscribes = command.group == "pubsub" && command.name.ends_with("subscribe");
             if !(subscribes && connection < SUBSCRIBERS) {
                 return command.clone();
@@ -273,7 +275,7 @@ impl Generator {
         }
     }
 
-    /// Writes `command` with random arguments, well-formed most of the time.
+    /// Builds `command` with random arguments, which are well-formed most of the time.
     fn write(&mut self, command: &Command) -> Sent {
         let mut args: Vec<Vec<u8>> = command.name.split('|').map(|w| w.as_bytes().to_vec()).collect();
         let words = args.len();

@@ -25,7 +25,8 @@ pub(crate) enum Alike {
     Scan,
     /// XPENDING's list, except for the idle time in its third column.
     Pending,
-    /// The same type. If a subscriber may not run the command, the error may name the command that the proxy substituted.
+    /// The same type. If both sides refuse the command because the client is a subscriber, the errors may differ: the proxy's error may
+    /// name the command that the proxy sent in its place.
     Answered,
     /// A DUMP payload of the same length. Its content is in hash table order.
     Payload,
@@ -62,7 +63,7 @@ pub(crate) fn of(command: &str) -> (Alike, &'static str) {
         }
         "srandmember" | "hrandfield" | "zrandmember" | "spop" => (Alike::Shape, RANDOM),
         "randomkey" | "acl|genpass" => (Alike::Type, RANDOM),
-        // With BY and LIMIT, which elements are shown depends on the order of a set.
+        // With BY and LIMIT, the order of a set decides which elements the reply contains.
         "sort" | "sort_ro" => (
             Alike::Shape,
             "type and number only: elements of equal weight come in any order",
@@ -104,7 +105,7 @@ pub(crate) fn of(command: &str) -> (Alike, &'static str) {
         | "latency|graph"
         | "acl|log"
         | "debug" => (Alike::Type, OWN),
-        // The proxy answers for the journal, which the plain server does not have.
+        // The proxy's reply counts the journal as a replica. The plain server has no journal.
         "wait" | "waitaof" => (Alike::Answered, "type only: the journal counts as a replica"),
         _ => (Alike::Same, ""),
     }
@@ -271,7 +272,7 @@ fn relied_on(parameter: &[Vec<u8>]) -> bool {
         || (name == b"client-output-buffer-limit" && of_replicas)
 }
 
-/// Whether a `CLIENT KILL` with these arguments is valid and could hit the proxy's own connections. This covers only the arguments that the
+/// Whether a `CLIENT KILL` with these arguments is valid and could close the proxy's own connections. It knows only the arguments that the
 /// generator uses.
 fn may_end_the_proxys(args: &[Vec<u8>]) -> bool {
     let pairs: Vec<(String, String)> = args

@@ -226,7 +226,7 @@ pub(crate) fn set_timeout(args: &mut [Vec<u8>], seconds: &str) {
     args[at] = seconds.as_bytes().to_vec();
 }
 
-/// Gives an XADD an id that is the same on both servers. The id never comes from the clock, and the stream usually accepts it.
+/// Gives an XADD an entry id that is the same on both servers, so never `*`, which reads the clock. The stream usually accepts the id.
 pub(crate) fn settle_entry(dice: &mut Dice, n: u64, args: &mut [Vec<u8>]) {
     let mut at = 2;
     while let Some(arg) = args.get(at) {
@@ -256,7 +256,7 @@ pub(crate) fn settle(dice: &mut Dice, command: &str, args: &mut Vec<Vec<u8>>) {
         let key = 1 + usize::from(command == "zrangestore");
         args[key] = format!("y:{}", dice.index(3)).into_bytes();
     }
-    // Elements of equal weight are stored in any order.
+    // With BY, SORT stores elements of equal weight in any order, so remove its STORE option.
     let at = |word: &[u8], args: &[Vec<u8>]| args.iter().position(|a| a.eq_ignore_ascii_case(word));
     if command == "sort"
         && at(b"by", args).is_some()

@@ -88,7 +88,7 @@ const ELEMENTS: &[&str] = &[
     "a value that is longer than what a small hash or list holds in one piece, by some twenty bytes or so",
 ];
 
-/// Returns a key, usually of the type that the command group works on.
+/// Returns a key. It usually has the type that the commands of this category work on.
 pub(crate) fn key(dice: &mut Dice, group: &str) -> Vec<u8> {
     const KINDS: &[&str] = &["s", "l", "h", "e", "z", "x", "g", "b", "p", "n"];
     let own = match group {
@@ -137,7 +137,7 @@ fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-/// Returns a time to live that expires at once or outlasts the test. Long values practically never repeat.
+/// Returns a time to live that either expires at once or outlasts the test. Two long values are almost never equal.
 fn soon_or_never(dice: &mut Dice) -> String {
     match dice.index(12) {
         0 => "-1".to_owned(),

@@ -1,8 +1,8 @@
-//! Makes each key of each program's sample wrong in turn, and tests the older names of renamed keys.
+//! Puts a mistake into each key of each program's sample file, one key at a time. Also tests the older names of renamed keys.
 
 use super::{PROGRAMS, run, sample, without_hashes, written};
 
-/// The last words of keys that take any text: names and paths.
+/// A key that ends in one of these words takes a name or a path, so any text is valid.
 const FREE_TEXT: [&str; 17] = [
     "name",
     "user",

@@ -9,9 +9,9 @@ use std::process::Command;
 
 const CHART: &str = "packaging/helm/redoubt";
 const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
-/// The password, as the test machine's shell reads it.
+/// A shell expression that reads the password on the test machine.
 const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
-/// Values that take the other branches of the templates.
+/// Helm values that make the templates take the branches that the defaults skip.
 const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
     ipv6=true,journal.tcpProbe=true,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
     --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
@@ -61,7 +61,7 @@ fn the_bootstrap_job_stays_and_an_upgrade_adds_it_only_if_allowed() {
             .find(|resource| resource["kind"] == "Job")
     };
     let first = job("").unwrap();
-    // Without a cluster, `lookup` finds no record.
+    // Without a Kubernetes cluster, Helm's `lookup` finds no record of an earlier bootstrap.
     assert!(!render(&install, "--is-upgrade").contains("redoubt-bootstrap"));
     assert_eq!(
         job("--is-upgrade --set journal.bootstrapOnUpgrade=true").unwrap(),
@@ -135,7 +135,7 @@ fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
     for (version, yaml) in [("1.29", &default), ("1.37", &default), ("1.29", &other)] {
         let (passed, said) = validate(version, yaml);
         assert!(passed, "{said}");
-        // The checker only warns of a kind that it has no schema for.
+        // If the checker has no schema for a kind of resource, it only warns. So count the resources that passed.
         assert_eq!(
             said.matches("passed for").count(),
             yaml.matches("\nkind: ").count(),
@@ -146,7 +146,7 @@ fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
     assert!(!passed && said.contains("secretsName"), "{said}");
 }
 
-/// Returns the containers of a workload's pod with this ordinal.
+/// Returns the containers of pod number `ordinal` of a workload.
 fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
     let name = format!("{}-{ordinal}", text(&workload["metadata"]["name"]));
     let host = match workload["spec"]["serviceName"].as_str() {

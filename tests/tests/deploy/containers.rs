@@ -1,8 +1,8 @@
 //! Runs the containers of a chart or a compose file without a container engine.
 //!
-//! Each is a transient unit on one machine, with its own command, variables, user and mounts, and a read-only root. Each host name gets an address
-//! on loopback, which takes the place of 0.0.0.0 and 127.0.0.1. This shows that arguments, names and certificates fit together. It shows nothing
-//! about images, probes or scheduling.
+//! All containers run on one machine. Each is a transient systemd unit with its own command, variables, user and mounts, and a read-only
+//! root. Each host name gets a loopback address, which replaces 0.0.0.0 and 127.0.0.1 in its commands. This proves that arguments, names
+//! and certificates fit together. It does not test images, probes or scheduling.
 
 use super::is_whole;
 use crate::packages::machine::{Machine, System, made};
@@ -54,7 +54,7 @@ pub(super) struct Container {
 /// The services that the Compose file and the chart run.
 const SERVICES: [&str; 3] = ["redoubt-journal", "redoubt-proxy", "redoubt-replay"];
 
-/// Where the machine has a module, as the Redis image has.
+/// The path of a Redis module on the machine. It stands in for the modules that the Redis image contains.
 pub(super) const MODULE: &str = "/usr/lib/redisbloom.so";
 
 pub(super) struct Engine {
@@ -118,7 +118,7 @@ impl Engine {
             line = format!(
                 "[ -d {volume} ] || install -d -o {user} {volume}; {line} -p BindPaths={volume}:{path}"
             );
-            // The images set these values.
+            // The real images set this working directory and `TMPDIR`.
             if path == "/data" || path == "/var/lib/redoubt" {
                 line += &format!(" --working-directory {path} --setenv TMPDIR={path}");
             }
@@ -145,9 +145,10 @@ impl Engine {
         }
     }
 
-    /// Checks all arguments, starts the cluster, writes through each cell, and compacts a module's data. The servers' command begins with
-    /// `server`, and the bootstrap's with `bootstrap`. `redoubt` runs in the container of `admin`.
-    /// `login` holds further arguments for redis-cli.
+    /// Checks all arguments, starts the cluster, writes through each cell, and compacts a module's data.
+    ///
+    /// `server`, `bootstrap` and `admin` each select containers by the start of their command: the Redis servers, the bootstrap job, and
+    /// the container in which `redoubt` commands run. `login` holds further arguments for redis-cli.
     pub(super) async fn serves(&self, [server, bootstrap, admin]: [&str; 3], login: &str) {
         self.machine.write("/etc/empty.toml", "");
         for program in SERVICES {

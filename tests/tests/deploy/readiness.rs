@@ -1,4 +1,4 @@
-//! The routes of the readiness probes pass only when another node or cell may stop.
+//! A readiness probe passes only when it is safe to stop another node or cell.
 
 use crate::packages::SOON;
 use redoubt_tests::{DevCluster, NodeSet, Options, connect, eventually, run};

@@ -18,7 +18,8 @@ pub(super) const NODES: &[&str] = HOSTS.split_at(2).1;
 /// Where each cell finds the object store.
 pub(super) const STORE: &str = "127.0.0.1:9000";
 
-/// Repacks the package with a higher version and another sample configuration, which makes dpkg ask what to do with an edited one.
+/// Repacks the package with a higher version and a changed sample configuration. The change makes dpkg ask what to do with a configuration
+/// file that the user has edited.
 const NEWER: &str = r"
 dpkg-deb --raw-extract redoubt_*.deb unpacked
 sed -i 's/^Version: .*/&+next/' unpacked/DEBIAN/control
@@ -37,7 +38,7 @@ cat .ssh/id_ed25519.pub
 
 pub(super) struct Site([Machine; 5]);
 
-/// Runs lines of `ip` in a machine's network namespace.
+/// Runs `ip` in a machine's network namespace, once for each line of arguments.
 fn ip(machine: &Machine, lines: &[&str]) {
     let pid = machine.pid().to_string();
     for line in lines {
@@ -87,7 +88,7 @@ impl Site {
         &self.0[HOSTS.iter().position(|host| *host == name).unwrap()]
     }
 
-    /// Runs a block on the hosts that its first line names. Returns their output.
+    /// Runs a block of commands from the page on the hosts that the block's first line names. Returns their output.
     pub(super) fn follow(&self, block: &Block) -> String {
         let hosts: &[&str] = match block.text.lines().next().unwrap() {
             "# On every host" => &HOSTS,
@@ -109,7 +110,8 @@ impl Site {
         .await
     }
 
-    /// Starts a stand-in for S3 with the bucket `archive`. A Unix socket leads to it from each cell's loopback, until the result is dropped.
+    /// Starts a stand-in for S3 with the bucket `archive`. Each cell reaches it on its own loopback address, through a Unix socket, until
+    /// the caller drops the result.
     pub(super) async fn object_store(&self) -> (ClientProgram, oneshot::Sender<()>) {
         let mut s3 = ClientProgram::start("s3.py", &[]);
         let port: u16 = s3.until("serving", SOON).await.pop().unwrap().parse().unwrap();

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 /// The longest time for one run of the replay over a test's data.
 const RUN: Duration = Duration::from_secs(60);
-/// The default key for the position.
+/// The default key in which the replay stores its journal position on the target.
 pub(crate) const KEY: &str = "redoubt:position";
 
-/// A plain server that a cluster's journal is applied to.
+/// A target: a plain server to which the replay applies a cluster's journal.
 pub(crate) struct Feed {
     pub(crate) server: Server,
     /// The URL by which the replay reaches the server.
@@ -146,8 +146,8 @@ const FIELD_COMMANDS: [&str; 9] = [
 const SCRIPT: &str = "local t = redis.call('TIME') redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], t[2], 'PX', 50) \
     redis.call('PUBLISH', 'c', 'm') redis.call('LPUSH', KEYS[3], redis.call('SPOP', KEYS[4]) or 'none') return 1";
 
-/// Adds an entry before it reads. Without an entry to read, a master creates a consumer but does not replicate it (tested on 7.0.15 and
-/// 8.2.3).
+/// A script that adds a stream entry and then reads as a consumer. If there is no entry to read, a master creates the consumer but does not
+/// replicate it (tested on 7.0.15 and 8.2.3).
 const READ_GROUP: &str = "redis.call('XADD', KEYS[1], '*', 'f', '1') \
     return redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', KEYS[1], '>')";
 
@@ -225,7 +225,7 @@ pub(crate) async fn write(
             pipe.add_command(command(&mut dice, fields));
             sent += 1;
         }
-        // Many commands hit a key of the wrong type, also in transactions.
+        // Ignore errors: many commands hit a key of the wrong type, also in transactions.
         let _ = pipe.query_async::<redis::Value>(&mut conn).await;
     }
     sent

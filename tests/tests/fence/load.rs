@@ -1,4 +1,4 @@
-//! Commands of many kinds, and which effect each reply depends on.
+//! Generates commands of many kinds, and records which effect each reply depends on.
 
 use super::wire::put;
 use bytes::BytesMut;
@@ -101,7 +101,7 @@ impl Batch {
                 }
                 self.does(&["EXEC"], &["HSET"], token);
             }
-            // A blocked client waits for this element: see `waits`.
+            // A blocked client waits for this element. `waits` builds that client's command.
             5 => self.does(&["RPUSH", &key("queue"), "v"], &["RPUSH"], token),
             6 => {
                 self.does(&["XADD", a, "*", "f", "v"], &["XADD"], token);
@@ -151,7 +151,7 @@ impl Batch {
         }
     }
 
-    /// Returns a command that blocks until kind 5 pushes for `token`, and its effect.
+    /// Returns a command and its effect. The command blocks until the command of kind 5 pushes an element for `token`.
     pub fn waits(token: &str) -> (BytesMut, Effect) {
         let mut bytes = BytesMut::new();
         put(&["BLPOP", &format!("queue:{token}"), "0"], &mut bytes);

@@ -1,9 +1,9 @@
-//! Tests the assumption behind held replies on a stock server without Redoubt. If a barrier is sent after a reply has arrived, its offset
-//! covers every effect that the reply depends on.
+//! Tests the assumption behind held replies, on a stock server without Redoubt. A *barrier* is an `INFO replication`. If a barrier is sent
+//! after a reply has arrived, its offset covers every effect that the reply depends on.
 //!
 //! Many clients send commands of many kinds, each with a unique token, and record each reply when it arrives. One task sends barriers, and
 //! each barrier covers the replies recorded before it was sent. Another task acts as a replica and keeps the server's stream. Finally, the
-//! test finds the end of each token's transaction in that stream.
+//! test finds each token's transaction in that stream, and checks that it ends at or before the barrier's offset.
 #![allow(
     unreachable_pub,
     reason = "part of a test binary; what fails here fails a test"
@@ -35,7 +35,7 @@ const CLIENTS: u64 = 64;
 /// A timeout that is long enough for any machine.
 const IN_TIME: Duration = Duration::from_secs(120);
 
-/// The effects that replies have revealed: those that wait for a barrier, and those with their barrier's offset.
+/// The effects that replies have revealed. Each effect first waits for a barrier, and is then stored with that barrier's offset.
 #[derive(Default)]
 struct Notes {
     told: Mutex<Vec<Effect>>,
@@ -131,7 +131,7 @@ pub async fn not_while_busy(program: &Path) {
     );
 }
 
-/// Sends one barrier after another while replies wait for one.
+/// Sends barriers, one at a time, whenever recorded effects wait for a barrier.
 async fn fences(port: u16, replid: ReplId, notes: Arc<Notes>) {
     let mut wire = Wire::connect(port).await;
     let (_, mut last) = wire.position().await;

@@ -44,7 +44,7 @@ fn start(dir: &Path, name: &Name, command: &[String]) -> Program {
 }
 
 impl Programs {
-    /// Starts everything, and waits until it serves.
+    /// Starts the nodes, bootstraps them, and starts the programs of both cells.
     pub(super) async fn start() -> Programs {
         let mut programs = Programs {
             dir: tempfile::tempdir().unwrap(),

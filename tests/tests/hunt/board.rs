@@ -1,8 +1,8 @@
-//! Holds the knowledge that all clients of a hunt share, and checks each read against it.
+//! Holds the state that all clients share during a *hunt*, a randomized search for dirty reads. Checks each read against that state.
 //!
 //! A *register* is a key, or several keys that are always written together. One client writes it, and its states are numbered: version 1,
-//! 2, 3, … Its history is linearizable exactly if no read returns a version older than one that was known when the read began, and no read
-//! returns a version before it was sent. The *floor* is the latest version that was acknowledged or read.
+//! 2, 3, … The *floor* is the latest version that was acknowledged or read. A register's history is linearizable exactly if every read
+//! returns at least the floor at the time when the read began, and at most the last version that was sent.
 //!
 //! A writer that loses its connection does not know the outcome of its last writes, which may still be executed later. So it abandons its
 //! registers and continues with new ones. Readers sometimes read the abandoned registers, which may advance but never go back.
@@ -58,11 +58,11 @@ impl Slot {
         self.issued.load(Ordering::SeqCst)
     }
 
-    /// Checks a read that showed `claim` and began when version `low` was known. Raises the floor to the earliest version that fits, and
-    /// returns that version.
+    /// Checks a read whose reply showed `claim`. `low` is the floor at the time when the read began. Raises the floor to the earliest
+    /// version that fits the claim, and returns that version.
     ///
     /// # Errors
-    /// When no version from `low` to the last sent one fits the claim.
+    /// When no version from `low` up to the last sent version fits the claim.
     pub fn saw(&self, claim: Claim, low: u64) -> Result<u64, String> {
         let issued = self.issued();
         let found = match claim {
@@ -87,10 +87,10 @@ impl Slot {
 #[derive(Debug)]
 pub struct Board {
     slots: RwLock<Vec<Arc<Slot>>>,
-    /// The slots of the registers that are currently written.
+    /// The numbers of the registers that are currently written.
     current: RwLock<Vec<usize>>,
     databases: AtomicU64,
-    /// The register that was written last by a calm writer, and by a busy writer.
+    /// The register that a calm writer wrote last, and the register that a busy writer wrote last. Only calm writers pause between writes.
     fresh: [AtomicU64; 2],
     written: [Notify; 2],
     stop: AtomicBool,
@@ -105,12 +105,12 @@ pub struct Board {
     pub writes: AtomicU64,
     /// The number of closed connections.
     pub closed: AtomicU64,
-    /// The slot and version of each key whose expiry was announced to a client.
+    /// The register number and version of each key whose expiry was announced to a client.
     pub ended: Mutex<std::collections::BTreeSet<(usize, u64)>>,
 }
 
 impl Board {
-    /// Returns an empty board.
+    /// Returns the state before any register exists.
     pub fn new() -> Board {
         Board {
             slots: RwLock::default(),
@@ -130,7 +130,7 @@ impl Board {
         }
     }
 
-    /// Creates a register. It replaces `old` among the current registers, if that is given.
+    /// Creates a register. If `old` is given, the new register replaces it among the current registers.
     pub fn open(&self, shape: Shape, old: Option<&Slot>) -> Arc<Slot> {
         let count = shape.databases();
         let db = self.databases.fetch_add(count, Ordering::SeqCst);

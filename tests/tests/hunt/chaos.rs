@@ -1,4 +1,4 @@
-//! Injects faults into the cluster of a hunt. The seed determines each fault.
+//! Injects faults into the cluster during the search for dirty reads. The seed determines each fault.
 
 use redoubt_tests::DevCluster;
 use redoubt_tests::Dice;
@@ -26,7 +26,7 @@ pub enum Blow {
     MasterPaused,
 }
 
-/// The first faults of every hunt. A disaster comes first, because it reveals at once whether a client read data too early.
+/// The first faults of every run. `Disaster` comes first, because it reveals at once whether a client read data too early.
 const BEGINNING: [Blow; 2] = [Blow::Disaster, Blow::NodesPaused];
 const LATER: [Blow; 12] = [
     Blow::Disaster,
@@ -43,7 +43,7 @@ const LATER: [Blow; 12] = [
     Blow::MasterPaused,
 ];
 
-/// The source of faults, with a record of those so far.
+/// Chooses faults, and counts the faults chosen so far.
 pub struct Chaos {
     dice: Dice,
     done: BTreeMap<Blow, u64>,

@@ -1,4 +1,5 @@
-//! The writers and readers of a hunt.
+//! The writers and readers that search for dirty reads. A *register* is a key, or several keys that are written together, with numbered
+//! versions.
 
 use super::board::{Board, Slot, count};
 use super::reads::{Ask, Asking};
@@ -13,7 +14,7 @@ use std::time::Duration;
 /// How long a client waits before it tries to connect again.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// One client of a hunt.
+/// One client of the search for dirty reads.
 pub struct Client {
     pub board: Arc<Board>,
     pub port: u16,
@@ -22,7 +23,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Retries until it has a connection. Returns `None` when the hunt has ended.
+    /// Retries until it has a connection. Returns `None` when the run has ended.
     pub async fn connect(&mut self) -> Option<Line> {
         while !self.board.ended() {
             if let Ok(line) = Line::open(self.port).await {
@@ -45,7 +46,7 @@ impl Client {
             .fail(format!("{}, {what} (register {id}, {shape:?}): {why}", self.name));
     }
 
-    /// Writes registers of these shapes, with a pause of up to `pause_ms_max` between writes. A busy writer has no pause.
+    /// Writes registers of these shapes, with a pause of up to `pause_ms_max` between writes. A *busy* writer passes 0 and never pauses.
     pub async fn write(mut self, shapes: Vec<Shape>, pause_ms_max: u64) {
         let open = |board: &Board| shapes.iter().map(|shape| board.open(*shape, None)).collect();
         let mut slots: Vec<Arc<Slot>> = open(&self.board);
@@ -60,7 +61,7 @@ impl Client {
         }
     }
 
-    /// Writes on one connection until the hunt ends.
+    /// Writes on one connection until the run ends.
     async fn write_on(
         &mut self,
         line: &mut Line,
@@ -118,7 +119,7 @@ impl Client {
         Ok(())
     }
 
-    /// Waits until the key has expired, which is version `n`.
+    /// Waits until the key has expired. The expiry counts as version `n`.
     async fn until_gone(&mut self, line: &mut Line, slot: &Arc<Slot>, n: u64) -> Result<(), Closed> {
         let (mut out, mut answer) = (BytesMut::new(), Answer::default());
         while !self.board.ended() {
@@ -144,7 +145,8 @@ impl Client {
                 continue;
             }
             while !self.board.ended() {
-                // Most pipelines are short, so that a read that could leave early does not wait behind one that can't.
+                // Most pipelines are short. In a long pipeline, a reply that the proxy could release early would wait behind a reply that
+                // it must hold.
                 let most = 1 + self.dice.roll(at_once_max);
                 let many = 1 + self.dice.roll(most);
                 let current = self.board.current();
@@ -173,7 +175,7 @@ impl Client {
     }
 
     /// Reads each register right after another client has written it, before the write can be committed. With `plainly`, it uses only
-    /// commands that keep it on a shared connection.
+    /// commands that keep this client on a shared connection.
     pub async fn read_at_once(mut self, busily: bool, plainly: bool) {
         let mut known = Known::default();
         while let Some(mut line) = self.connect().await {
@@ -241,7 +243,8 @@ impl Client {
             }
         };
         for seen in shown {
-            // This client's commands are executed in order, also across its reconnections.
+            // The server executes this client's commands in order, also across reconnections. So a read must not go back behind an earlier
+            // read of this client.
             let own = known.of(seen.slot.id);
             match seen.slot.saw(seen.claim, seen.low.max(*own)) {
                 Ok(n) => *own = n,

@@ -1,4 +1,5 @@
-//! Checks each register against the final journal. The nth transaction on a register must contain version number n.
+//! Checks each register (a key, or several keys, with numbered versions) against the final journal. The nth transaction on a register must
+//! contain version number n.
 
 use super::board::{Board, Slot};
 use super::shapes::Shape;
@@ -18,7 +19,8 @@ struct Reading {
     /// The register that a database belongs to.
     of_db: BTreeMap<u64, usize>,
     versions: Vec<u64>,
-    /// The words of the last write to each register's spare key. The next command moves that value into the register.
+    /// For each register, the words of the last write to its spare key. A spare key holds a value that the next command moves into the
+    /// register.
     spare: Vec<Vec<Vec<u8>>>,
     /// The keys that have expired.
     ended: BTreeSet<(usize, u64)>,
@@ -144,7 +146,7 @@ impl Reading {
                     touched.insert(id);
                 }
                 "t" => self.spare[id].extend(words()),
-                // Skip the key that is written before the first version, and the channel.
+                // Skip `s`, the key that is written before the first version, and `news`, the register's channel.
                 "s" | "news" => {}
                 part if shape == Shape::Note && !command.is("SET") => {
                     let n = part.strip_prefix('n').and_then(|n| n.parse().ok());

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a listener checks whether the hunt has ended.
+/// How often a listener checks whether the run has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Splits a key or channel name into the register's number and the part.
+/// Splits a name of the form `hunt:NUMBER:PART` into the register's number and the part.
 fn named(name: &[u8]) -> Option<(usize, &str)> {
     let name = std::str::from_utf8(name).ok()?;
     let (id, part) = name.strip_prefix("hunt:")?.split_once(':')?;
@@ -88,7 +88,7 @@ impl Client {
         if before.is_some_and(|before| n <= before) {
             return Err(format!("{before:?} came before"));
         }
-        // A message proves that the write is durable, not that it is the newest. So don't check it against the floor.
+        // A message proves that the write is durable, but a newer version may already be known. So pass 0 as the lowest allowed version.
         slot.saw(Claim::Is(n), 0).map(drop)
     }
 

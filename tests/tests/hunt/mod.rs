@@ -1,5 +1,7 @@
-//! Hunts for dirty reads. Writers and readers run at full speed while nodes, master and proxy are killed and suspended. No client may read
-//! data that the final journal lacks, or data older than any client knew before.
+//! Runs a *hunt*: a randomized search for dirty reads. Writers and readers run at full speed while nodes, master and proxy are killed and
+//! suspended. No client may read data that the final journal lacks, or data older than any client knew before.
+//!
+//! The clients work on *registers*. A register is a key, or several keys that are written together, with numbered versions.
 //!
 //! | module | job |
 //! |---|---|
@@ -10,7 +12,7 @@
 //! | `chaos` | Injects faults |
 //! | `journal` | Checks the final journal |
 //!
-//! The seed determines all choices (`dice`), but not their timing.
+//! The seed determines all random choices, but not their timing.
 #![allow(
     unreachable_pub,
     reason = "part of a test binary; what fails here fails a test"
@@ -35,7 +37,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
-/// The number of databases on each server. Registers that flush or swap have their own, and these are never reused.
+/// The number of databases on each server. A register that is flushed or swapped gets its own databases, which are never reused.
 const DATABASES: u64 = 4096;
 /// The time allowed for an outage, a failover and a few thousand operations on two shared cores.
 const AGAIN: Duration = Duration::from_secs(90);
@@ -69,7 +71,7 @@ pub struct Plan {
     pub blows: u64,
     /// Whether clients share connections to the server.
     pub shared: bool,
-    /// Whether some writes may touch any key, as FLUSHDB does. No read then leaves before a commit.
+    /// Whether some writes may touch any key, as FLUSHDB does. The proxy then holds every read until a commit.
     pub unclear: bool,
 }
 
@@ -80,8 +82,8 @@ pub struct Plan {
 pub async fn hunt(plan: Plan) {
     println!("{plan:?}");
     let mut args = vec![("proxy", format!("--shared-upstream={}", plan.shared))];
-    // Cover both ways to prove that a read is current. With a lease, a clean read waits for no quorum round and leaves as early as
-    // possible.
+    // Cover both ways to prove that a read is current. With a lease, a read of keys without uncommitted writes waits for no quorum round,
+    // so its reply leaves as early as possible.
     let reads = if plan.shared { "lease" } else { "quorum" };
     args.push(("proxy", format!("--reads={reads}")));
     for kind in ["master", "replica"] {

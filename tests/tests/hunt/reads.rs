@@ -1,4 +1,5 @@
-//! Defines the ways to read a register, and interprets their replies. Pure.
+//! Defines the ways to read a register (a key, or several keys, with numbered versions), and interprets the replies. This module does no
+//! I/O.
 
 use super::board::Slot;
 use super::shapes::{Claim, FAR, Shape};
@@ -7,12 +8,12 @@ use bytes::BytesMut;
 use redoubt_tests::Dice;
 use std::sync::Arc;
 
-/// How to interpret the leaves of a reply.
+/// How to interpret the leaves of a reply, which are its values without the nesting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum How {
     /// One value.
     Value,
-    /// This number of equal values, or any number if it is 0.
+    /// This many equal values. 0 allows any number of values.
     Equal(usize),
     /// Fields with equal values.
     Pairs,
@@ -49,7 +50,7 @@ struct Part {
     how: How,
     /// The number of its leaves, or `None` for all remaining leaves.
     leaves: Option<usize>,
-    /// The floor before the read was sent.
+    /// The latest version that any client knew before the read was sent.
     low: u64,
 }
 
@@ -58,13 +59,13 @@ struct Part {
 pub struct Ask {
     /// The number of replies to helper commands before the reply that shows the registers.
     pub before: usize,
-    /// The number of such replies after it.
+    /// The number of replies to helper commands after the reply that shows the registers.
     pub behind: usize,
     parts: Vec<Part>,
     text: String,
 }
 
-/// A reply's claim about one register, and the floor before the read was sent.
+/// The state of one register as a reply shows it, and the latest version that any client knew before the read was sent.
 pub struct Shown {
     pub slot: Arc<Slot>,
     pub claim: Claim,

@@ -1,7 +1,8 @@
-//! Defines the kinds of register: the commands that write each version, and how each version looks. Pure.
+//! Defines the kinds of register. A *register* is a key, or several keys that are written together, with numbered versions. Each kind has
+//! its commands that write a version, and a rule for how that version looks. This module does no I/O.
 //!
 //! Each version is one command, script or transaction on the register's keys, and adds one transaction to the journal. So the journal's nth
-//! transaction on a register is its version n. It contains that number if the command has a place for it.
+//! transaction on a register is its version n. That transaction contains the number n, if the command has an argument that can carry it.
 
 use super::board::Slot;
 use super::wire::put;
@@ -13,7 +14,7 @@ pub const FAR: u64 = 4_000_000_000_000;
 pub const PERIOD_MAX: u64 = 48;
 /// The time to live of a key that must expire.
 const LIFE_MS: &str = "25";
-/// How long a key lives that must outlast the hunt: readers come back to old registers until its end.
+/// The time to live of a key that must not expire during the run. Readers return to old registers until the run ends.
 const LONG_LIFE_SECONDS: &str = "31536000";
 
 /// A kind of register.
@@ -70,7 +71,7 @@ impl Shape {
         }
     }
 
-    /// Whether version `n` expires. Its expiry counts as the next version, which no client writes.
+    /// Whether version `n` sets a key that soon expires. The expiry counts as the next version, which no client writes.
     pub fn expires(self, n: u64) -> bool {
         self == Shape::Text && n % 48 == 6
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A timeout that means "never". A proxy answers or closes within its much shorter release deadline.
+/// A timeout that only a hanging proxy can reach. A working proxy replies or closes the connection within its much shorter release
+/// deadline.
 const NEVER: Duration = Duration::from_secs(90);
 
 /// One reply or push.

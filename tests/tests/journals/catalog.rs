@@ -1,4 +1,4 @@
-//! Journals and their copies are created and deleted, and a new one is never mistaken for its predecessor.
+//! Creates and deletes journals and their copies. A new journal or copy is never mistaken for its predecessor of the same name.
 
 use super::ledger::payload;
 use super::load::{append, new_writer};
@@ -105,7 +105,7 @@ async fn journals_are_created_and_deleted_while_a_node_is_down() {
             .unwrap();
     }
 
-    // This node returns with the deleted journal, which it may have led.
+    // This node restarts with its copies of the deleted journals, and it may have been their leader.
     nodes.start_node(2);
     old_writer.push(payload("again", 1, 0), WallTime::from_ms(1));
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;

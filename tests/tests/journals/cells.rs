@@ -1,4 +1,4 @@
-//! Cells of several journals share hosts, and a client of one never reaches the master of another.
+//! Cells of several journals share hosts. A client of one journal never reaches the master of another journal.
 
 use super::{SMALL, SOON};
 use redoubt_tests::{Cell, NodeSet, Raw, ensure, eventually};
@@ -14,7 +14,7 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
     standby.serves().await;
 
     for journal in ["order", "default"] {
-        // This journal's writer runs an earlier release, and had the address where `orders` now serves.
+        // Simulate a dead writer of an earlier release. Its recorded address is the address at which `orders` now serves.
         let (address, holder) = (format!("127.0.0.1:{}", serving.port), HolderId::new(1).unwrap());
         let writer = nodes.client(journal);
         let grant = writer
@@ -29,7 +29,7 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
         let mut client = Raw::connect(stranger.port).await;
         client.send(&[b"SET", b"stray", b"1"]).await;
         eventually("a refusal by the other cell", SOON, || async {
-            // Without renewals, the standby would not even connect.
+            // Renew the lease, because a standby connects to a writer of an earlier release only while that writer renews its lease.
             writer.renew(grant.epoch, holder, SOON).await.unwrap();
             let log = stranger.proxy.log();
             ensure(log.contains("clients can't be passed on to dead"), log)

@@ -10,11 +10,11 @@ use rustix::process::Signal;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Editlogs are small and none is retained, so compaction trims, and a new node needs a snapshot and a base.
+/// Editlogs are small and no history is retained. Compaction therefore trims the log, and a new node needs a snapshot and a base.
 const FLAGS: &str = "--editlog-bytes 64KiB --named-editlog-bytes 64KiB --retain-seconds 0 --retain-bytes 0 \
     --merge-bytes 256KiB --merge-every 1s";
-/// A node trims whole files. These writes exceed `--merge-bytes` together, so at least one file ends before the next base.
-/// Each write fits into one entry, because a log can't begin inside a transaction.
+/// The number and size of the writes that fill the editlogs. A node trims only whole files. Together these writes exceed `--merge-bytes`,
+/// so at least one file ends before the next base. Each write fits into one entry, because a log can't begin inside a transaction.
 const FILLERS: usize = 10;
 const FILLER_BYTES: usize = 40_000;
 
@@ -68,7 +68,7 @@ impl CellLoad {
             })
             .await;
         }
-        // A named journal merges no more than the size of one editlog, so it leaves these files alone.
+        // A named journal does not merge these files, because its merged files are no larger than one editlog.
         if self.journal == "default" {
             for node in 0..3 {
                 eventually("a merged file", SOON, || async {
@@ -149,7 +149,8 @@ impl Trial {
         all.insert(0, "default".to_owned());
         let (with_cells, plain) = all.split_at(2 + all.len() / 100);
         let cells = join_all(with_cells.iter().map(|journal| CellLoad::start(&nodes, journal))).await;
-        // Half of the writers retry an unanswered write. The others abandon it, which exposes a tail that saw it too early.
+        // Half of the writers retry a write that gets no response. The others abandon it. If a reader received such a write before its
+        // commit, the final check then finds that write missing.
         let patiences = [Duration::MAX, Duration::from_secs(1)].into_iter().cycle();
         let pause = Duration::from_millis(50 + 4 * journals);
         let start = |(journal, patience): (&String, _)| {
@@ -204,7 +205,8 @@ impl Trial {
         }
     }
 
-    /// Wipes a node and replaces it. The first command is killed while it runs, and so is one of the nodes.
+    /// Wipes a node and replaces it. Kills the first `member replace` command while it runs, kills one node too, and then repeats the
+    /// command.
     async fn replace(&mut self, node: usize, moves: bool) {
         join_all(self.cells.iter().map(|cell| cell.compact(&self.nodes))).await;
         self.nodes.kill(node).await;
@@ -274,7 +276,7 @@ async fn every_journal_keeps_its_own_writes_while_nodes_are_killed_and_replaced(
     let mut trial = Trial::start(journals, seed).await;
     trial.progress().await;
 
-    // Faults are drawn without replacement, so five rounds have one of each kind.
+    // No fault repeats until all have been used, so five rounds include every kind.
     let mut deck = Vec::new();
     for round in 1..=rounds {
         if deck.is_empty() {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use redoubt_tests::{NodeSet, Scrape, Usage, ensure, eventually};
 use std::time::Duration;
 
-/// Many election timeouts. A journal that mistook idleness for a dead leader would hold an election in this time.
+/// As long as many election timeouts. A journal that mistook idleness for a dead leader would hold an election in this time.
 const REST: Duration = Duration::from_secs(6);
 
 #[tokio::test]
@@ -42,7 +42,7 @@ async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies(
         "an idle journal held an election"
     );
 
-    // No client asks for anything, so the nodes must notice by themselves.
+    // No client sends a request, so the nodes must notice the dead leader by themselves.
     nodes.kill(0).await;
     eventually("new leaders", SOON, || nodes.leaders()).await;
     nodes.start_node(0);
@@ -102,7 +102,8 @@ async fn idle_journals_hold_no_threads_and_no_open_files() {
             .await
             .unwrap();
     }
-    // One thread or file for each journal would exceed these. The metadata stores start nine threads at their first use.
+    // These margins are too small for one thread or one file per journal. They allow for the nine threads that the metadata stores start at
+    // their first use.
     let (more_threads, more_files) = (12, 6);
     eventually("nodes at rest", SOON, || async {
         let now = usage();

@@ -1,4 +1,4 @@
-//! Compares a journal's content with the writer's acknowledgements and the reader's bytes. Pure.
+//! Compares a journal's content with the writes that were acknowledged and with the bytes that a reader received. This module does no I/O.
 //!
 //! Every write is `SET JOURNAL "JOURNAL#SEQUENCE#padding"`. A writer never uses a sequence number twice. It may give up on a write, so the
 //! stream may lack numbers that were not acknowledged.
@@ -17,7 +17,7 @@ pub(super) fn payload(journal: &str, sequence: u64, padding_bytes: usize) -> Byt
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) acknowledged: Vec<u64>,
-    /// The stream as a live tail has received it.
+    /// The bytes that a reader has received while it followed the journal.
     pub(super) seen: Vec<u8>,
 }
 

@@ -1,4 +1,4 @@
-//! A writer and a live tail on one journal, through the client library.
+//! Runs a writer and a live reader (a *tail*) on one journal, through the client library.
 
 use super::SOON;
 use super::ledger::{Ledger, payload};
@@ -124,7 +124,7 @@ pub(super) async fn new_writer(client: &Client) -> Appender {
         client.acquire(holder, "test", Duration::from_secs(1), SOON)
     })
     .await;
-    // Without a session, a cell would take the journal for an adoption that has not finished.
+    // Record a session. Without it, a cell would mistake the journal for an unfinished adoption.
     let session = Session {
         epoch: grant.epoch,
         run_id: RunId::from_random([8; 20]),

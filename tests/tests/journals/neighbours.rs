@@ -10,7 +10,8 @@ use tonic::Streaming;
 
 const BYSTANDER: &str = "bystander";
 
-/// A journal under steady load, with a bare tail stream from each node. The client library would hide a stream that breaks.
+/// A healthy journal under steady load, with a raw gRPC tail stream from each node. The streams bypass the client library, which would hide
+/// a stream that breaks.
 struct Bystander {
     load: Load,
     tails: Vec<Streaming<v1::TailResponse>>,
@@ -95,7 +96,7 @@ async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64
 #[tokio::test]
 async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     let nodes = NodeSet::start(SMALL).await;
-    // The numbers 1, 4 and 7 are led by node 1.
+    // Node 1 leads the first, the fourth and the seventh of these journals.
     nodes
         .create(&[BYSTANDER, "b", "c", "full", "e", "f", "limited"])
         .await;
@@ -107,7 +108,7 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
 
     let began = Instant::now();
     let limited = Load::start(&nodes, "limited", Pace::FLOOD);
-    // These readers never read, and the flood is far larger than their windows.
+    // These readers never read, and the writes are far larger than their flow control windows.
     let _stalled = bare_tails(&nodes, "full").await;
     let flood = Load::start(&nodes, "full", Pace::FLOOD);
     fills_up(&nodes, "full", &flood, disk).await;
@@ -125,7 +126,8 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     fills_up(&nodes, "full", &flood, raised).await;
     flood.assert_kept(&nodes).await;
 
-    // A cell with a replica can compact. No command asks it to, and the default retention would keep everything.
+    // A cell with a replica can compact. It must do so because of the quota alone: no command requests a compaction, and the default
+    // retention would keep everything.
     let cell = Cell::start(&nodes, "full").await;
     let _replica = cell.replica().await;
     let tokens = Tokens::start(cell.port, 1, "full");
@@ -143,7 +145,7 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     .await;
     bystander.assert_undisturbed(&nodes).await;
 
-    // A slow machine only lowers what is written. The extra seconds allow for the first burst.
+    // A slow machine writes less, so it can't fail this check. The extra seconds allow for the first burst.
     let written = (limited.acknowledged() * Pace::FLOOD.padding_bytes) as u64;
     let allowed = rate * (began.elapsed().as_secs() + 10);
     assert!(

@@ -1,4 +1,4 @@
-//! Readers and strangers that fill a node's port lock out neither the writer nor other nodes.
+//! Readers and unauthenticated clients may fill a node's port, but they can't lock out the writer or other nodes.
 
 use super::open;
 use crate::services::{LOCAL, SOON, Service, certs, logs, words};
@@ -39,7 +39,8 @@ async fn cluster(tls: bool, readers_max: usize) -> DevCluster {
     .await
 }
 
-/// Fills the first node's lobby with silent connections. Then a write needs new connections to that node.
+/// Opens more silent connections than the first node allows before authentication. Then restarts processes, so that a write needs new
+/// connections to that node, and asserts that the write succeeds.
 async fn assert_writes_after_restarts(cluster: &DevCluster) {
     cluster.dev("stop", "journal-3").await;
     let _strangers = open(LOCAL, &cluster.component("journal-1").address, LOBBY_MAX + 1).await;

@@ -38,7 +38,8 @@ pub(super) fn commands_to_run(page: &Page) -> Vec<&String> {
         .collect()
 }
 
-/// Asserts that each exception covers a command, and that a test which is listed as running a page names that page.
+/// Asserts that each exception covers a command. If an exception says that another test runs the command, also asserts that the source of
+/// that test names the page.
 pub(super) fn assert_all_apply(pages: &[Page]) {
     for exception in Exception::all() {
         let Exception { page, prefix, reason } = &exception;

@@ -1,5 +1,5 @@
-//! Boots a Debian system with private processes, network, mounts and control groups, and with systemd as its first process. Needs root, as
-//! a service manager does.
+//! Boots a Debian system with private processes, network, mounts and control groups, and with systemd as its first process. The tests need
+//! root, because systemd does.
 
 use redoubt_tests::eventually;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 /// How long a system may take to start on a busy machine.
 const BOOT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A script that creates a control group and starts the machine in it. $0 is the machine's root, and $1 is the group's name.
+/// A script that creates a cgroup and starts the machine in it. $0 is the machine's root directory, and $1 is the cgroup's name.
 const OUTSIDE: &str = r#"
 set -e
 mount -t cgroup2 cgroup2 "$0/mnt"
@@ -23,7 +23,7 @@ sh -c 'echo $$ > "$1/cgroup.procs"; shift; exec "$@"' sh "$group" \
 find "$group" -depth -type d -exec rmdir {} +
 "#;
 
-/// Mounts what a system expects, makes an overlay of $0 the root, and starts systemd.
+/// A script that mounts the usual file systems, uses an overlay of $0 as the root directory, and starts systemd.
 const INSIDE: &str = r#"
 set -e
 umount "$0/mnt"
@@ -56,7 +56,7 @@ pub(crate) fn made(name: &str, by: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("TARGET/{name} is not there: `make {by}` makes it"))
 }
 
-/// The files of a clean Debian system. Several machines can share them: each keeps its changes in memory.
+/// The files of a clean Debian system. Several machines can share them, because each machine keeps its changes in memory.
 pub(crate) struct System(Rc<TempDir>);
 
 impl System {
@@ -95,7 +95,7 @@ impl Machine {
     /// Starts a machine.
     ///
     /// # Panics
-    /// When it does not start.
+    /// Panics if the machine does not start.
     pub(crate) fn boot(system: &System) -> Machine {
         static BOOTED: AtomicU32 = AtomicU32::new(0);
         let number = BOOTED.fetch_add(1, Ordering::Relaxed);
@@ -163,7 +163,7 @@ impl Machine {
     /// Runs a shell line on the machine and returns its output.
     ///
     /// # Panics
-    /// When it fails.
+    /// Panics if the line fails.
     pub(crate) fn run(&self, line: &str) -> String {
         let (done, said) = self.attempt(line);
         assert!(done, "{line}: {said}");

@@ -1,4 +1,4 @@
-//! The packaged units of the agent and the operator, with the sample configuration and TLS.
+//! Tests the packaged systemd units of the agent and the operator, with the sample configuration and TLS.
 
 use super::machine::{Machine, System};
 use super::{output, package};

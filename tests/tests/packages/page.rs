@@ -1,5 +1,4 @@
-//! Reads the commands of a page in docs/. A test takes them heading by heading, and fails if the page has a command that it does not
-//! expect.
+//! Reads the commands of a page in docs/. A test takes them heading by heading, and fails if the page has an unexpected command.
 
 use super::machine::Machine;
 use super::repository;
@@ -59,7 +58,7 @@ impl Page {
 }
 
 impl Block {
-    /// Returns the block with `example` replaced by the reader's own value.
+    /// Returns the block with `example` replaced by `own`, as a reader of the manual would fill in a real value.
     pub(crate) fn with(&self, example: &str, own: &str) -> Block {
         assert!(self.text.contains(example), "no {example:?} in {}", self.text);
         Block {

@@ -1,4 +1,4 @@
-//! A standby forwards its clients over TLS, and only cells may use that port.
+//! A standby forwards its clients over TLS to the serving cell's peer port. Only cells may use that port.
 
 use super::{SOON, certs};
 use redoubt_env::Env;
@@ -25,7 +25,7 @@ async fn clients_are_passed_on_over_tls_and_only_by_cells() {
     cluster.dev("stop", "proxy-1").await;
     cluster.dev("stop", "proxy-2").await;
 
-    // Nothing listens where the cells advertise, so the peer port is the only way from one to the other.
+    // Nothing listens at the addresses that the cells advertise, so a cell can reach the other cell only through its peer port.
     let (port, peer_port, closed) = (free_port(), free_port(), free_port());
     let mut proxies = Vec::new();
     for (n, host) in (1..).zip(hosts) {

@@ -1,5 +1,5 @@
-//! Compares the shape of every reply and event with a stock Sentinel's. The manual's table lists the differences, and this test
-//! holds that list.
+//! Compares the shape of every reply and event (its text without numbers and run ids) with that of a stock Sentinel. A table in the manual
+//! lists the differences, and this test checks that the table is exact.
 
 use super::SILENCE;
 use super::site::{HOSTS, STEPS, Site, Step};
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 const MANUAL: &str = include_str!("../../../docs/high-availability.md");
 
-/// Commands whose replies follow the events.
+/// Commands whose replies change as the test goes through its steps.
 const OF_STATE: &str = "SENTINEL masters;SENTINEL master mymaster;SENTINEL replicas mymaster;SENTINEL slaves mymaster;\
     SENTINEL sentinels mymaster;SENTINEL get-master-addr-by-name mymaster;SENTINEL ckquorum mymaster;INFO sentinel;ROLE";
 /// Commands that each get a new connection.
@@ -21,11 +21,11 @@ const SINGLE: &str = "PING;PING a;PING a b;ROLE x;GET a b;CONFIG GET x;INFO noth
     SENTINEL myid;SENTINEL master;SENTINEL master x;SENTINEL masters x;SENTINEL replicas x;SENTINEL sentinels x;SENTINEL ckquorum x;\
     SENTINEL get-master-addr-by-name x;SENTINEL pending-scripts;SENTINEL failover x;SENTINEL reset x;SENTINEL config get x;\
     SUBSCRIBE;SSUBSCRIBE a;UNSUBSCRIBE;PUNSUBSCRIBE x";
-/// Commands on one connection. Each is followed by as many replies as its number says.
+/// Commands that share one connection. The number before each command says how many replies it gets.
 const DIALOGUE: &str = "1 CLIENT SETNAME app;1 CLIENT GETNAME;3 SUBSCRIBE a b a;1 PSUBSCRIBE x*;1 PING;1 PING a;1 ROLE;1 CLIENT ID;\
     1 SENTINEL myid;1 GET a;1 UNSUBSCRIBE a;1 UNSUBSCRIBE;1 UNSUBSCRIBE;1 PUNSUBSCRIBE;1 PING";
 
-/// Both Sentinels must publish events that begin like these.
+/// Returns the prefixes of the events that both Sentinels must publish during `step`.
 fn events_of(step: Step) -> &'static [&'static str] {
     match step {
         Step::Start => &["+slave slave", "+sentinel sentinel"],
@@ -58,7 +58,7 @@ fn mask(text: &str) -> String {
     parts.collect()
 }
 
-/// A reply's types, counts and words. It keeps the number of subscriptions, and masks other numbers.
+/// Returns a reply's types, counts and words. Keeps the number of subscriptions, and replaces other numbers by `#`.
 fn shape(reply: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let is_down = reply.contains("s_down");
@@ -66,7 +66,7 @@ fn shape(reply: &str) -> Vec<String> {
         let field = lines.len().checked_sub(2).map(|name| &*lines[name]);
         let is_unknown = match field {
             Some("voted-leader") => true,
-            // A stock Sentinel shows the last answer of a dead replica, or nothing.
+            // For a dead replica, a stock Sentinel shows either the last value that the replica reported, or nothing.
             Some("runid" | "master-host" | "master-link-status") => is_down,
             _ => false,
         };
@@ -92,7 +92,8 @@ fn listed() -> BTreeSet<&'static str> {
         .collect()
 }
 
-/// The manual's term for a command. A term stands for the commands that begin with it, with two exceptions.
+/// Returns the term in the manual's table that covers `command`. A term covers all commands that begin with it, except for `AUTH password`
+/// and `INFO`.
 fn term_for(command: &str) -> Option<&'static str> {
     let words: Vec<_> = command.split(' ').collect();
     let is_it = |term: &&str| match *term {

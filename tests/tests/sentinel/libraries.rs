@@ -1,13 +1,13 @@
-//! The Sentinel clients of other languages go through all events, with reads from the replica.
+//! Runs the Sentinel clients of other languages through all test steps, with reads from the replica.
 //!
-//! A program in `tests/clients/` gets both Sentinels' addresses, and a CA file if it must use TLS. It keeps its clients for the whole
-//! test. It answers each line with `ok` once the line is true:
+//! A program in `tests/clients/` gets both Sentinels' addresses, and a CA file if it must use TLS. It keeps its clients for the whole test.
+//! The test sends it lines, and it answers each line with `ok` once it has done the following:
 //!
 //! | line | the program |
 //! |---|---|
-//! | `HOST` | increments a counter, which never goes back, and finds the master at this host if its library can tell |
+//! | `HOST` | increments a counter, which must never decrease, and finds the master at this host if its library reports the host |
 //! | `HOST replica` | also reads the new value from a replica |
-//! | `down` | finds that the master is down, if its library can tell |
+//! | `down` | finds that the master is down, if its library reports that |
 
 use super::SILENCE;
 use super::site::{HOSTS, STEPS, Site, Step};
@@ -32,7 +32,7 @@ async fn client_libraries_follow_the_master_and_the_replica() {
             Some(name) => (name, site.tls.sentinel, Some(site.authority.ca())),
             None => (program, site.plain.sentinel, None),
         };
-        // The Sentinel that is killed comes first.
+        // List first the Sentinel that the test will kill.
         let [second, first] = HOSTS.map(|host| format!("{host}:{port}"));
         let args: Vec<&str> = [&*first, &*second].into_iter().chain(ca.as_deref()).collect();
         ClientProgram::start(name, &args)

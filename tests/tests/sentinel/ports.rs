@@ -1,4 +1,4 @@
-//! The Sentinel ports without a journal that answers, and over TLS.
+//! Tests the Sentinel ports while the journal does not answer, and over TLS.
 
 use super::site::{HOSTS, Site, Step};
 use super::talk::Talk;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const REPLICAS: &str = "SENTINEL replicas mymaster";
 const IS_UP: &str = "flags\r\n$5\r\nslave\r\n";
 
-/// Asks 100 times for the lists. A Sentinel that waits for a frozen node needs at least 100 s.
+/// Sends 100 queries, and asserts that the replies come quickly. A Sentinel that waited for a frozen node would need at least 100 s.
 async fn answers_at_once(talk: &mut Talk, stale_reads: u16) {
     let began = Instant::now();
     for _ in 0..25 {
@@ -42,7 +42,7 @@ async fn frozen_journal_nodes_delay_no_answer() {
     let leader = (0..3).find(|node| Some(site.nodes.address(*node)) == leader.as_deref());
     site.nodes.program(leader.unwrap()).signal(Signal::STOP);
     answers_at_once(&mut talk, site.plain.stale_reads).await;
-    // Only a poll of the next leader can show that the former master has caught up.
+    // The Sentinel can learn that the former master has caught up only by polling the new leader.
     site.step(Step::Handover).await;
     talk.ask_until("INFO sentinel", &format!("status=ok,address={}", HOSTS[1]))
         .await;

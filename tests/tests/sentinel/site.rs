@@ -10,7 +10,7 @@ use super::SILENCE;
 /// The first cell's Sentinel survives every event.
 pub(super) const HOSTS: [&str; 2] = ["127.0.0.2", "127.0.0.3"];
 
-/// Starts a stock server or Sentinel in `dir`. It ends with its handle.
+/// Starts a stock server or Sentinel in `dir`. Dropping the returned handle kills the process.
 pub(super) fn redis_server(dir: &Path, args: &str) -> Child {
     let mut command = Command::new(REDIS_SERVER);
     command
@@ -43,12 +43,12 @@ impl Ports {
 pub(super) enum Step {
     /// The second cell joins the first, which serves.
     Start,
-    /// The second cell takes over in order.
+    /// The first cell hands over to the second cell.
     Handover,
     /// The second cell dies with its Sentinel, and the first takes over.
     KilledCell,
     ReturningCell,
-    /// Both Sentinels survive.
+    /// Both servers die, and both Sentinels survive.
     AllServersDead,
     /// Only the first cell's server returns.
     ReturningMaster,
@@ -73,12 +73,12 @@ pub(super) struct Site {
     inner: [(u16, u16); 2],
     servers: [Option<Child>; 2],
     programs: [Vec<Program>; 2],
-    // Dropped last: the programs of a failed test print their logs from its directory.
+    // This field must be dropped last, because the programs of a failed test print their logs from its directory.
     pub(super) nodes: NodeSet,
 }
 
 impl Site {
-    /// Starts the journal and the first cell. `flags` makes more flags for the proxies.
+    /// Starts the journal and the first cell. The function `flags` returns extra flags for the proxies.
     pub(super) async fn start(flags: impl FnOnce(&Authority) -> String) -> Site {
         let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
         let authority = Authority::new(nodes.dir(), "clients");

@@ -25,7 +25,7 @@ impl Stock {
             sentinels: [None, None],
             dir: tempfile::tempdir().unwrap(),
         };
-        // The second Sentinel only votes, so no election is split.
+        // The second Sentinel only votes and never starts a failover, so no election ends in a split vote.
         for (port, down_after) in stock.sentinel_ports.into_iter().zip([3_000, 600_000]) {
             let config = format!(
                 "port {port}\nbind {HOST}\nsentinel monitor mymaster {HOST} {} 1\n\
@@ -58,7 +58,7 @@ impl Stock {
     async fn start_sentinel(&mut self, cell: usize) {
         let port = self.sentinel_ports[cell];
         self.sentinels[cell] = Some(redis_server(self.dir.path(), &format!("{port}.conf --sentinel")));
-        // By default a Sentinel looks for replicas every 10 s, and rests for 30 s after the machine has stalled.
+        // By default a Sentinel looks for replicas every 10 s, and pauses for 30 s (its TILT mode) after the machine has stalled.
         let faster = "SENTINEL DEBUG info-period 300 publish-period 300 tilt-period 300";
         assert_eq!(Talk::connect(HOST, port).await.ask(faster).await, "+OK\r\n");
     }

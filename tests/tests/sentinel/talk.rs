@@ -27,7 +27,7 @@ impl Talk {
         }
     }
 
-    /// The next frame and its bytes. `None` if the connection has ended.
+    /// Returns the next frame and its bytes, or `None` if the connection has ended.
     pub(super) async fn read(&mut self) -> Option<(Value, String)> {
         loop {
             if let Some((value, end)) = parse_frame(&self.input).unwrap() {
@@ -47,7 +47,7 @@ impl Talk {
         self.read().await
     }
 
-    /// The bytes of a command's first reply.
+    /// Sends a command, and returns the bytes of its first reply.
     pub(super) async fn ask(&mut self, line: &str) -> String {
         self.try_ask(line).await.expect("a reply").1
     }
@@ -66,7 +66,7 @@ impl Talk {
         .await
     }
 
-    /// The next `pmessage`, as `channel message`.
+    /// Returns the next `pmessage`, formatted as `channel message`.
     pub(super) async fn event(&mut self) -> String {
         let (frame, _) = self.read().await.expect("an event");
         let words = frame.as_array().unwrap()[2..].iter();

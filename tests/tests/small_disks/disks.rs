@@ -61,7 +61,7 @@ pub(super) fn data(cluster: &DevCluster, node: &str) -> PathBuf {
     cluster.dir.join(node).join("data")
 }
 
-/// Moves a node to its own disk of `mib` MiB. Its reserve is not copied, as with any copy.
+/// Moves a node to its own disk of `mib` MiB. The node's spare files are not copied, as in any other copy of a data directory.
 pub(super) async fn give_disk(cluster: &DevCluster, node: &str, mib: u32) {
     cluster.dev("stop", node).await;
     let (data, old) = (data(cluster, node), cluster.dir.join(format!("{node}.old")));

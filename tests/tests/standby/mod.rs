@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// Starts a journal and a replay without a serving proxy. It has no replicas, whatever the options say.
+/// Starts a journal and a replay without a serving proxy. The cluster has no replicas, even if `options` asks for some.
 pub async fn unserved(options: Options) -> DevCluster {
     let options = Options {
         replicas: 0,
@@ -86,7 +86,7 @@ impl Standby {
     /// Waits until the proxy has logged `words`.
     ///
     /// # Panics
-    /// When it logs `not`, or does not log `words` in time.
+    /// Panics if the proxy logs `not`, or does not log `words` in time.
     pub async fn says(&self, words: &str, not: &str) {
         eventually(words, SOON, || {
             let log = self.log();
@@ -118,7 +118,7 @@ impl Standby {
 /// How an [`Interposed`] handles its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Forwards them to the program on this port.
+    /// Forwards each connection to the program on this port.
     Through(u16),
     /// Answers a replica with a full sync that can't be loaded.
     BadSync { replid: String, offset: String },

@@ -1,6 +1,6 @@
 //! Runs three nodes and two cells, each with its own version.
 //!
-//! Both versions get the same command lines, so these use only flags that the earlier one knows.
+//! Both versions get the same command lines, so the command lines use only flags that the earlier version knows.
 
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -53,7 +53,7 @@ pub(super) struct Cluster {
     cells: [Option<Cell>; 2],
     endpoints: [String; 3],
     proxy_ports: [u16; 2],
-    // Dropped last: the programs of a failed test print their logs from it.
+    // This field must be dropped last, because the programs of a failed test print their logs from this directory.
     dir: tempfile::TempDir,
 }
 
@@ -166,7 +166,8 @@ impl Cluster {
 
     pub(super) async fn compact(&self, cli: &Version) {
         self.run(cli, &["compact", "--timeout", "2m"]).await;
-        // A replay that is stopped before it has reported its success keeps the turn, and the next compaction fails.
+        // Wait until the replay has reported its success. If it were stopped earlier, the compaction would stay assigned to it, and the
+        // next compaction would fail.
         eventually("the compaction's end", SOON, || async {
             let status = self.try_run(cli, &["status", "--output", "json"]).await?;
             match status.contains(r#""folding""#) {

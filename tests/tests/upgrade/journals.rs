@@ -11,7 +11,7 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     let (earlier, today) = versions();
     let mut cluster = Cluster::start(&earlier).await;
     let load = Load::start(&cluster, "default");
-    // This client does not ask the last node, so the leader must find out its version.
+    // This client does not contact the last node, so the leader itself must find out that node's version.
     let catalog = cluster.client_of(0..2, "default");
     let create = async |name| {
         catalog
@@ -23,7 +23,8 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
         cluster.healthy(&earlier).await;
         cluster.stop_node(node).await;
         if node == 2 && !earlier.has_named_journals().await {
-            // The last earlier node returns as a follower. It could not read a catalog in its log.
+            // The last node returns as a follower with the earlier version. That version could not read a catalog entry in its log, so the
+            // leader must refuse to create a journal.
             load.progress().await;
             cluster.start_node(node, &earlier);
             cluster.healthy(&earlier).await;
@@ -49,7 +50,7 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     cluster.compact(&earlier).await;
     cluster.hand_over(&earlier).await;
 
-    // The named journals have a majority without node 1 only if the earlier command has replaced node 0 in them too.
+    // The earlier command line must replace node 0 in the named journals too. Otherwise they have no majority when node 1 stops.
     cluster.wipe_and_replace(0, &today, &earlier).await;
     cluster.stop_node(1).await;
     assert!(contains(&served(&shop).await, b"only in shop"));

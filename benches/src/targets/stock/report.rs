@@ -50,11 +50,11 @@ pub(crate) fn table(kinds: &[Kind], measured: &[Measured]) -> String {
     table.to_string()
 }
 
-/// Returns a table of the figures that Redoubt has goals for. A cell is empty if its reference system was not measured.
+/// Returns a table of the figures that Redoubt has goals for. A table cell is empty if its reference system was not measured.
 ///
-/// - Throughput, relative to twemproxy and to WAIT.
+/// - Throughput, relative to twemproxy and to Redis with `WAIT`.
 /// - The master's CPU time per operation, relative to a stock server.
-/// - The latency of clean reads, beyond twemproxy's.
+/// - How much higher the latency of clean reads is than with twemproxy. A clean read touches no key with an uncommitted write.
 pub(crate) fn targets(measured: &[Measured]) -> String {
     let mut table = markdown([
         "load",

@@ -250,7 +250,7 @@ fn everything_ends_in_order_and_each_only_after_the_one_before_is_gone() {
     let actions = world.happens(Event::End);
     assert_eq!(actions[0], Action::Unpublish);
     assert_eq!(world.terminated(&actions), ["master-1"]);
-    // The master is gone: the replicas first get its last bytes.
+    // After the master has exited, the replicas must receive its last writes before they stop.
     let actions = world.dies("master-1");
     assert!(actions.contains(&Action::WatchReplicas));
     assert_eq!(world.terminated(&actions), [""; 0]);

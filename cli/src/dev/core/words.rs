@@ -1,4 +1,4 @@
-//! The events and actions that the supervisor's core and shell exchange.
+//! The events that the supervisor passes to its pure core, and the actions that the core returns.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub(crate) enum Restart {
     After(Duration),
 }
 
-/// Identifies a client that waits for an answer on the control socket.
+/// Identifies a client that waits for a response on the control socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ticket(pub(crate) u64);
 
@@ -50,7 +50,7 @@ pub(crate) enum Event {
     Tick,
 }
 
-/// An output of the core. The shell performs the actions in order.
+/// An output of the core. The supervisor performs the actions in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Start a process.

@@ -139,7 +139,7 @@ fn a_leader_that_does_not_answer_is_none() {
 fn a_session_serves_only_once_its_replid_is_recorded_or_it_has_written() {
     let mut d = description(90, true);
     assert_eq!(session_state(&d.writer, &d), "serving");
-    // A second epoch that has named its server, and nothing more.
+    // A second epoch begins. It has no session at first, and then a session that has written nothing.
     let second = Epoch::FIRST.next();
     d.writer.epoch = Some(second);
     assert_eq!(session_state(&d.writer, &d), "none");

@@ -4,7 +4,7 @@ use std::sync::mpsc;
 const NAME: &str = "node.example:7101";
 type Answers = mpsc::Sender<io::Result<Vec<SocketAddr>>>;
 
-/// Each look-up blocks until the test sends its answer.
+/// Returns a name cache whose look-ups block until the test sends their result.
 fn names() -> (Names, Answers) {
     let (answers, received) = mpsc::channel();
     let received = Mutex::new(received);
@@ -16,7 +16,7 @@ fn host(number: u8) -> Vec<SocketAddr> {
     vec![SocketAddr::from(([127, 0, 0, number], 7101))]
 }
 
-/// Lets one whole look-up end with `answer`.
+/// Runs one whole look-up, which ends with `answer`.
 async fn look_up(names: &Names, answers: &Answers, answer: io::Result<Vec<SocketAddr>>) {
     let entry = names.entry(NAME);
     entry.send_modify(|name| name.answered = None);

@@ -16,7 +16,7 @@ use tokio_rustls::rustls::{
     ServerConfig, SignatureScheme,
 };
 
-/// One version of the files, ready for use.
+/// The settings that were built from one version of the files.
 pub(super) struct Loaded<C> {
     pub(super) config: Arc<C>,
     pub(super) expiries: Vec<Expiry>,
@@ -33,8 +33,8 @@ enum Trust {
 impl<C> Loaded<C> {
     /// Checks the peer of an established connection.
     ///
-    /// A client's certificate must be valid now. A server's must have been valid at the handshake: a server renews its certificate
-    /// without a word to its clients, and the old certificate's expiry must not cut the proxy from its server.
+    /// A client's certificate must be valid now. A server's certificate need only have been valid at the handshake. A server renews its
+    /// certificate without notifying its clients, and the old certificate's expiry must not disconnect the proxy from its server.
     pub(super) fn check(&self, peer: &Peer) -> Result<(), Error> {
         let (leaf, rest) = peer.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         match (&self.trust, &peer.server_name) {
@@ -150,7 +150,8 @@ impl ClientCertVerifier for ClientVerifier {
         Ok(verified)
     }
 
-    /// Also invites P-521 certificates, to refuse them by name. Otherwise such a client would send no certificate.
+    /// Also offers P-521, so that a client sends its P-521 certificate and the refusal can name the cause. Otherwise such a client would
+    /// send no certificate.
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         let mut schemes = self.chains.supported_verify_schemes();
         schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);

@@ -12,7 +12,7 @@ const VERSION_1: &str = "the certificate is X.509 version 1, and only version 3 
      `openssl x509 -req -in REQUEST -CA CA -CAkey CA_KEY -extfile <(echo subjectAltName=DNS:HOST)`";
 const NEW_KEY: &str = "`openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256`";
 
-/// Says why the library can't use a certificate that OpenSSL accepts.
+/// Returns the reason why the TLS library can't use this certificate although OpenSSL accepts it, if there is such a reason.
 pub(super) fn unsupported(der: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(der)?;
     if certificate.version() == X509Version::V1 {

@@ -81,7 +81,7 @@ impl PemFile {
         PrivateKeyDer::from_pem_slice(&self.text).map_err(|error| self.malformed(&error))
     }
 
-    /// Returns at least one certificate.
+    /// Returns the file's certificates. Fails if there are none.
     pub(super) fn certificates(&self) -> io::Result<Vec<CertificateDer<'static>>> {
         let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.text).collect();
         match all.map_err(|error| self.malformed(&error))? {
@@ -137,7 +137,8 @@ impl PemFile {
         in_file(&self.path, error)
     }
 
-    /// The library quotes a bad line, which is the whole key if the file has lost its line breaks.
+    /// Describes a parse error. The library's own text would quote the bad line, which is the whole key if the file has lost its line
+    /// breaks.
     fn malformed(&self, error: &Error) -> io::Error {
         match error {
             Error::MissingSectionEnd { .. } => self.error("missing section end marker"),
@@ -152,7 +153,7 @@ impl PemFile {
 pub(super) struct Revoked(BTreeSet<(Vec<u8>, Vec<u8>)>);
 
 impl Revoked {
-    /// While any certificate is revoked, a certificate that can't be parsed counts as revoked too.
+    /// Whether the certificate is revoked. If the set is not empty, a certificate that can't be parsed counts as revoked too.
     pub(super) fn contains(&self, der: &CertificateDer<'_>) -> bool {
         let is_listed = |certificate: X509Certificate<'_>| {
             let issuer = certificate.issuer().as_raw().to_vec();
@@ -166,7 +167,7 @@ pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'
     Some(X509Certificate::from_der(der).ok()?.1)
 }
 
-/// In seconds since 1970.
+/// Returns the certificate's expiry, in seconds since 1970.
 pub(super) fn valid_until(certificate: &X509Certificate<'_>) -> u64 {
     certificate
         .validity()

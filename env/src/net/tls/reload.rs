@@ -1,7 +1,7 @@
-//! Follows the changes of a TLS server's or client's files, and closes the connections that are no longer trusted.
+//! Reloads a TLS server's or client's files when they change, and closes the connections that are no longer trusted.
 //!
-//! The files take effect together or not at all, so a half-written certificate changes nothing. Only a revocation does not wait for
-//! the other files.
+//! The files take effect together or not at all, so a half-written certificate changes nothing. Revocations are the exception: they take
+//! effect even if the other files are invalid.
 
 use super::config::Loaded;
 use super::explain::describe;
@@ -18,8 +18,8 @@ use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::{CommonState, HandshakeKind};
 
 const READ_EVERY: Duration = Duration::from_secs(2);
-/// A change counts once the files have stayed the same for this long. A CA file that is half copied can be valid, and would close
-/// the connections of the CAs in its other half.
+/// A change is loaded once the files have stayed the same for this long. A half-copied CA file can be valid. Loading it would close the
+/// connections that depend on the CAs in the missing half.
 const SETTLE: Duration = Duration::from_millis(250);
 
 type Build<C> = fn(&Contents) -> io::Result<Loaded<C>>;
@@ -30,14 +30,16 @@ pub(super) struct Credentials<C> {
     identity: Option<Identity>,
     ca: Option<PathBuf>,
     build: Build<C>,
-    /// The source of `loaded`. A reload holds this lock while it waits for the disk, so a handshake never takes it.
+    /// The file contents from which `loaded` was built. A reload holds this lock while it waits for the disk, so handshakes must not take
+    /// it.
     contents: Mutex<Contents>,
     loaded: Mutex<Arc<Loaded<C>>>,
     peers: Mutex<Vec<Weak<Peer>>>,
 }
 
 impl<C: Send + Sync + 'static> Credentials<C> {
-    /// Loads the files. A thread then reads them again until the result is dropped. A task would not do, because a disk can hang.
+    /// Loads the files. A thread then rereads them until the returned value is dropped. It is a thread and not a task, because a disk can
+    /// hang.
     pub(super) fn follow(
         files: Arc<dyn Files>,
         identity: Option<Identity>,

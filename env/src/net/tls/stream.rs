@@ -78,8 +78,8 @@ impl Peer {
     }
 }
 
-/// Reports a write as done only once the operating system has all of it, as a plain socket does. After a pending write, the caller
-/// must pass the same bytes again. It may add more behind them.
+/// A TLS stream that reports a write as done only once the operating system has all its bytes, as a plain socket does. After a write
+/// returns `Pending`, the caller must pass the same bytes again. It may add more bytes after them.
 pub(super) struct Stream<S> {
     inner: S,
     /// `None` for a client without a certificate.
@@ -111,7 +111,7 @@ impl<S: Unpin> Stream<S> {
         let polled = poll(Pin::new(&mut self.inner), cx).map_err(explain);
         if polled.is_pending() {
             peer.waiting[direction as usize].register(cx.waker());
-            // A close between the first check and the registration has woken nobody.
+            // Check again, because a close between the first check and the registration would not wake this task.
             peer.check_open()?;
         }
         polled

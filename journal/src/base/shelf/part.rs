@@ -17,7 +17,7 @@ pub(crate) struct Part {
     pub(super) base: Base,
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
-    /// The checksum of each whole chunk that was written. `checksum` covers all of them together.
+    /// The checksum of each whole chunk that was written. The field `checksum` covers all these chunks together.
     pub(super) sums: Vec<u32>,
     pub(super) checksum: BaseChecksum,
     /// The bytes after those chunks, which don't fill a chunk yet.

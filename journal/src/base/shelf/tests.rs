@@ -1,4 +1,4 @@
-//! Tests the shelf's guarantees on the simulated disk.
+//! Tests the guarantees of the base directory on the simulated disk.
 
 use super::*;
 use redoubt_env::sim_files::{Fault, SimFiles};
@@ -291,7 +291,7 @@ fn h19_a_base_is_held_whole_or_not_at_all_whatever_call_fails() {
             files.fail_nth_of_all(nth, fault);
             let result = live(&files);
             let failed = files.failed_calls();
-            // A failed hint has no consequence. Every other failure is reported.
+            // The failure of a call that is only a hint to the kernel has no consequence. Every other failure is reported.
             if cut {
                 files.power_cut(nth);
             }

@@ -1,4 +1,4 @@
-//! Records each member's address, and when a leader was last heard.
+//! Records each member's address, and when a leader last reached this node.
 
 use crate::raft::types::{Membership, Peer};
 use redoubt_types::BootTime;
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a node hears no leader before it asks the others for their addresses. An election takes less.
+/// After this long without contact from a leader, a node asks the others for their addresses. An election takes less time.
 pub(super) const LOST_AFTER: Duration = Duration::from_secs(5);
 /// The maximum number of removed members' names that are kept. They let a repeated removal report success.
 const GONE_MAX: usize = 64;
@@ -21,12 +21,12 @@ impl Addresses {
     }
 }
 
-/// The address book. It is pure.
+/// The table of the members' addresses. It is pure.
 #[derive(Debug, Default)]
 pub(in crate::raft) struct Book {
     /// The members according to the membership.
     members: BTreeMap<u64, Peer>,
-    /// The address at which a member was met, if it differs from the membership's.
+    /// The address at which a member was last found, if it differs from the address in the membership.
     met: BTreeMap<u64, String>,
     /// The names of former members.
     gone: VecDeque<String>,
@@ -35,7 +35,7 @@ pub(in crate::raft) struct Book {
 }
 
 impl Book {
-    /// Adopts a new membership. An address that changed in it replaces the address at which the member was met.
+    /// Adopts a new membership. If the membership changes a member's address, that address replaces the discovered one.
     pub(in crate::raft) fn follow(&mut self, membership: &Membership) {
         let members: BTreeMap<u64, Peer> = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
         if members == self.members {
@@ -55,7 +55,7 @@ impl Book {
                 }
             }
         }
-        // A node may be met before the membership lists it.
+        // A node's address may be discovered before the membership lists the node.
         self.met
             .retain(|id, at| self.members.get(id).is_none_or(|peer| peer.address != *at));
     }
@@ -80,7 +80,7 @@ impl Book {
         self.led.is_some_and(|(at, _)| now.since(at) < LOST_AFTER)
     }
 
-    /// Records that a member was met at `address`.
+    /// Records that a member was found at `address`.
     pub(in crate::raft) fn meet(&mut self, id: u64, address: &str) {
         if self.members.get(&id).is_some_and(|peer| peer.address == address) {
             self.met.remove(&id);

@@ -354,7 +354,7 @@ proptest! {
     }
 }
 
-/// A world with a few checkpoints.
+/// Returns a node with a few checkpoints.
 fn long() -> World {
     let mut world = World::new();
     for _ in 0..50 {
@@ -413,7 +413,7 @@ fn h08_a_checkpoint_of_another_log_is_not_believed() {
     for n in 1..50 {
         other.step(Step::Groups(n));
     }
-    // The same cluster and log indexes, but another leader's entries.
+    // This log has the same cluster and indexes as `other`, but its entries come from another leader.
     let world = long();
     for (key, value) in other.metadata.all() {
         world.metadata.put(&key, &value).unwrap();

@@ -2,7 +2,7 @@ use super::*;
 use proptest::prelude::*;
 use tokio::io::duplex;
 
-/// Any bytes are a protobuf message.
+/// The tests use plain bytes as their protobuf message.
 type Blob = Bytes;
 
 fn runtime() -> tokio::runtime::Runtime {

@@ -7,9 +7,10 @@
 //! - A leader may write, take the next step of any requested change, or send one more entry to one follower.
 //! - A deposed leader may continue until it learns of the new term.
 //!
-//! A crash is a leader that takes no further step. An interrupted and repeated command is a step that comes later, or from another leader.
+//! The model represents a crash as a leader that takes no further step. It represents a repeated command as a step that comes later, or
+//! from another leader.
 //!
-//! With a rule deliberately broken, the search must find a lost entry. That shows that it covers the right cases.
+//! When a rule is deliberately broken, the search must find a lost entry. This shows that the search covers the right cases.
 
 use super::plan::{Change, Roll, Step, next_step};
 use crate::raft::types::{Peer, carried};
@@ -97,7 +98,7 @@ struct Rules {
     voters: Nodes,
     changes: Vec<Change>,
     terms: u8,
-    /// The length of a log at which members no longer change. Two opposed changes would undo each other for ever.
+    /// Members no longer change once a log has this length. Otherwise two opposite changes would undo each other for ever.
     entries: usize,
     /// Old and new voters both count between the two halves of a change.
     joint: bool,
@@ -184,7 +185,7 @@ impl World {
         }
     }
 
-    /// Returns all successor states, or an error that describes the entry that one of them loses.
+    /// Returns all successor states. If a successor loses a committed entry, returns an error that describes the entry.
     fn next(&self, rules: &Rules) -> Result<Vec<World>, String> {
         let mut next = Vec::new();
         for id in 0..self.nodes.len() {

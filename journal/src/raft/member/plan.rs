@@ -1,10 +1,11 @@
 //! Decides the next step of a membership change. This module is pure.
 //!
 //! Each step is derived from the current membership. So it does not matter which caller asks, which node leads, or whether the last
-//! response was lost. A repeated request continues where the change was interrupted, and a finished change reports `Done`. For example,
-//! `add journal-4`, interrupted twice:
+//! response was lost. A repeated request continues where the change was interrupted, and a finished change reports `Done`. A change of the
+//! voters has two halves: one log entry lists the old and the new voters, and a second lists only the new. For example, `add journal-4`,
+//! interrupted twice:
 //!
-//! | members | next step |
+//! | voters (learners) | next step |
 //! |---|---|
 //! | 1 2 3 | `Learn`: 4 receives the journal, and does not vote |
 //! | 1 2 3 (4) | `Vote`: once 4 has caught up and holds the base |
@@ -214,7 +215,7 @@ fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
     if unwanted().next().is_none() {
         return Ok(Step::Done);
     }
-    // Remove them all at once. After a single removal, dead voters might still prevent a majority.
+    // Remove all unwanted voters at once. After a single removal, the remaining dead voters might still prevent a majority.
     voters.retain(|id| wanted.iter().any(|m| m.node.get() == *id));
     Ok(Step::Vote { voters, new: None })
 }

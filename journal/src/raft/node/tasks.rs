@@ -54,7 +54,7 @@ impl Node {
                 (held.config().storage.scrub_bytes_per_second / BASE_CHUNK_BYTES as u64).max(1);
             let pause = Duration::from_secs(1) / u32::try_from(chunks_per_second).unwrap_or(u32::MAX);
             drop(held);
-            // Sleep between half and all of the interval, at random, so that a node's journals do not all read at once.
+            // Sleep for a random time between half the interval and the whole interval, so that a node's journals do not all read at once.
             env.sleep(every - every / 2048 * (env.random_nonzero() % 1024) as u32)
                 .await;
             let bases = node.upgrade().map(|node| node.bases().held().borrow().clone());
@@ -106,8 +106,8 @@ impl Node {
             )),
             _ => self.fetcher.mend_bases().await,
         };
-        // Trim even after a failure. An obsolete base may be the one that can't be repaired, or may take the space that the journal's base
-        // needs.
+        // Trim even after a failure. The base that can't be repaired may be obsolete, or an obsolete base may take the space that the
+        // journal's base needs.
         self.trimmer.trim_what_bases_cover().await?;
         mended
     }

@@ -1,13 +1,14 @@
-//! Decides when a copy that hears no leader stands for election. This module is pure.
+//! Decides when a copy of a journal stands for election after it has lost contact with the leader. This module is pure.
 //!
-//! A failed node leaves many journals without a leader at once, and every vote costs two syncs. Repeating all those elections at a fixed
-//! interval could keep a busy disk too slow for any of them. So the first attempt goes by rank, and later ones spread out at random.
+//! A failed node leaves many journals without a leader at once, and every vote costs two syncs. If all those elections repeated at a fixed
+//! interval, they could keep the disk so busy that none finishes. So the followers make their first attempts in a fixed order (their
+//! *rank*), and later attempts spread out at random.
 
 use redoubt_types::BootTime;
 use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
 use std::time::Duration;
 
-/// The silence after which the preferred follower stands for election. By then the others grant pre-votes.
+/// The preferred follower stands for election after this long without a leader. By then the other followers grant pre-votes.
 pub(super) const PATIENCE: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
 /// How much longer each further follower waits. It exceeds the heartbeat interval, so two followers rarely split the vote.
 const RANK_STEP: Duration = Duration::from_millis(400);

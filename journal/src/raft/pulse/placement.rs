@@ -8,9 +8,10 @@ use redoubt_types::limits::ELECTION_TIMEOUT_MAX;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a follower must be up to date before it is asked to lead.
+/// The probation: how long a follower must be up to date before it is asked to lead.
 const PROBATION: Duration = Duration::from_secs(5);
-/// The probation after its disk was slow or full, or after it was asked before. It keeps the leadership from flapping between two nodes.
+/// The probation of a follower whose disk was slow or full, or that was already asked to lead. It keeps the leadership from moving back and
+/// forth between two nodes.
 const LONG_PROBATION: Duration = Duration::from_secs(30);
 
 /// Returns the voters in the order in which they should lead the journal `number`. Second choices rotate too, so the remaining nodes share
@@ -43,7 +44,7 @@ impl Follower {
 }
 
 impl Probation {
-    /// Records a follower's response to a group heartbeat.
+    /// Records a follower's response to the heartbeat that all named journals share.
     pub(super) fn note(&mut self, id: u64, is_level: bool, condition: Condition, now: BootTime) {
         let follower = self.0.entry(id).or_insert(Follower {
             heard_at: now,

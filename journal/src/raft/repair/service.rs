@@ -51,7 +51,7 @@ impl RepairService {
     }
 }
 
-/// Returns the status of an unreachable node, for all other requests.
+/// Refuses a request with the status of an unreachable node. During a repair, only `FetchEntries` and `Meet` are served.
 fn not_now<T>() -> Result<Response<T>, Status> {
     Err(Status::unavailable("this node is repairing its log"))
 }

@@ -119,7 +119,7 @@ fn h07_only_a_committed_record_of_a_later_term_tells_that_what_is_missing_was_re
     let took = wanted.take(answer((1, 3), vec![record(2, 4)], 5), NONE);
     assert_eq!(took, Ok(Taken::All));
     assert_eq!((wanted.records.len(), wanted.gap.end_wanted(|| 0)), (0, 4));
-    // The same case, detected at the record before the gap.
+    // The same truncation is also detected when the record before the gap differs.
     let terms = [1; 10];
     for (committed_end, taken) in [(3, false), (4, true)] {
         let mut wanted = Wanted::new(gap, 0);

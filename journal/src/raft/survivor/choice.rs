@@ -1,11 +1,12 @@
-//! Picks the directory that lost least. This module is pure.
+//! Picks the surviving data directory that has lost the fewest writes. This module is pure.
 
 use super::Survivor;
 
-/// The terms of one cluster are never this far apart. Those of a recovered cluster always are, by [`super::TERMS_APART`].
+/// Two terms of one cluster never differ by this much. A recovery always raises the term by more ([`super::TERMS_APART`]).
 const ELECTIONS_MAX: u64 = 1 << 20;
 
-/// Returns the index of the survivor that has every acknowledged write that any of them has. The first one wins a tie.
+/// Returns the index of the survivor whose log goes furthest. It has every acknowledged write that any survivor has. The first survivor
+/// wins a tie.
 ///
 /// # Errors
 /// When the list is empty, or the logs are of different clusters and so can't be compared.

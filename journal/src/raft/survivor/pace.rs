@@ -1,4 +1,5 @@
-//! Measures how fast a journal grew at its end. That is the only basis for estimating how much was lost after it. This module is pure.
+//! Measures how fast a journal grew at the end of a surviving log. That rate is the only basis for estimating how many later writes were
+//! lost. This module is pure.
 
 use crate::append::Position;
 use redoubt_types::WallTime;
@@ -36,7 +37,7 @@ impl Recent {
         }
     }
 
-    /// Returns the pace up to `end`.
+    /// Returns the write rate up to `end`.
     pub(super) fn pace(&self, end: Position) -> Pace {
         let (Some((first, from)), Some((last, _))) = (self.0.front(), self.0.back()) else {
             return Pace::default();

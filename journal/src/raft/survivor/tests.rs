@@ -13,7 +13,7 @@ const DIR: &str = "/node";
 const OLD: ClusterId = ClusterId::new([1; 16]);
 const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n";
 const TERM: u64 = 3;
-/// The number of appends after the membership, the genesis and the claim.
+/// The number of appends after the first three entries: the membership, `Genesis` and `Acquire`.
 const APPENDS: u64 = 40;
 const END: LogEnd = LogEnd {
     term: TERM,

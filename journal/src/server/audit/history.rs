@@ -1,4 +1,4 @@
-//! Decides which admin actions a node keeps. Pure.
+//! Decides which admin actions a node keeps in memory. It uses no clock and does no I/O.
 
 use redoubt_env::net::host_of;
 use redoubt_types::{BootTime, WallTime};
@@ -6,9 +6,10 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-/// How many changes are kept, and how many reads.
+/// The maximum number of entries in each of the two lists: changes and reads.
 const ENTRIES_MAX: usize = 1000;
-/// An equal request within this time is a repetition. Clients poll a change of members, retry a refused handover and resume a read.
+/// An equal request within this time is a repetition. Clients repeat requests to poll a change of members, to retry a refused handover, and
+/// to resume a read.
 const REPETITION_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +20,7 @@ pub(super) enum Kind {
     Read,
 }
 
-/// The node's answer to a request.
+/// The node's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Outcome {
     Done,
@@ -42,7 +43,7 @@ impl fmt::Display for Outcome {
 
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// [`History::add`] assigns it.
+    /// The entry's sequence number, which [`History::add`] assigns.
     pub(super) number: u64,
     pub(super) at: WallTime,
     pub(super) since_boot: BootTime,
@@ -61,7 +62,7 @@ impl Entry {
     }
 }
 
-/// The last entries, oldest first. Reads have a list of their own, so that no reader can push a change out.
+/// The latest entries, oldest first. Reads have their own list, so that many reads can't evict a change.
 #[derive(Default)]
 pub(super) struct History {
     changes: VecDeque<Entry>,
@@ -70,7 +71,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Adds `entry` unless it repeats a request that is not done. Returns whether it was added.
+    /// Adds `entry` unless it repeats an unfinished request with the same outcome. Returns whether it was added.
     pub(super) fn add(&mut self, entry: &Entry) -> bool {
         let list = match entry.kind {
             Kind::Read => &mut self.reads,

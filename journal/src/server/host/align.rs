@@ -1,7 +1,8 @@
-//! The leader of `default` applies a change of its voters to the named journals, one at a time.
+//! Applies a change of the voters of `default` to the named journals, one journal at a time. It runs on the leader of `default`.
 //!
-//! Nothing is stored. Each step follows from the latest survey, so the next leader continues where this one stopped. Each journal's own
-//! leader takes the steps, under the rules of `raft/member.rs`. A request from an outdated survey therefore costs time and never data.
+//! Nothing is stored. Each step follows from the latest survey (a poll of all voters' copies), so a new leader continues where the old one
+//! stopped. Each journal's own leader takes the steps, under the rules of `raft/member.rs`. A request from an outdated survey can therefore
+//! cost time, but never data.
 
 use super::Host;
 use super::survey::{Alignment, Plan};
@@ -17,12 +18,12 @@ use tonic::Status;
 const STEP_EVERY: Duration = Duration::from_millis(25);
 /// The deadline of a step. The journal's leader asks its members, and some of them may be dead.
 const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
-/// How long a journal may show no progress before the next one has its turn.
+/// How long a journal may show no progress before this task moves on to the next journal.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
-/// The longest turn.
+/// The longest time that this task spends on one journal before it moves on.
 const TURN_MAX: Duration = Duration::from_secs(60);
 
-/// Gives each unfinished journal a turn after every survey.
+/// After every survey, works on each journal whose voters still differ from those of `default`.
 pub(in crate::server) async fn run(host: &Host) -> Infallible {
     let mut surveys = host.surveys.latest.subscribe();
     loop {

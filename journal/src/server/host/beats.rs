@@ -1,4 +1,4 @@
-//! Runs one timer for all named journals, and sends one group heartbeat to each other node. `raft/pulse.rs` has the rules.
+//! Runs one timer for all named journals, and sends each other node one heartbeat for all their Raft groups. `raft/pulse.rs` has the rules.
 
 use super::Host;
 use futures_util::stream::{self, StreamExt};
@@ -14,7 +14,7 @@ use tracing::Instrument;
 /// The maximum number of elections that a node starts at once. Their votes must all reach the disks before they time out.
 const ELECTIONS_PER_BEAT: usize = 20;
 
-/// Sends the group heartbeats, and moves leaders to their preferred nodes one at a time.
+/// Sends the heartbeats of all Raft groups, and moves leaders to their preferred nodes one at a time.
 pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
     let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
     let mut handover: Option<Task<()>> = None;
@@ -26,7 +26,8 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
         // After a pause of this process, read the heartbeats that arrived meanwhile before starting any election.
         let mut elections_left = if was_paused { 0 } else { ELECTIONS_PER_BEAT };
         let mut slots = host.named();
-        // Rotate, so that journals that can't elect a leader don't always use up the elections of later ones.
+        // Rotate the order. Otherwise journals that can't elect a leader would always use up the limit of elections before the later
+        // journals.
         first = (first + ELECTIONS_PER_BEAT) % slots.len().max(1);
         slots.rotate_left(first);
         for slot in slots {
@@ -47,12 +48,12 @@ pub(in crate::server) async fn run(host: &Arc<Host>) -> Infallible {
         }
         let before = host.env.now();
         host.env.sleep(HEARTBEAT_INTERVAL).await;
-        // Never skip twice in a row: a node that is always late must still start elections.
+        // Never skip the elections twice in a row, because a node that is always late must still start them.
         was_paused = !was_paused && host.env.now().since(before) > 2 * HEARTBEAT_INTERVAL;
     }
 }
 
-/// Hands over the journals that this node leads, so that its stop costs their masters no election timeout.
+/// Passes the leadership of this node's journals to other nodes, so that their masters need not wait for an election when this node stops.
 pub(in crate::server) async fn hand_over_all(host: &Host) {
     let slots = std::iter::once(host.default.clone()).chain(host.named());
     let handovers = stream::iter(slots).for_each_concurrent(ELECTIONS_PER_BEAT, |slot| async move {
@@ -78,7 +79,7 @@ async fn send(host: Arc<Host>, address: String, groups: Vec<GroupBeat>) {
     }
 }
 
-/// Responds to another node's group heartbeat.
+/// Responds to another node's heartbeat for its Raft groups.
 pub(in crate::server) fn answer(host: &Host, request: &BeatRequest) -> BeatResponse {
     let echo = |beat: &GroupBeat| {
         let copy = host.numbered(beat.number)?.open().ok()?;

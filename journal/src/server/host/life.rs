@@ -1,4 +1,4 @@
-//! Runs the life cycle of one copy: it opens the copy, serves, closes it for a repair, and opens it again.
+//! Runs the life cycle of this node's copy of one journal: it opens the copy, serves, closes it for a repair, and opens it again.
 
 use super::{CopyState, Host, OpenCopy, Slot};
 use crate::raft::{CopyConfig, Node, NodeError, Repair};
@@ -82,7 +82,7 @@ impl<'a> Life<'a> {
                     self.tally.ranges_repaired += patched.len() as u64;
                     return Node::start(self.copy.clone(), directory).await.map(Some);
                 }
-                // Patch each place only once. If the first patch did not help, a second won't.
+                // Repair each position only once. If the first repair did not help, a second one won't help either.
                 Err(NodeError::Open(
                     rot @ OpenError::Rot {
                         segment, position, ..
@@ -140,7 +140,7 @@ impl<'a> Life<'a> {
         let result = tokio::select! {
             biased; // an ordered stop is not a failure, whatever ends with it
             () = self.slot.stopping() => Ok(Closed::Stopped),
-            // A record that can't be read ends Raft too.
+            // An unreadable record also makes Raft fail, and a repair can fix that.
             error = node.failed() => if node.can_be_repaired() { Ok(Closed::ForRepair) } else { Err(error) },
             rot = node.must_step_aside() => {
                 tracing::warn!(path = %rot.path.display(), "steps aside, to repair what rotted");
@@ -158,7 +158,8 @@ impl<'a> Life<'a> {
         }
     }
 
-    /// Gives the copy its quota and its Raft group. The copy of `default` passes the catalog on to the others.
+    /// Applies the catalog to the copy: sets its quota, and lets it join its Raft group. The copy of `default` instead passes the catalog
+    /// on to the other copies, after it has set its own quota.
     async fn follow_catalog(&self, node: &Node) -> NodeError {
         let is_default = self.slot.name.is_default();
         let mut catalogs = if is_default {

@@ -25,11 +25,11 @@ const AGAIN: Duration = Duration::from_secs(2);
 /// The suffix of a directory that is being removed.
 const DELETED: &str = ".deleted";
 
-/// The tasks of the named journals. Dropping it stops them as a crash would.
+/// The tasks of the named journals. Dropping this value stops them as a crash would.
 pub(in crate::server) struct Roster {
     host: Arc<Host>,
-    /// The disk that the named journals share. It is opened with the first of them, so until then the data directory keeps the layout of
-    /// earlier versions.
+    /// The disk that the named journals share. It is opened with the first named journal. Until then, the data directory keeps the layout
+    /// of earlier versions.
     disk: Option<SharedDisk>,
     tasks: BTreeMap<u64, Task<()>>,
 }
@@ -62,7 +62,7 @@ impl Roster {
         }
     }
 
-    /// Follows the catalog.
+    /// Starts the tasks of the named journals, and repeats that whenever the catalog changes.
     pub(in crate::server) async fn follow(&mut self) -> Infallible {
         let mut catalogs = self.host.catalog.subscribe();
         let mut told = String::new();

@@ -52,7 +52,7 @@ impl Slot {
     pub(super) fn new(name: JournalName, number: u64) -> Arc<Slot> {
         let span = match name.is_default() {
             true => Span::none(),
-            // At this level no filter drops it.
+            // Use the error level, so that no log filter drops the span.
             false => tracing::error_span!(parent: None, "journal", %name),
         };
         Arc::new(Slot {
@@ -105,9 +105,9 @@ pub(in crate::server) struct OpenCopy {
     pub(in crate::server) cluster: ClusterService,
     pub(in crate::server) raft: RaftService,
     pub(in crate::server) board: Arc<ReplicaBoard>,
-    /// The counts from before this opening.
+    /// The counts of disk damage and repairs from before the copy was last opened.
     pub(in crate::server) earlier: DiskTally,
-    /// The span of its slot.
+    /// The tracing span of the journal.
     pub(in crate::server) span: Span,
     life: watch::Receiver<()>,
 }
@@ -140,7 +140,7 @@ impl OpenCopy {
         answers: BoxStream<'static, Result<T, Status>>,
     ) -> BoxStream<'static, Result<T, Status>> {
         let life = self.life.clone();
-        // A stream that just ended would look complete.
+        // Add an error at the end. Without it, the client would take the stream for complete.
         let last = std::iter::once_with(move || life.has_changed().err()).flatten();
         let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
         answers

@@ -1,4 +1,4 @@
-//! The leader of `default` asks its voters for the state of their copies, and gives new journals their first voters.
+//! Runs *surveys*: the leader of `default` asks its voters for the state of their copies. It also gives new journals their first voters.
 
 mod plan;
 
@@ -30,13 +30,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How long a new journal waits for the remaining copies, once a majority has one.
 const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The findings of this node as the leader of `default`.
+/// The survey results that this node has collected as the leader of `default`.
 #[derive(Default)]
 pub(in crate::server) struct Surveys {
     pub(super) latest: watch::Sender<Option<Arc<Survey>>>,
-    /// The latest note from each unfinished journal's leader on its membership change.
+    /// For each journal whose membership change is unfinished, the latest progress note from that journal's leader.
     pub(super) notes: watch::Sender<BTreeMap<u64, String>>,
-    /// Held during a survey, so that an older one never replaces a newer one.
+    /// Held during a survey, so that an older survey never replaces a newer one.
     turn: Mutex<()>,
 }
 
@@ -54,7 +54,8 @@ impl Host {
             .into_inner())
     }
 
-    /// Makes a survey. Returns `None` unless a quorum confirms that this node leads `default`, and its voters are not changing.
+    /// Makes a survey. This needs a quorum to confirm that this node leads `default`, and voters that are not changing. Otherwise it
+    /// returns `None`.
     pub(in crate::server) async fn survey(&self) -> Option<Arc<Survey>> {
         let _turn = self.surveys.turn.lock().await;
         let survey = async {
@@ -83,7 +84,7 @@ impl Host {
             true => Some(listing::of_this_node(self, node)),
             false => self.list_at(&member.address).await.ok(),
         };
-        // Another node may listen there by now (H6).
+        // Ignore a response with another node id, because another node may listen at that address by now (H6).
         let answer = answer.filter(|a| a.node.as_ref().is_some_and(|n| n.node_id == member.node.get()));
         let journals = answer.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
         Voter { member, journals }
@@ -113,7 +114,7 @@ impl Host {
     }
 }
 
-/// Makes surveys while there are named journals: often if a journal is unfinished, and otherwise rarely.
+/// Makes surveys while there are named journals: often while some journal's voters must change, and otherwise rarely.
 pub(in crate::server) async fn run(host: &Host) -> Infallible {
     let mut catalogs = host.catalog.subscribe();
     let mut unseeded = BTreeMap::new();
@@ -167,6 +168,6 @@ async fn seed(host: &Host, survey: &Survey, since: &mut BTreeMap<u64, BootTime>)
             proposals.push(default.node.propose_if(|_| Ok::<_, Infallible>(command)));
         }
     }
-    // The next survey shows which of them failed.
+    // Ignore the results, because the next survey shows which proposals failed.
     join_all(proposals).await;
 }

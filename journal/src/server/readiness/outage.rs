@@ -1,9 +1,9 @@
 //! Recognizes an outage that only a restart of other nodes can end.
 //!
 //! A StatefulSet replaces one Pod, and waits until that Pod is ready. If all nodes have a wrong image or flag, the first corrected node
-//! finds no quorum, and the correction would never reach the others. So a probe can ask for 200 in that case too.
+//! finds no quorum, and the correction would never reach the others. So a probe can ask for HTTP status 200 during such an outage too.
 //!
-//! Only a refused connection shows that a node is down. A silent node may be serving beyond a partition.
+//! Only a refused connection shows that a node is down. A silent node may be serving on the other side of a network partition.
 
 use crate::raft::{Node, channel};
 use futures_util::future::join_all;
@@ -20,7 +20,7 @@ enum Peer {
     Down,
     /// It runs, and belongs to no cluster.
     Empty,
-    /// It belongs to a cluster, or gives no answer.
+    /// The node belongs to a cluster, or does not respond.
     MayServe,
 }
 
@@ -48,7 +48,7 @@ fn is_outage(is_empty: bool, others: &[Peer]) -> bool {
     match is_empty {
         // A bootstrap needs every node.
         true => down > 0 && !others.contains(&Peer::MayServe),
-        // The rest, with this node, is no majority.
+        // This node and the other nodes that are not down do not form a majority.
         false => 2 * down > others.len(),
     }
 }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn an_outage_needs_proof_that_no_quorum_can_serve() {
-        // The other nodes, and the verdicts of a voter and of an empty node.
+        // Each row has the other nodes' states, and the expected results for a voter and for an empty node.
         let rows: [(&[Peer], [bool; 2]); 8] = [
             (&[], [false, false]),
             (&[Down, Down], [true, true]),

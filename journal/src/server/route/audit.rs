@@ -1,4 +1,4 @@
-//! `redoubt.v1.Audit`.
+//! Implements the gRPC service `redoubt.v1.Audit`, which lists the actions of admins.
 
 use super::{Answer, Router};
 use crate::server::gate::Access;

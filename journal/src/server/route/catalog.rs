@@ -1,4 +1,4 @@
-//! `redoubt.v1.Catalog`.
+//! Implements the gRPC service `redoubt.v1.Catalog`, which creates, deletes and lists journals, and sets their quotas.
 
 use super::{Answer, Router};
 use crate::append::{Command, Verdict};
@@ -22,7 +22,7 @@ const QUOTA_EDITLOGS_MIN: u64 = 8;
 /// How long a listing waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(1);
 
-/// Checks a request for the leader, and returns the journal that it names.
+/// Checks a request that only the leader may serve, and returns the journal that it names.
 fn addressed(node: &Node, cluster: &str, journal: &str) -> Result<JournalName, Refusal> {
     check(node, cluster, JournalName::DEFAULT)?;
     node.leads().map_err(not_proposed)?;
@@ -33,7 +33,7 @@ fn unknown(name: &JournalName) -> Refusal {
     refusal(Reason::UnknownJournal, format!("there is no journal \"{name}\""))
 }
 
-/// A quota, for the record of admin actions.
+/// Formats a quota for the audit log.
 fn quota_shown(quota: Option<v1::Quota>) -> String {
     let quota = quota_from(quota);
     let shown = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |bytes| format!("{bytes} bytes"));
@@ -95,7 +95,7 @@ impl Router {
     /// Commits a change, and returns whether it took effect.
     async fn commit(&self, node: &Node, change: CatalogChange) -> Result<bool, Refusal> {
         if node.state().catalog.is_unused() {
-            // A node of an earlier version would exit on this entry.
+            // This is the first catalog entry. A node of an earlier version would exit when it reads the entry, so check all nodes first.
             let (me, members) = (node.identity().node, node.members());
             let others = members.iter().filter(|(id, _)| *id != me);
             try_join_all(others.map(|(_, peer)| self.knows_catalogs(&peer.name, &peer.address))).await?;
@@ -184,7 +184,7 @@ impl Catalog for Router {
         let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
         let created = self.create(&default.node, request.into_inner()).await;
         match &created {
-            // The operator asks for its journals at each start.
+            // The operator requests its journals at each start, so don't record a request that changed nothing.
             Ok(true) => action.discard(),
             created => action.answered(created.as_ref().err()),
         }
@@ -242,7 +242,7 @@ impl Catalog for Router {
                     _ if !is_settled => Some("the voters of default are changing".to_owned()),
                     _ if journal.number == DEFAULT_NUMBER => None,
                     Some(survey) => match host.members_note(survey, journal.number) {
-                        // A silent node may have lost its copy.
+                        // Leave the result unknown: a node that did not respond may have lost its copy.
                         None if !survey.is_complete() => continue,
                         note => note,
                     },

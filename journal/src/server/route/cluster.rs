@@ -1,4 +1,4 @@
-//! `redoubt.v1.Cluster`.
+//! Implements the gRPC service `redoubt.v1.Cluster`: status, checks, bootstrap and membership changes.
 
 use super::{Answer, Answers, Router};
 use crate::catalog::member_from;
@@ -28,7 +28,7 @@ fn change_of(change: Option<&v1::change_member_request::Change>) -> Result<Chang
     })
 }
 
-/// A change, for the record of admin actions.
+/// Formats a membership change for the audit log.
 fn change_shown(change: Result<&Change, &InvalidField>) -> String {
     match change {
         Ok(Change::Add(new)) => format!("add the member {} at {}", new.name, new.address),
@@ -42,7 +42,7 @@ fn change_shown(change: Result<&Change, &InvalidField>) -> String {
 }
 
 impl Router {
-    /// Takes a step of a change of members, and records the request.
+    /// Takes one step of a membership change, and records the request in the audit log.
     async fn change_and_record<T>(
         &self,
         request: &Request<T>,

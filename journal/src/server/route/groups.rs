@@ -1,4 +1,4 @@
-//! `redoubt.v1.Groups`.
+//! Implements the gRPC service `redoubt.v1.Groups`, with which nodes manage the Raft groups of named journals.
 
 use super::{Answer, Router};
 use crate::catalog::member_from;
@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
 impl Router {
-    /// Invites a copy to join its Raft group. The journal's task does the joining, so that a caller that disconnects can't interrupt Raft's
-    /// start.
+    /// Invites a copy to join its Raft group. The journal's own task performs the join. Otherwise a caller could interrupt Raft's start by
+    /// disconnecting.
     fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
         let join = request.join.ok_or("field `join` is missing")?;
         let slot = self

@@ -1,4 +1,4 @@
-//! `redoubt.v1.Journal`.
+//! Implements the gRPC service `redoubt.v1.Journal`, which writers and readers use.
 
 use super::{Answer, Answers, Router};
 use crate::server::gate::Access;
@@ -72,7 +72,7 @@ impl Journal for Router {
             .instrument(copy.span.clone())
             .await?;
         match &answer.get_ref().outcome {
-            // A standby is refused for as long as another cell serves.
+            // A standby is refused again and again while another cell serves, so don't record refusals.
             Some(v1::acquire_writer_response::Outcome::Refused(_)) => action.discard(),
             _ => action.answered(None),
         }
@@ -126,7 +126,7 @@ impl Journal for Router {
     async fn tail(&self, request: Request<v1::TailRequest>) -> Answer<Self::TailStream> {
         let copy = self.copy(&request, |r| &r.journal)?;
         let r = request.get_ref();
-        // Otherwise a reader could flood the record with invented names.
+        // Record only valid requests. Otherwise a reader could flood the audit log with invented journal names.
         if copy.journal.check(&r.cluster_id, &r.journal).is_ok() {
             self.0
                 .audit

@@ -1,4 +1,4 @@
-//! Runs a membership change for its caller. The change begins with `default`, and is done when all journals have followed.
+//! Runs a membership change. It changes the members of `default` first, and is done when all named journals have the same members.
 
 use super::Router;
 use crate::raft::{Change, Changing, Node};
@@ -68,7 +68,7 @@ impl Router {
         let Some(survey) = self.0.survey().await else {
             return Changing::GoesOn("the named journals are next".to_owned());
         };
-        // Only its response distinguishes a new node from an earlier node with the same name and address.
+        // Wait for the new node's response. Nothing else distinguishes it from an earlier node with the same name and address.
         if let Some(new) = new.filter(|new| !survey.has_heard(new.node)) {
             return Changing::GoesOn(format!("{} does not answer", new.name));
         }

@@ -1,4 +1,4 @@
-//! `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
+//! Implements the gRPC service `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
 
 use super::{Answer, Answers, Router};
 use crate::raft::frames::Messages;

@@ -92,8 +92,8 @@ impl Beginning {
         })
     }
 
-    /// Durably makes this the log's beginning. On a full disk it uses the beginning's reserved spare, or else an editlog's spare, because
-    /// the log can free space only after this write.
+    /// Durably makes this the log's beginning. On a full disk it writes into a preallocated spare file: the spare that is reserved for the
+    /// beginning, or else an editlog's spare. The log can free space only after this write.
     pub(crate) fn publish(&self, files: &dyn Files, dir: &Path, space: &Space) -> Result<(), Failure> {
         let mut published = self.publish_in(files, dir, None);
         let spares: [&dyn Fn() -> Option<PathBuf>; 2] = [&|| space.take_for_beginning(), &|| {

@@ -17,7 +17,7 @@ pub struct Rot {
 }
 
 impl Rot {
-    /// Locates byte `offset` of the editlog or patch `number`, which is stored at `lies`.
+    /// Locates byte `offset` of the editlog or patch `number`. `lies` says where that editlog or patch is stored.
     pub(crate) fn at(lies: &Lies, number: u32, offset: u32) -> Rot {
         Rot {
             path: lies.path.to_path_buf(),

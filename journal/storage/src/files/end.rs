@@ -1,8 +1,8 @@
 //! Keeps the file `end`, which records how far the log was durable and the header of the last editlog.
 //!
-//! A shortened or lost editlog would look like the end of the log. This file is a witness that reveals such damage. The node writes it
-//! before the first record of a new editlog, and every second while the log grows. It may lag behind the log, but is never ahead. It can
-//! reveal damage but never hide it, so a stale or lost file is safe.
+//! A shortened or lost editlog would look like the end of the log. The contents of this file, called the *witness*, reveal such damage. The
+//! node writes the file before the first record of a new editlog, and every second while the log grows. The file may lag behind the log,
+//! but is never ahead. It can reveal damage but never hide it, so a stale or lost file is safe.
 
 use super::slots::Slots;
 use crate::record::error::{Failure, OpenError};

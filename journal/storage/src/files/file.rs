@@ -15,7 +15,7 @@ pub(crate) const BESIDE_PREFIX: &str = "contents-";
 pub(crate) const PATCH_BIT: u32 = 1 << 31;
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 const ZERO_SLICES_MAX: u64 = 64;
-/// The size of each read after a larger read has failed. A disk never loses less than one page.
+/// After a large read has failed, the file is read again in pieces of this size. A disk always loses at least a whole page.
 const PAGE_BYTES: usize = 4096;
 
 /// Returns the path of editlog `number`, or of a patch if the number has [`PATCH_BIT`].

@@ -1,7 +1,8 @@
 //! Tracks the position and term of every record in the log.
 //!
 //! The index decides which records survive a truncation, and at which byte a reader starts. It is pure. It is also sparse: it keeps one
-//! place per [`PLACE_EVERY_BYTES`] and one run per leader, so a log of terabytes has an index of megabytes.
+//! *place* (a position where a reader can start) per [`PLACE_EVERY_BYTES`], and one *run* of record ids per leader. So a log of terabytes
+//! has an index of megabytes. A record is *live* if it has been neither truncated nor trimmed.
 
 use super::patch::Patch;
 use crate::record::format::Position;
@@ -138,7 +139,8 @@ impl LogIds {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) first_index: u64,
-    /// No record is at byte 0. That offset marks a placeholder: the editlog's places are in its summary, not in memory.
+    /// The record's position. No record is at byte 0, so offset 0 marks a placeholder: the editlog's places are in its stored summary, not
+    /// in memory.
     pub(crate) at: Position,
 }
 
@@ -157,8 +159,7 @@ impl Place {
     }
 }
 
-/// The places, in log order. From each place, the live records up to the next place's index follow each other in the file, with only
-/// control records between them.
+/// The places, in log order. The live records between two places are consecutive in the file, except for control records between them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Places {
     pub(crate) list: Vec<Place>,
@@ -240,7 +241,7 @@ impl SegmentLog {
         self.places.note(id.index, at);
     }
 
-    /// Notes a record that can't be read. It keeps its index, so that later records keep theirs.
+    /// Notes a record that can't be read. The record still takes up its index, so that the later records keep their indexes.
     pub(crate) fn miss(&mut self, id: LogId) {
         self.ids.push(id);
         self.places.miss();

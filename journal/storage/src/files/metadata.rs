@@ -46,8 +46,8 @@ pub trait Metadata: Send + Sync {
     /// When the store can't be written.
     fn flush(&self) -> io::Result<()>;
 
-    /// Lets a store recover its disk. A store that has fallen back to memory SHOULD try its disk again here. A thread that may block calls
-    /// this periodically.
+    /// Lets a store return to its disk. A store that has fallen back to memory SHOULD try its disk again here. This is called periodically,
+    /// on a thread that may block.
     fn revive(&self) {}
 
     /// Whether [`Metadata::revive`] may have something to do. An idle log stops calling it once this is false.
@@ -125,8 +125,8 @@ const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 
 /// A sled database in its own directory, which falls back to memory while sled is unusable.
 ///
-/// sled writes when it opens, and stops for good after a failed write. If the disk is full or another process has the database, values
-/// therefore go to memory. They move to sled once it opens again ([`Metadata::revive`]). No error or panic in sled ends the log's threads.
+/// sled writes when it opens, and stops permanently after a failed write. So values go to memory if the disk is full or another process has
+/// the database open. They move to sled once it opens again ([`Metadata::revive`]). No error or panic in sled ends the log's threads.
 #[derive(Debug)]
 pub struct SledMetadata {
     dir: PathBuf,
@@ -138,7 +138,7 @@ pub struct SledMetadata {
     failed: Mutex<Option<sled::Db>>,
     /// The values that were stored while sled was unusable.
     memory: MapMetadata,
-    /// Held during a revival: many journals may share the store.
+    /// Allows one call of `revive` at a time, because many journals may share the store.
     reviving: Mutex<()>,
 }
 
@@ -243,8 +243,8 @@ impl Metadata for SledMetadata {
 
     fn remove(&self, key: &[u8]) -> io::Result<()> {
         let in_memory = |memory: &MapMetadata| {
-            // Remove the whole database, because the key can't be removed from it and must not come back. For example, a summary is removed
-            // to force a rescan of its editlog.
+            // sled is unusable, so the key can't be removed from it. Remove the whole database, because the key must not come back. For
+            // example, a summary is removed to force a rescan of its editlog.
             match std::fs::remove_dir_all(&self.dir) {
                 Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
                 _ => {}

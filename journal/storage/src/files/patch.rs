@@ -1,8 +1,8 @@
-//! Stores patches, which hold the records that a repair fetched to replace corrupt ones.
+//! Stores patches, which hold the records that a repair fetched to replace corrupt records.
 //!
-//! No byte of an editlog is written twice, so a repaired range stays damaged. A separate file holds the records of that range, the position
-//! where reading stops, and the position where it resumes. A patch exists whole or not at all, and fits only one place in one editlog. It
-//! has the format of an editlog whose number has the highest bit set, so one reader handles both.
+//! No byte of an editlog is written twice, so a repaired range (a *gap*) stays damaged. A separate file, the patch, holds the gap's
+//! records, the position where reading stops, and the position where it resumes. A patch exists whole or not at all, and fits only one
+//! place in one editlog. It has the format of an editlog whose number has the highest bit set, so one reader handles both.
 //!
 //! A damaged patch is ignored. Its gap is then open again, and a new patch closes it.
 
@@ -19,9 +19,10 @@ use std::collections::BTreeMap;
 use std::io::IoSlice;
 use std::path::Path;
 
-/// The leader in the id of a blank that fills the index of a truncated record. No node wrote such a record, and it must never be served.
+/// The leader id of a filler: a blank record that takes the index of a truncated record. No node wrote a filler, so it must never be
+/// served.
 pub const NOBODY: u64 = u64::MAX;
-/// The leader in the id of a missing record.
+/// The leader id that marks a record as missing.
 pub(crate) const MISSING: u64 = u64::MAX - 1;
 
 /// An unreadable range of an editlog, with the facts that its repair needs.
@@ -40,7 +41,7 @@ pub struct Gap {
     pub(crate) last: Option<LogId>,
     /// The first missing index.
     pub(crate) first: u64,
-    /// The index after the last missing record. `None` if it is unknown, because only marks follow the gap.
+    /// The index after the last missing record. `None` if it is unknown, because only marks, which hold no log entry, follow the gap.
     pub(crate) end: Option<u64>,
     /// The committed end according to the records before the gap.
     pub(crate) committed_end: u64,
@@ -121,8 +122,8 @@ impl Gap {
         self.before
     }
 
-    /// Whether [`Gap::stepped_back`] is allowed. It is not while an earlier gap is open. That gap may have contained the truncation that
-    /// explains why the records before this gap differ.
+    /// Whether [`Gap::stepped_back`] is allowed. It is forbidden while an earlier gap is open. That gap may have contained the truncation
+    /// that explains why the records before this gap differ from the peer's.
     pub fn may_step_back(&self) -> bool {
         !self.behind_another
     }
@@ -143,9 +144,9 @@ impl Gap {
         self
     }
 
-    /// Whether a committed record of `term` proves that this node's log was later truncated from that record's index on. It does if a
-    /// record after the gap has a lower term. That record could only have been written after the committed record was removed, whether its
-    /// index is higher or the same.
+    /// Whether a committed record of `term` proves that this node's log was later truncated from that record's index on. This is proven if
+    /// a record after the gap has a lower term. Terms never fall within a log, so that record can only have been written after a
+    /// truncation, whether its index is higher or the same.
     pub fn is_later(&self, term: u64) -> bool {
         self.lowest_term.is_some_and(|behind| term > behind)
     }
@@ -170,8 +171,8 @@ impl Gap {
     }
 
     /// Returns the term of all missing records, if the records on both sides of the gap have the same term. Any node's record with that
-    /// term and index is then the missing one, committed or not. A log that has a term's later record has all of its earlier ones, so the
-    /// gap held no truncation and no other term.
+    /// term and index is then the missing record, committed or not. A log that has a later record of a term also has all earlier records of
+    /// that term, so the gap held no truncation and no other term.
     pub fn term(&self) -> Option<u64> {
         let before = self.before.map(|id| id.term);
         before.filter(|term| self.next_term == Some(*term) && self.removed_from.is_none())
@@ -196,7 +197,7 @@ pub(crate) struct Patch {
 }
 
 impl Patch {
-    /// Returns a stand-in patch for the open `gap`. Its ids belong to no real record, but they let the records after the gap be read.
+    /// Returns a placeholder patch for the open `gap`. Its ids belong to no real record, but they let the records after the gap be read.
     pub(crate) fn of_gap(gap: &Gap) -> Patch {
         let term = gap.last.map_or(0, |id| id.term);
         let missing = gap.first..gap.end.unwrap_or(gap.first);

@@ -1,11 +1,11 @@
 //! Wraps the files for the log's essential writes. A call that finds no space is retried until it succeeds.
 //!
-//! If the log stops admitting data in time, its spares cover its own writes (`spares.rs`). This module handles the other cases: a directory
-//! needs another block for a new name, a record is longer than its editlog, or another program takes space that was just freed. The call
-//! first removes a spare editlog. If that does not help, it waits for space. Meanwhile the node stays up, serves reads and reports that it
-//! is full.
+//! If the log stops admitting data in time, its preallocated spare files cover its own writes (`spares.rs`). This module handles the other
+//! cases: a directory needs another block for a new name, a record is longer than its editlog, or another program takes space that was just
+//! freed. The call first removes a spare. If that does not help, it waits for space. Meanwhile the node stays up, serves reads and reports
+//! that it is full.
 //!
-//! A sync is never retried, whatever its error. After a failed sync, the state of the earlier writes is unknown.
+//! A sync is never retried, regardless of its error. After a failed sync, the state of the earlier writes is unknown.
 
 use super::spares::Space;
 use redoubt_env::files::{DirLock, File, Files, Mode, Volume, is_no_room};
@@ -24,7 +24,7 @@ struct PatientFile {
     space: Arc<Space>,
 }
 
-/// Retries `call` until it finds space. Its argument is true on a retry, because a failed call may have taken effect.
+/// Retries `call` until it finds space. The argument of `call` is true on a retry, because the failed attempt may have taken effect.
 fn patiently<T>(space: &Space, mut call: impl FnMut(bool) -> io::Result<T>) -> io::Result<T> {
     let mut again = false;
     loop {

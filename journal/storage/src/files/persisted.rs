@@ -1,4 +1,4 @@
-//! Encodes the payloads of two of the two-slot files: the vote and the node's identity.
+//! Encodes the vote and the node's identity. Each is stored in a file with two slots (`slots.rs`).
 
 use crate::record::model::{ClusterMembershipSeed, Identity, SeedMember, Vote};
 use redoubt_types::{ClusterId, NodeId, ReplId};

@@ -4,17 +4,17 @@
 //! copy-on-write file system such as btrfs or ZFS can still run out of space there, which is an ordinary failed write. A spare becomes an
 //! editlog when it gets a header.
 //!
-//! Space is *low* when spares can't be made, or not as fast as they are used. The node must then stop admitting data, and the reserve is
-//! left for elections, leases and other entries that keep the log alive. Space is *none* when the reserve runs out too.
+//! Space is *low* when spares can't be made, or not as fast as they are used. The node must then stop admitting data. The remaining spares
+//! (the *reserve*) are left for elections, leases and other entries that keep the log alive. Space is *none* when the reserve runs out too.
 //!
 //! A file that the log no longer needs is zeroed and becomes a spare. A log that removes as much as it writes therefore neither allocates
 //! nor frees space.
 //!
-//! Only the next base frees disk space, and it must be written first (H4). Spares therefore leave enough free space for that base, if the
-//! disk has that much ([`NextBase`]).
+//! Only a new base lets the node trim its log, and that base must be written first (H4). Spares therefore leave enough free space for the
+//! next base, if the disk has that much ([`NextBase`]).
 //!
-//! An essential call may still find no space (`patient.rs`). Spares are then removed for it, and no new ones are made until it succeeds.
-//! The log can be trimmed meanwhile, because the next beginning has its own small spare, [`FOR_BEGINNING`].
+//! An essential call may still find no space (`patient.rs`). Spares are then removed for it, and no new spares are made until it succeeds.
+//! The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare, [`FOR_BEGINNING`].
 
 mod provide;
 
@@ -36,8 +36,8 @@ const PREFIX: &str = "spare-";
 const USED_PREFIX: &str = "used-";
 /// The spare that holds the log's next beginning if the disk has no space for a new file.
 const FOR_BEGINNING: &str = "spare-beginning";
-/// The size of the beginning's spare, unless editlogs are smaller. It holds the state twice. A thousand events and the data that identifies
-/// retries take 100 KB.
+/// The size of the beginning's spare, unless editlogs are smaller. The file holds the journal's state twice. A state with a thousand events
+/// and the data that identifies retried appends takes 100 KB.
 const FOR_BEGINNING_BYTES: u64 = 512 * 1024;
 /// How long a call that found no space waits before its retry.
 const ASK_AGAIN: Duration = Duration::from_millis(250);
@@ -102,9 +102,9 @@ struct State {
     for_beginning: bool,
     /// Whether an essential call has found no space. All space that is free or can be freed goes to that call.
     is_claimed: bool,
-    /// Whether that call is waiting for space.
+    /// Whether an essential call is waiting for space.
     is_starved: bool,
-    /// Whether such a call may wait. It may not during the log's start or shutdown.
+    /// Whether an essential call may wait for space. This is false during the log's start and shutdown.
     waits: bool,
     is_over: bool,
 }
@@ -192,7 +192,7 @@ impl Space {
         Ok(space)
     }
 
-    /// Returns the duty that is woken whenever [`Space::provide`] has work.
+    /// Returns the background job that is woken whenever [`Space::provide`] has work.
     pub(crate) const fn provider(&self) -> &Duty {
         &self.provider
     }
@@ -310,8 +310,8 @@ impl Space {
         }
     }
 
-    /// Whether the log can still take `bytes` of entries that free disk space, after it has stopped taking all others. Such entries may use
-    /// half of the reserve that was left at that point.
+    /// Whether the log has space for `bytes` of entries that free disk space, after it has stopped accepting all other entries. Such
+    /// entries may use half of the reserve that was left when the log stopped.
     pub(crate) fn has_last_room(&self, bytes: u64) -> bool {
         let state = lock(&self.state);
         !state.is_starved && self.in_hand(&state) >= self.reserve_bytes / 4 + bytes
@@ -349,7 +349,7 @@ impl Space {
         lock(&self.state).is_over
     }
 
-    /// Removes a spare for a call that found no space. Without a spare, it waits a moment for others to free space. Returns `true` if the
+    /// Removes a spare for a call that found no space. If there is no spare, waits a moment for space to become free. Returns `true` if the
     /// call should retry, and `false` if it must fail.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Encodes the summaries of sealed editlogs for the metadata store. A summary holds the result of scanning the file.
+//! Encodes the summaries of sealed (finished) editlogs for the metadata store. A summary holds the result of scanning the file.
 //!
 //! A summary is trusted only if its checksum is valid and it matches the file's generation and seal. Otherwise the file is scanned.
 

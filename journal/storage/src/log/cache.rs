@@ -1,7 +1,6 @@
-//! Keeps the newest records of the log in memory.
+//! Keeps the newest records of the log in memory. It uses no clock and does no I/O.
 //!
-//! A record is readable from the moment it is submitted, because the cache never evicts a record that is not yet in its file. The cache is
-//! pure.
+//! A record is readable from the moment it is submitted, because the cache never evicts a record that is not yet in its file.
 
 use crate::record::model::LogRecord;
 use std::collections::VecDeque;
@@ -9,12 +8,12 @@ use std::collections::VecDeque;
 /// The newest records, consecutive up to the log's last record.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    /// Each record with a sequence number. The index would not do, because a truncation lets an index occur twice.
+    /// Each record with a sequence number. The log index can't serve as that number, because an index can occur again after a truncation.
     records: VecDeque<(u64, LogRecord)>,
     bytes: u64,
     pushed: u64,
     written: u64,
-    /// The value of `written` at the last sweep.
+    /// The value of `written` at the last call of `sweep`.
     swept: u64,
 }
 

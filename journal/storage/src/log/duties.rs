@@ -1,4 +1,4 @@
-//! The recurring work of one log, and the events that make it due.
+//! Lists the recurring background jobs of one log, and the events that make each job due.
 
 use crate::workers::Duty;
 use redoubt_env::Env;
@@ -8,11 +8,11 @@ use redoubt_env::Env;
 pub(crate) struct Duties {
     /// Processes the write queue. Due with every operation.
     pub(crate) write: Duty,
-    /// Makes and fills spares. Due when one is taken, and when the active editlog is half full.
+    /// Preallocates the files for future editlogs. Due when the writer takes such a file, and when the active editlog is half full.
     pub(crate) provide: Duty,
     /// Removes trimmed files. Due after a trim, and while the writer waits for space.
     pub(crate) remove: Duty,
-    /// Merges small editlogs. Due after the log opens and after a roll.
+    /// Merges small editlogs. Due after the log opens, and after the writer starts a new editlog.
     pub(crate) merge: Duty,
     /// Rereads all files. This is the only timer that an idle log has.
     pub(crate) scrub: Duty,

@@ -1,4 +1,4 @@
-//! Finds and opens an editlog of a running log, although a merge may move it at any time.
+//! Finds and opens an editlog while the log is running. A merge may move the editlog to another file at any time.
 
 use super::state::Shared;
 use crate::files::layout::Lies;
@@ -26,7 +26,8 @@ pub(crate) fn open(
         let layout = &mut lock(shared).layout;
         let is_still_there = layout.find(dir, number) == lies;
         match opened {
-            // Register the reader only if the editlog has not moved. Otherwise a merge may have found no reader, and may recycle the file.
+            // Use the file only if the editlog has not moved. If it has moved, the merge may have seen no reader, and may recycle the old
+            // file.
             Ok(file) if is_still_there => {
                 layout.opened.retain(|(_, file)| file.strong_count() > 0);
                 layout.opened.push((number, Arc::downgrade(&file)));

@@ -1,6 +1,6 @@
-//! Reads records that are no longer in memory.
+//! Reads records that are no longer in memory. Every read verifies the checksum of every byte that it returns.
 //!
-//! Every read verifies the checksum of every byte that it returns.
+//! A *place* is an entry of the sparse index: the file position of one record. A read starts at a place and walks on from there.
 
 use super::locate;
 use super::state::Shared;
@@ -41,7 +41,7 @@ pub(crate) struct Reader {
     places: VecDeque<(u32, u64, Arc<Places>)>,
 }
 
-/// The reason why a walk through a file stopped early.
+/// The reason why reading through a file stopped early.
 pub(crate) enum Stop {
     Damaged,
     Io(std::io::Error),
@@ -87,8 +87,8 @@ impl Reader {
     /// that can't be read. The next call then returns the error.
     pub(crate) fn read(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
         let read = self.read_files(start, end, bytes_max);
-        // A truncation may have been submitted since the places were looked up. Ignore records that have left the log, and any errors about
-        // them.
+        // A truncation may have been submitted since the places were looked up. Ignore the records that are no longer in the log, and any
+        // errors in reading them.
         let shared = lock(&self.shared);
         if shared.ids.get(start).is_none() {
             return Err(ReadError::NotFound { index: start });
@@ -114,7 +114,7 @@ impl Reader {
             end,
             full: false,
         };
-        // One chunk spans many places. It must not outlive this read, because the file may be written or corrupted afterwards.
+        // One chunk serves many places. It must not be kept after this read, because the file may be written or corrupted afterwards.
         let mut chunk = None;
         while out.next < out.end && !out.full {
             let index = out.next;
@@ -176,7 +176,7 @@ impl Reader {
                         return Ok(());
                     }
                     let payload = chunk.get(at.offset + RECORD_HEADER_BYTES, payload_bytes)?;
-                    // H7: never return a corrupt record. It must be read from another node's disk.
+                    // H7: never return a corrupt record. The caller must get that record from another node.
                     if !header.owns(&payload, generation, at) && !planted::on("h07_unverified_reads") {
                         return Err(Stop::Damaged);
                     }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Shared {
     /// Updated when a record or a truncation is submitted.
     pub(crate) ids: LogIds,
-    /// Updated when a record reaches its file. Until then the record is in `cache`.
+    /// The sparse index of the records' file positions. Updated when a record reaches its file. Until then the record is in `cache`.
     pub(crate) places: Places,
     pub(crate) cache: Cache,
     /// The generation of each editlog.
@@ -23,7 +23,7 @@ pub(crate) struct Shared {
     pub(crate) layout: Layout,
     /// Everything before this position is durable.
     pub(crate) durable: Position,
-    /// The editlogs before this one are trimmed. 0 and 1 both mean that none is.
+    /// The editlogs before this number are trimmed. The values 0 and 1 both mean that no editlog is trimmed.
     pub(crate) first_segment: u32,
 }
 
@@ -65,10 +65,12 @@ impl Shared {
         self.cache.written(number, cache_bytes);
     }
 
-    /// Returns the first editlog and the first index of each file that has live records, in log order. Omits a file whose first place
-    /// follows a patch, because it is unknown here whether the patch belongs to that file.
+    /// Returns the first editlog and the first index of each file that has live records, in log order.
+    ///
+    /// It omits a file whose first indexed record follows a patch (records fetched in a repair). This function can't know whether the patch
+    /// belongs to that file.
     pub(crate) fn starts(&self) -> Vec<(u32, u64)> {
-        // The first place of each editlog that has one.
+        // The first log index of each editlog that appears in `places`.
         let mut firsts = BTreeMap::new();
         let mut before = None;
         for place in &self.places.list {
@@ -101,14 +103,14 @@ impl Shared {
         starts
     }
 
-    /// Returns the first editlog of the last file whose first index is at most `next`.
+    /// Finds the last file whose first index is at most `next`, and returns that file's first editlog.
     pub(crate) fn start_before(&self, next: u64) -> u32 {
         let starts = self.starts();
         let start = starts.iter().rev().find(|(_, first)| *first <= next);
         start.map_or(1, |(segment, _)| *segment).max(self.first_segment)
     }
 
-    /// Whether the log can begin after `before`. That must be a record of the log, or come after all of its records.
+    /// Whether the log can begin after `before`. It can if `before` is a record of the log, or comes after all of the log's records.
     pub(crate) fn can_begin_behind(&self, before: LogId) -> bool {
         self.ids.clone().trim(before)
     }
@@ -127,7 +129,7 @@ impl Shared {
         }
     }
 
-    /// Returns the place from which to read `index`, the first index that this place does not cover, and its editlog's generation.
+    /// Returns three values: the place where a read of `index` starts, the first index beyond that place, and the editlog's generation.
     pub(crate) fn find(&self, index: u64) -> Option<(Place, u64, u64)> {
         let (place, end) = self.places.find(index)?;
         let Position { segment, .. } = place.at;

@@ -3,14 +3,14 @@
 use redoubt_types::BootTime;
 use std::time::Duration;
 
-/// A sync that takes longer is slow. This is a hundred times what a healthy disk needs, and less than the election timeout.
+/// A sync that takes longer than this is slow. The limit is a hundred times what a healthy disk needs, and below the election timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// The disk counts as slow after this long without a fast sync. A single long sync is not enough.
 const SLOW_FOR: Duration = Duration::from_secs(3);
 /// After this long without a sync, the earlier syncs no longer count.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 
-/// The durations of recent syncs. Pure.
+/// The durations of recent syncs. The caller supplies the time.
 #[derive(Debug, Default)]
 pub(crate) struct SyncTimes {
     /// When the sync in progress began.

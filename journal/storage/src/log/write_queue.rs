@@ -1,7 +1,7 @@
 //! Queues the storage's operations, and processes them in order on one thread at a time.
 //!
-//! Operations complete in the order of submission, each after everything before it is durable. The first failed write or sync is final: all
-//! later operations fail with the same error.
+//! Operations complete in the order of submission. An operation completes only after all earlier ones are durable. The first failed write
+//! or sync is final: all later operations fail with the same error.
 
 mod drive;
 mod turn;
@@ -47,7 +47,7 @@ pub(crate) enum Op {
         first_removed: u64,
         done: Done,
     },
-    /// Makes the log begin after the record `trimmed`.
+    /// Trims the log, so that it begins after the record `trimmed`.
     Begin {
         trimmed: LogId,
         state: Vec<u8>,
@@ -70,7 +70,7 @@ pub(crate) enum Op {
         from: Vec<u8>,
         to: Vec<u8>,
     },
-    /// Checks the copies in the two-slot files. The callback gets the names of the repaired files.
+    /// Checks the files that store two copies of their value. The callback gets the names of the repaired files.
     CheckSlots(Box<dyn FnOnce(Vec<&'static str>) + Send>),
     Close(Done),
 }
@@ -88,7 +88,7 @@ pub(crate) struct Io {
     pub(crate) vote: Slots,
     pub(crate) identity: Slots,
     pub(crate) metadata: Arc<dyn Metadata>,
-    /// The directory's lock, released when the storage closes. It is dropped last, so that the next owner finds everything else released.
+    /// The directory's lock, held until the storage closes. This field drops last, so that the next owner finds all other resources free.
     pub(crate) hold: Hold,
 }
 
@@ -97,7 +97,7 @@ pub(crate) struct Core {
     queue: Mutex<Queue>,
     /// A busy log's thread waits here for the next operation.
     wake: Condvar,
-    /// Background work pauses here.
+    /// Background work waits here during a pause, so that the end of the storage can wake it.
     ended: Condvar,
     pub(crate) duties: Duties,
     io: Mutex<Option<Io>>,
@@ -108,7 +108,7 @@ pub(crate) struct Core {
     pub(crate) held: Held,
     /// Held while editlogs are merged or trimmed files are removed.
     pub(crate) merging: Mutex<()>,
-    /// All files of the editlogs before this one have been removed.
+    /// The files of all editlogs before this number have been removed.
     pub(crate) removed_before: AtomicU32,
     pub(crate) sync_times: Arc<Mutex<SyncTimes>>,
     /// Whether writing has ended. The directory may then have another owner.
@@ -119,7 +119,7 @@ pub(crate) struct Core {
     pub(crate) tally: Mutex<DiskTally>,
     pub(crate) options: Options,
     pub(crate) dir: PathBuf,
-    /// Weak, so that the store can be reopened once the storage is closed.
+    /// The reference is weak, so that the store can be reopened once the storage is closed.
     metadata: Weak<dyn Metadata>,
 }
 
@@ -216,15 +216,15 @@ impl Core {
         self.fail_if_closed();
     }
 
-    /// Queues the committed end without waking the writer. It is not written before the next batch or mark anyway.
+    /// Queues the end of the committed records without waking the writer. The value reaches the disk only with the next batch or mark.
     pub(crate) fn submit_committed(&self, end: u64) {
         lock(&self.queue).ops.push_back(Op::Committed { end });
         self.duties.write.wake_lazily(self.options.idle_after);
         self.fail_if_closed();
     }
 
-    /// Fails the operations that arrive after the storage has closed. The flag is set before the queue is drained for the last time, so a
-    /// submitter that misses the drain sees the flag.
+    /// Fails the operations that arrive after the storage has closed. Closing sets the flag first, and then drains the queue for the last
+    /// time. If an operation comes too late for that drain, its submitter therefore sees the flag.
     fn fail_if_closed(&self) {
         if self.is_closed() {
             while self.turn() > 0 {}
@@ -260,7 +260,7 @@ impl Core {
         self.is_closed() || lock(&self.queue).abandoned
     }
 
-    /// Wakes one thread at most: the writer either waits on `wake`, or has no thread.
+    /// Wakes at most one thread. The writer either has a thread that waits on `wake`, or has no thread and needs a worker.
     fn wake_writer(&self) {
         self.duties.write.wake();
         self.wake.notify_one();
@@ -297,13 +297,15 @@ impl Core {
         count
     }
 
-    /// Marks the log durable up to its end, unless it is marked already.
+    /// Writes a mark, which is a record that states that the log is durable up to its end. Does nothing if the log already ends with one.
     pub(crate) fn idle(&self) {
         self.unless_failed(|io| io.writer.mark());
     }
 
-    /// Updates the file `end` if it is behind the log and was last saved `at_least` ago. This also runs under load, and on a log that lease
-    /// renewals keep busy. If an editlog were shortened, the loss of records newer than `end` would go unnoticed.
+    /// Updates the file `end` if it is behind the log and was last saved at least `at_least` ago.
+    ///
+    /// This also runs under load, and when lease renewals keep the log busy. The reason is that recovery could not detect the loss of
+    /// records newer than `end` if an editlog were shortened.
     pub(crate) fn testify(&self, at_least: Duration) {
         self.unless_failed(|io| {
             match io.writer.wants_witness() && io.writer.testimony_due_in(at_least).is_zero() {
@@ -334,7 +336,8 @@ impl Core {
         let mut bytes = 0;
         let mut ops = Vec::new();
         while bytes < self.options.batch_bytes {
-            // Leave a trim that follows records in the queue. `begin_meanwhile` can then run it while those records wait for space.
+            // If this batch already writes records, leave a following trim in the queue. `begin_meanwhile` can then run the trim while
+            // those records wait for space.
             let writes = |op: &Op| matches!(op, Op::Append { .. } | Op::Truncate { .. });
             if matches!(queue.ops.front(), Some(Op::Begin { .. })) && ops.iter().any(writes) {
                 break;
@@ -353,9 +356,9 @@ impl Core {
         keep_first(&self.failed, failure);
     }
 
-    /// Makes the log begin after `trimmed`: in the editlog `anew` if given, or else in the file that holds the next record.
+    /// Makes the log begin after `trimmed`. It begins in the editlog `anew` if that is given, or else in the file with the next record.
     fn begin_in(&self, anew: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
-        // Make this a single change, so that no merged file spans the new beginning. `Merge::make` checks whether the log was trimmed.
+        // Do all this under one lock, so that no merged file can span the new beginning. `Merge::make` checks whether the log was trimmed.
         let begun = self.held.change(|| {
             let segment = anew.unwrap_or_else(|| lock(&self.shared).start_before(trimmed.index + 1));
             let beginning = Beginning {
@@ -377,9 +380,10 @@ impl Core {
         begun.unwrap_or_else(|| Err(self.closed()))
     }
 
-    /// Runs a queued trim while the writer waits for space. The trim may free that space, so otherwise each would wait for the other.
+    /// Runs a queued trim while the writer waits for space. Without this, the writer could wait for space that only the trim can free,
+    /// while the trim waits for the writer.
     ///
-    /// This overtakes the queue, so the record after `trimmed` must already be durable. All queued records come after it.
+    /// The trim overtakes the queue, so the record after `trimmed` must already be durable. All queued records come after that record.
     pub(crate) fn begin_meanwhile(&self) {
         if !self.space.is_starved() {
             return;
@@ -387,7 +391,7 @@ impl Core {
         let op = {
             let mut queue = lock(&self.queue);
             let shared = lock(&self.shared);
-            // If the record or a later one has a place, the record is in a file and not just submitted.
+            // The index of places lists only written records. If it has this record or a later one, this record is in its file.
             let is_durable = |index| {
                 let found = shared.find(index);
                 found.is_some_and(|(place, end, _)| end != u64::MAX || place.first_index == index)

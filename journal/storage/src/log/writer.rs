@@ -1,6 +1,7 @@
-//! Writes the end of the log: encodes records, writes them in batches, and rolls over to new editlogs.
+//! Writes the end of the log: encodes records, writes them in batches, and *rolls*, which means that it continues in a new editlog.
 //!
-//! No byte is written twice, and no batch begins before the previous one is synced. The durable position in each header depends on this.
+//! No byte is written twice, and no batch begins before the previous one is synced. Each header states up to where the log is durable, and
+//! that statement depends on these two rules.
 
 use super::sync_latency::SyncTimes;
 use crate::files::end::{EndFile, Witness};
@@ -27,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A batch is large if it has at least `zero_ahead_bytes` divided by this.
+/// A batch counts as large if its size is at least `zero_ahead_bytes` divided by this number.
 const LARGE_PART: u32 = 4;
 /// How many unused preallocated bytes a sealed editlog may keep. Freeing so few is not worth a system call.
 const KEPT_BYTES: u64 = 256 * 1024;
@@ -54,7 +55,7 @@ pub(crate) enum Change {
     },
 }
 
-/// The editlog that is being written, as recovery or a roll provides it.
+/// The editlog that is being written. It comes from recovery or from a roll.
 pub(crate) struct Active {
     pub(crate) file: Arc<dyn File>,
     pub(crate) header: SegmentHeader,
@@ -66,7 +67,7 @@ pub(crate) struct Active {
     pub(crate) file_bytes: u32,
     /// The changes that this editlog's records make to the log.
     pub(crate) log: SegmentLog,
-    /// Whether patches replace unreadable parts of this editlog.
+    /// Whether patches (records fetched from other nodes) replace unreadable parts of this editlog.
     pub(crate) is_patched: bool,
 }
 
@@ -98,9 +99,9 @@ pub(crate) struct Writer {
     durable: Position,
     next_index: u64,
     committed_end: u64,
-    /// The committed end that the newest record states.
+    /// The end of the committed records, as written in the newest record's header.
     committed_stated: u64,
-    /// Whether no record follows the newest mark.
+    /// Whether the log's last record is a mark.
     marked: bool,
     batches_since_mark: u64,
     /// A moving average over about eight batches.
@@ -185,8 +186,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Adds a record that truncates the log from `first_removed` on. It is an ordinary append. The truncated records stay in the file, but
-    /// can't come back, because this record follows them.
+    /// Adds a record that truncates the log from `first_removed` on. The truncated records stay in the file. They can't come back, because
+    /// recovery reads this record after them.
     pub(crate) fn truncate(&mut self, first_removed: u64) {
         self.stage(
             Kind::Truncate,
@@ -211,7 +212,7 @@ impl Writer {
         Ok(self.active.header.segment)
     }
 
-    /// Raises the committed end that all later records state.
+    /// Raises the end of the committed records. The headers of all later records carry this value.
     pub(crate) fn set_committed(&mut self, committed_end: u64) {
         if redoubt_env::planted::on("h08_committed_not_saved") {
             return;
@@ -224,7 +225,7 @@ impl Writer {
         self.batch.bytes()
     }
 
-    /// Whether a mark is needed: the log does not end with one, or no record states the current committed end.
+    /// Whether a mark is needed. That is the case if the log does not end with a mark, or if no record carries the current committed end.
     pub(crate) fn wants_mark(&self) -> bool {
         !self.marked || self.committed_stated < self.committed_end.min(self.next_index)
     }
@@ -250,8 +251,8 @@ impl Writer {
         self.batch
             .write_to(&*self.active.file, at)
             .map_err(Failure::new("write", &self.path))?;
-        // Large batches skip the zeros. Syncing such a batch costs more than syncing the file's new length, so zeros would only double the
-        // bytes written.
+        // Zeros ahead of the end save the sync of a new file length. Large batches skip them: their data costs more to sync than the
+        // length, so zeros would only double the bytes written.
         let large = u64::from(self.options.zero_ahead_bytes / LARGE_PART);
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
         self.space.batches_are_large(self.usual_batch_bytes >= large);
@@ -280,8 +281,8 @@ impl Writer {
         self.space.active_has(if self.allotted { left.into() } else { 0 });
     }
 
-    /// Writes and syncs a mark, which states that the log is durable up to its end. Does nothing if no mark is needed. The log is idle, so
-    /// this also writes more zeros ahead.
+    /// Writes and syncs a mark: a record that states that the log is durable up to its end. Does nothing if no mark is needed. The log is
+    /// idle at this time, so the call also writes more zeros ahead of the end.
     pub(crate) fn mark(&mut self) -> Result<(), Failure> {
         if !self.wants_mark() {
             return Ok(());
@@ -403,10 +404,11 @@ impl Writer {
         at
     }
 
-    /// Seals the editlog and continues in a new one.
+    /// Seals the editlog and continues in a new one. The order of the steps matters:
     ///
-    /// The order matters. The next editlog is durable before the seal names it, so a seal whose file is missing proves a loss, not a crash.
-    /// The seal is durable before the next editlog gets a record, so a record there proves that all of this editlog was durable.
+    /// 1. The next editlog is durable before the seal names it. If a seal names a missing file, that file was lost, and no crash explains
+    ///    it.
+    /// 2. The seal is durable before the next editlog gets a record. A record there proves that all of this editlog was durable.
     fn roll(&mut self) -> Result<(), Failure> {
         self.flush()?;
         let number = self.active.header.segment + 1;
@@ -478,8 +480,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Frees the unused preallocated space of a sealed editlog. There is some if the next record was too large to fit, or if editlogs were
-    /// larger when this one began.
+    /// Frees the unused preallocated space of a sealed editlog. Space is left over if the next record was too large to fit, or if the
+    /// configured editlog size was larger when this editlog began.
     fn give_back(&self, sealed: &Active) {
         let file = &sealed.file;
         let give_back = || match file.len()? {
@@ -491,7 +493,7 @@ impl Writer {
         }
     }
 
-    /// Stores the sealed editlog's summary. Returns whether readers can load its places on demand from now on.
+    /// Stores the sealed editlog's summary. Returns whether its record positions can leave memory, because readers can load them again.
     fn summarize(&self, sealed: Active) -> bool {
         let next = Sealed {
             next_segment: self.active.header.segment.into(),
@@ -506,8 +508,8 @@ impl Writer {
             log: sealed.log,
         };
         match self.metadata.put(&key, &summary.encode()) {
-            // If the summary is lost, a reader scans the file and stops at the damage. A patched editlog's places must therefore stay in
-            // memory.
+            // If the summary is lost, a reader scans the file and stops at the damage. The record positions of a patched editlog must
+            // therefore stay in memory.
             Ok(()) => !sealed.is_patched,
             Err(error) => {
                 tracing::warn!(%error, "could not keep a segment's summary: the next start scans the segment");

@@ -56,7 +56,7 @@ pub enum OpenError {
         /// The index of the first record that can't be read.
         index: u64,
     },
-    /// Neither copy of a two-slot file can be read.
+    /// Both copies of the value in a file, such as the vote, are unreadable.
     #[error(
         "both copies in {path} are damaged. Nothing was changed. Without it this node can't know what it has \
          promised: move the whole data directory away and let the node join again as a new one"
@@ -149,8 +149,8 @@ pub enum ReadError {
     },
 }
 
-/// A failed write or sync, which is fatal for this process. The state of all unsynced data is unknown, and a second fsync proves nothing,
-/// so every later operation fails too.
+/// A failed write or sync, which is fatal for this process. The state of all unsynced data is unknown, and a second fsync would prove
+/// nothing. Every later operation therefore fails too.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("could not {verb} {path}: {message}; nothing can be written any more, the process must end")]
 pub struct Failure {
@@ -165,7 +165,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Whether the only problem is a full disk. A failed sync is always worse than that, whatever its error.
+    /// Whether the only problem is a full disk. This is never true for a failed sync, even if its error says that the disk is full.
     pub(crate) fn is_for_want_of_room(&self) -> bool {
         is_no_room(self.kind) && self.verb != SYNC
     }

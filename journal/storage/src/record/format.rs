@@ -1,6 +1,6 @@
 //! Encodes and decodes the bytes of an editlog. docs/disk-format.md has the tables.
 //!
-//! It decides whether bytes are a valid record for a given position in a given file. It is pure, and does no I/O. All numbers are
+//! This module decides whether bytes are a valid record for a given position in a given file. It does no I/O. All numbers are
 //! little-endian.
 
 use super::model::RecordKind;
@@ -42,12 +42,12 @@ impl Position {
 pub(crate) enum Follows {
     /// This is the log's first editlog.
     Nothing,
-    /// The previous editlog was full, and ends with a seal that names this one. This header is written before the seal.
+    /// The previous editlog was full, and ends with a seal record that names this editlog. This header is written before the seal.
     Seal,
-    /// The previous editlog had a torn end. The log continues here from a position in it, and the bytes after that position are ignored
-    /// forever. This header is written after everything before that position is synced.
+    /// The previous editlog ended with an interrupted write. The log leaves that editlog at `previous_end`, and the bytes after that
+    /// position are ignored forever. This header is written after everything before that position is synced.
     Cut,
-    /// This is a patch. It replaces an unreadable range of an editlog, and the editlog resumes after it.
+    /// This file is a patch. It replaces an unreadable range of an editlog, and that editlog resumes after the range.
     Gap,
 }
 
@@ -68,11 +68,11 @@ pub(crate) struct SegmentHeader {
     pub(crate) durable: Position,
     /// The index of the next record at the time of writing.
     pub(crate) next_index: u64,
-    /// A copy of the previous editlog's header, in case its block is lost.
+    /// A copy of the previous editlog's header, for the case that the original block is lost.
     pub(crate) before: Option<HeaderCopy>,
 }
 
-/// A copy of a header's fields, without that header's own copy of its predecessor.
+/// A copy of a header's fields, except for the field `before`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HeaderCopy {
     pub(crate) generation: u64,
@@ -81,7 +81,7 @@ pub(crate) struct HeaderCopy {
     pub(crate) previous_link: u32,
     pub(crate) durable: Position,
     pub(crate) next_index: u64,
-    /// The block's checksum, which the editlog's first record links to.
+    /// The checksum of the header block. The editlog's first record stores it as its link.
     pub(crate) crc: u32,
 }
 
@@ -119,7 +119,7 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
-    /// Returns the block and its checksum, which the first record links to.
+    /// Returns the block and its checksum. The first record stores that checksum as its link.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
         let mut b = vec![0; SEGMENT_HEADER_BYTES as usize];
         let front = self.encode_front();
@@ -216,8 +216,8 @@ impl SegmentHeader {
         }
     }
 
-    /// Rebuilds the previous editlog's header from the copy in this one. `before` is the copy that the previous header held of its own
-    /// predecessor. Returns `None` if the rebuilt block does not match the original's checksum.
+    /// Rebuilds the previous editlog's header from the copy in this header. That copy lacks the field `before`, so the caller supplies it.
+    /// Returns `None` if the rebuilt block does not match the original's checksum.
     pub(crate) fn told(&self, before: Option<HeaderCopy>) -> Option<Self> {
         let copy = self.before?;
         let header = SegmentHeader {
@@ -266,7 +266,7 @@ pub(crate) enum Kind {
     Log(RecordKind),
     /// Removes every log record from `index` on. The following records replace them.
     Truncate,
-    /// Carries only the fields that every header has: the durable position and the committed end.
+    /// Has no payload. It only records two fields that every header has: the durable position and the committed end.
     Mark,
     /// Ends the editlog. `term` and `leader` hold the next editlog's number and generation.
     Seal,
@@ -308,7 +308,7 @@ pub(crate) struct RecordHeader {
     pub(crate) index: u64,
     /// Everything before this position was durable when this record's batch was written.
     pub(crate) durable: Position,
-    /// Every record below this index was known to be committed at that time. 0 means none.
+    /// Every record below this index was known to be committed when this record was written. 0 means that none was.
     pub(crate) committed_end: u64,
     /// The checksum of the previous header.
     pub(crate) link: u32,

@@ -16,7 +16,7 @@ pub(crate) struct Image<'a> {
 }
 
 impl<'a> Image<'a> {
-    /// Wraps a file that exists and has no witness.
+    /// Wraps a file that exists, without any evidence from the file `end`.
     pub(crate) fn new(header: &'a SegmentHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
         Image {
             header,
@@ -28,7 +28,7 @@ impl<'a> Image<'a> {
     }
 }
 
-/// Where the next record goes, and the checksum that it must link to.
+/// The offset of the next record, and the checksum of the previous header, which that record must store as its link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) offset: u32,
@@ -45,7 +45,7 @@ impl Cursor {
     }
 }
 
-/// The contents of a seal.
+/// The contents of a seal, which is the last record of a full editlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sealed {
     pub(crate) next_segment: u64,

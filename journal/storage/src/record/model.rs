@@ -74,8 +74,8 @@ pub struct ClusterMembershipSeed {
     pub members: Vec<SeedMember>,
 }
 
-/// The identity of a data directory. Formatting creates a new one, so a node that lost its disk can't act as the member whose votes and
-/// acknowledgements it has forgotten (H6).
+/// The identity of a data directory. Formatting creates a new identity. A node that lost its disk has forgotten its votes and
+/// acknowledgements, so it must not act as the same member again (H6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The node's id.
@@ -89,8 +89,8 @@ pub struct Identity {
 /// Where the storage's work runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Execution {
-    /// On the [workers](crate::workers). One at a time writes votes and the log. Others serve reads that miss the cache, and do background
-    /// work.
+    /// On the [workers](crate::workers). One worker at a time writes votes and the log. Other workers serve the reads that miss the cache,
+    /// and do background work.
     Threads,
     /// Within the submitting call, for simulations. [`crate::Storage::idle`] writes the marks.
     Immediate,
@@ -101,20 +101,20 @@ pub enum Execution {
 /// The storage's settings. None affects the disk format, so all may change between starts.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The length at which an editlog is sealed. A larger record gets a longer editlog of its own.
+    /// The length at which an editlog is sealed. A record that exceeds this length gets a longer editlog of its own.
     pub segment_bytes: u32,
     /// How many bytes of the newest payloads stay in memory, for at most 20 seconds. Unwritten records stay even beyond this limit.
     pub cache_bytes: u64,
-    /// How many bytes of zeros are written ahead of an editlog's end, so that most syncs change no metadata. The batch that passes the
-    /// zeros pays for the next stretch. With 4 MiB, the 99th percentile of small appends was two to three times as high as with 1 MiB, at
-    /// the same median.
+    /// How many bytes of zeros are written ahead of an editlog's end, so that most syncs change no file metadata. The batch that goes
+    /// beyond the zeros must write the next zeros, and so takes longer. With 4 MiB, the 99th percentile of small appends was two to three
+    /// times as high as with 1 MiB, at the same median.
     pub zero_ahead_bytes: u32,
     /// How many bytes are reserved in addition to the next editlog, so that elections and leases continue on a full disk (H4). Applies only
     /// with [`Execution::Threads`].
     pub reserve_bytes: u64,
-    /// The maximum payload bytes in one write, before it is synced and acknowledged.
+    /// The maximum number of payload bytes that are written together, before they are synced and acknowledged.
     pub batch_bytes: u64,
-    /// How long the log must be idle before a mark states that it is durable up to its end (H7).
+    /// How long the log must be idle before the writer adds a mark: a record that states that the log is durable up to its end (H7).
     pub idle_after: Duration,
     /// The interval between scrubs, which reread all files to find corruption. Applies only with [`Execution::Threads`].
     pub scrub_every: Duration,
@@ -122,9 +122,9 @@ pub struct Options {
     pub scrub_bytes_per_second: u64,
     /// The maximum size of a merged file. A file with more than half of this size is not merged.
     pub merge_bytes: u64,
-    /// How many files start a merge. Fewer are enough if they total half of [`Options::merge_bytes`].
+    /// The number of small files that starts a merge. Fewer files are enough if they total half of [`Options::merge_bytes`].
     pub merge_at_files: usize,
-    /// The delay after a roll or a merge until the next check for editlogs to merge. Applies only with [`Execution::Threads`].
+    /// The delay from a new editlog or a merge to the next check for editlogs to merge. Applies only with [`Execution::Threads`].
     pub merge_every: Duration,
     /// The maximum speed at which a merge reads and writes.
     pub merge_bytes_per_second: u64,
@@ -152,7 +152,7 @@ impl Default for Options {
     }
 }
 
-/// A volume that fits fewer editlogs of the default size gets smaller editlogs.
+/// If fewer than this many editlogs of the default size fit on a volume, that volume gets smaller editlogs.
 const EDITLOGS_OF_A_VOLUME: u64 = 32;
 const MIB: u64 = 1024 * 1024;
 
@@ -185,7 +185,7 @@ pub struct Recovered {
     pub last: Option<LogId>,
     /// The last record known to be committed. This is a lower bound, because it is saved lazily (H8).
     pub committed: Option<LogId>,
-    /// The bytes of a torn write that were cut off. They were never acknowledged.
+    /// How many bytes of an interrupted write were cut off. They were never acknowledged.
     pub truncated_bytes: u64,
     /// The state machine at the last trimmed record, or `None` if nothing was trimmed.
     pub beginning: Option<Vec<u8>>,

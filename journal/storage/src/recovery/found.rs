@@ -78,7 +78,7 @@ impl Found {
     }
 }
 
-/// The maximum number of missing editlogs. The header of each must come from the next editlog or from the file `end`.
+/// The maximum number of missing editlogs. Each missing header must be rebuilt from the next editlog or from the file `end`.
 const LOST_MAX: usize = 8;
 
 /// The files of a log that a directory holds.
@@ -87,7 +87,7 @@ pub(crate) struct Directory {
     pub(crate) segments: Vec<Found>,
     /// The merged files that hold some of these editlogs.
     pub(crate) merged: Vec<merged::Found>,
-    /// The names of unused files, which an interrupted merge or trim left.
+    /// The names of the unused files that an interrupted merge or trim left behind.
     pub(crate) leftovers: Vec<String>,
 }
 
@@ -105,17 +105,17 @@ pub(crate) fn remove(files: &dyn Files, dir: &Path, leftovers: &[String]) -> Res
 /// The merged files of a directory.
 #[derive(Default)]
 struct MergedFiles {
-    /// The files with a readable table, those with the fewest editlogs first.
+    /// The files whose table of contents is readable. The files with the fewest editlogs come first.
     found: Vec<merged::Found>,
-    /// The files whose tables are both damaged.
+    /// The files in which both copies of the table are damaged.
     damaged: Vec<((u32, u32), OpenError)>,
 }
 
 impl MergedFiles {
     /// Finds the merged files among `names`. `alone` holds the editlogs that have their own files.
     ///
-    /// Ignores a merged file whose editlogs all exist elsewhere. A merge removes the originals only after it has finished, so no data
-    /// depends on such a file.
+    /// It ignores a merged file whose editlogs all exist in other files too. No data depends on such a file, because a merge removes the
+    /// originals only after it has finished.
     fn find(
         files: &dyn Files,
         dir: &Path,
@@ -145,8 +145,11 @@ impl MergedFiles {
 /// For each editlog in a merged file: its location, and its header according to that file's table.
 type Homes = BTreeMap<u32, (Lies, (SegmentHeader, u32))>;
 
-/// Chooses the file from which each editlog is read. The first choice is the merged file with the most editlogs that holds all of its
-/// bytes. The second is its own file, and the last is a merged file that holds only a part of it.
+/// Chooses the file from which each editlog is read, in this order of preference:
+///
+/// 1. A merged file that holds the whole editlog. If there are several, the file with the most editlogs wins.
+/// 2. The editlog's own file.
+/// 3. A merged file that holds only a part of the editlog.
 fn homes(dir: &Path, merged: &[merged::Found], alone: &BTreeSet<u32>) -> Homes {
     let (mut whole, mut partly) = (Homes::new(), Homes::new());
     for found in merged.iter().rev() {
@@ -223,7 +226,7 @@ pub(crate) fn find(
         };
         let told_beside = witness.map(|w| w.header).filter(|h| h.segment == number);
         let told_by_table = homes.get(&number).map(|(_, told)| *told);
-        // Use the copy only if the rebuilt block has the original checksum, which the first record links to.
+        // Use the copy only if the rebuilt block has the original checksum, because the first record stores that checksum.
         let told_by_table = told_by_table.filter(|(header, crc)| header.encode().1 == *crc);
         read[at].header = told_by_table.or_else(|| told_by_next().or(told_beside).map(with_crc));
     }

@@ -1,4 +1,4 @@
-//! Finds where reading can resume after damage, and which records are missing. It is pure, like [`super::recover`].
+//! Finds where reading can resume after damage, and which records are missing in that *gap*. Like [`super::recover`], it does no I/O.
 
 use super::recover::{Learnt, Walked};
 use crate::files::index::LogIndex;
@@ -7,7 +7,7 @@ use crate::record::format::{Follows, Kind, Position, RECORD_ALIGN, SegmentHeader
 use crate::record::image::{Cursor, Image, record_at};
 
 /// Describes the gap that begins where `walked` stopped: where reading can resume, and which records are missing. `next` is the next
-/// editlog's header. Returns `None` if that header says that this editlog ends before the damage.
+/// editlog's header. Returns `None` if, according to `next`, this editlog ends before the damage.
 pub(crate) fn behind(
     image: &Image<'_>,
     next: Option<&SegmentHeader>,
@@ -53,7 +53,7 @@ pub(crate) fn behind(
             cut_short: false,
         }
     };
-    // Reject a claim that more records are missing than fit in the gap, even if its checksum is valid.
+    // Reject a record that implies more missing records than fit in the gap, even if its checksum is valid.
     let told = |resume: Cursor, end: u64, term: Option<u64>| {
         let gap = gap(resume, Some(end), term);
         (end.saturating_sub(next_index) <= gap.room()).then_some(gap)
@@ -93,8 +93,8 @@ pub(crate) fn behind(
         };
         return told(resume, next.next_index, None);
     }
-    // Only marks or headers without payloads follow the damage, or nothing at all. The number of missing records is unknown, because the
-    // file `end` may be older than the last records.
+    // The damage is followed only by marks, by headers without payloads, or by nothing. The number of missing records is unknown, because
+    // the file `end` may be older than the last records.
     if let Some(marks) = marks {
         return Some(gap(marks, None, None));
     }
@@ -118,11 +118,11 @@ pub(crate) fn behind(
     })
 }
 
-/// The evidence that intact records after damage give about the log's index.
+/// The log index at which the log resumes, according to the intact records after the damage.
 enum Told {
     /// A record with this index and term follows.
     Next(u64, u64),
-    /// A truncation from this index on follows, whatever came before it.
+    /// A record follows that truncates the log from this index on, regardless of the records before it.
     Removal(u64),
     /// The editlog ends at this index.
     End(u64),

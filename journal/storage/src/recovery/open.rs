@@ -64,7 +64,7 @@ pub(crate) fn open(
     }
     let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
     let space = Arc::new(space);
-    // All later writes wait for space, except those that the log can do without.
+    // From here on, a write waits if the disk is full. Only the writes that the log does not depend on bypass this.
     let patient = PatientFiles::new(env.files().clone(), space.clone());
     let patient = env.clone().with_files(Arc::new(patient));
     let (identity_slots, identity) = load_identity(&**patient.files(), dir, name)?;
@@ -137,8 +137,8 @@ pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>
     })
 }
 
-/// Formats an empty directory for a node. The identity is written last, and marks the directory as formatted. Without it no node has used
-/// the directory, so the remains of a crashed format are replaced.
+/// Formats an empty directory for a node. The identity is written last, and marks the directory as formatted. A directory without an
+/// identity was never used by a node, so it is safe to replace the files of an interrupted format.
 fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]) -> Result<(), OpenError> {
     let files = &**env.files();
     refuse_orphans(files, dir, names)?;
@@ -191,7 +191,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
     files.sync_dir(dir).map_err(OpenError::io("sync", dir))
 }
 
-/// Creates a new node id. No vote or acknowledgement from the directory's past binds it (H6).
+/// Creates a new node id. Votes and acknowledgements that were given from this directory earlier do not apply to the new id (H6).
 fn mint(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
     let random = if redoubt_env::planted::on("h06_identity_by_name") {
         u64::from(crc32fast::hash(name.as_bytes()))
@@ -322,7 +322,7 @@ impl Log {
         }
         let found = &scan.last;
         // A merged file is never written to, so continue in a new editlog. The log ends in a merged file only if later editlogs were lost
-        // without a witness.
+        // and no other file shows that they existed.
         let cut = scan.cut || found.lies.part.is_some();
         let active = if cut && !redoubt_env::planted::on("h07_torn_end_is_kept") {
             cut_here(env, dir, options, found, scan.end, &scan.index, space)?
@@ -340,7 +340,7 @@ impl Log {
         let mut generations = scan.generations;
         generations.insert(active.header.segment, active.header.generation);
         let mut layout = scan.layout;
-        // A later editlog may exist that was created for a seal that was never written. Ignore the end that its header gives.
+        // A crash can leave a later editlog that was created before this one got its seal. Ignore the end that the later header states.
         layout.ends.retain(|number, _| *number < active.header.segment);
         let first_segment = scan.beginning.as_ref().map_or(0, |b| b.segment);
         if active.header.follows != Follows::Nothing {
@@ -361,8 +361,8 @@ impl Log {
     }
 }
 
-/// Cuts off a torn end permanently. The log continues in a new editlog, whose header says where the old one ends. No torn byte is
-/// overwritten, and none can be mistaken for a record again, whatever later marks say.
+/// Permanently cuts off the bytes of an interrupted write. The log continues in a new editlog, whose header says where the old one ends.
+/// The torn bytes are not overwritten. They can never be read as a record again, even when later marks state a higher durable position.
 fn cut_here(
     env: &Env,
     dir: &Path,

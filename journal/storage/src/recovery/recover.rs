@@ -1,11 +1,11 @@
 //! Derives the log's contents and its end from the bytes of the editlogs.
 //!
 //! Recovery classifies all damage (H7). A *torn* write was never acknowledged, and is cut off. *Corruption* affects data that was durable,
-//! and is never cut off. The module is pure: it takes bytes and returns decisions.
+//! and is never cut off. A *patch* holds records from other nodes that replace corrupt ones. The module takes bytes and returns decisions.
 //!
-//! Every header states up to where the log was durable when it was written. That statement was true whether or not the header's own write
-//! survived. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption.
-//! Bytes after the damage that look like a record are not accepted as a record. They count only as a witness, which is safe because the
+//! Every header states up to where the log was durable when the header was written. That statement is true even if the rest of that write
+//! was lost. The highest such position in any valid header therefore shows how much must be readable, and damage below it is corruption. A
+//! valid header after the damage is not accepted as a record. It counts only as evidence of that position. This is safe, because the
 //! checksum binds a header to this file and position.
 
 use super::gap;
@@ -33,15 +33,15 @@ pub(crate) struct Walked {
 /// The reason why recovery stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Durable data is damaged. `gap` describes the missing records, unless the surrounding data does not determine them.
+    /// Durable data is damaged. `gap` describes the missing records, or is `None` if the surrounding data does not identify them.
     Rot {
         segment: u32,
         offset: u32,
         index: u64,
         gap: Option<Gap>,
     },
-    /// The checksums are valid, but the contents do not fit. The cause is a bug, files of two histories in one directory, or the contents
-    /// of an earlier gap. `term` is the term of the record that does not fit.
+    /// The checksums are valid, but a record does not continue the log. The cause is a bug, files of two histories in one directory, or a
+    /// truncation hidden in an earlier gap. `term` is the term of that record.
     Contradiction {
         segment: u32,
         what: String,
@@ -56,17 +56,17 @@ pub(crate) enum Verdict {
 pub(crate) enum Tail {
     /// Only zeros follow, so the log continues here.
     Clean,
-    /// A write that was never acknowledged. `bytes` of it are cut off.
+    /// A write that was never acknowledged follows. Recovery cuts off its `bytes` bytes.
     Torn { bytes: u64 },
     /// Durable data that can't be read.
     Rot,
 }
 
 /// Reads records while their checksums and links are valid, up to `stop` if given. At an invalid record, it continues in the newest of the
-/// `patches` for that place.
+/// `patches` for that position.
 ///
 /// # Errors
-/// A contradiction, when a record with valid checksums does not continue the log that `before` begins.
+/// A contradiction, when a record has valid checksums but does not continue the log. `before` holds the log of the earlier editlogs.
 pub(crate) fn walk(
     image: &Image<'_>,
     before: &LogIndex,
@@ -103,7 +103,7 @@ pub(crate) fn walk(
                     None => log.miss(*id),
                 }
             }
-            // Start a new place: no reader can walk across the gap, even if it held only marks.
+            // The next record needs its own index entry, because no reader can read across the gap, even if the gap held only marks.
             log.places.miss();
             end = patch.resume;
             patched_to = Some(end.offset);
@@ -223,8 +223,8 @@ impl Judged {
     }
 }
 
-/// For each gap, the term of a later record that did not fit the records before the gap. The gap must have contained a truncation of all
-/// earlier records with a higher term.
+/// For each gap, the term of a later record that could not follow the records before the gap. The gap must then have contained a truncation
+/// of all earlier records with a higher term.
 pub(crate) type Learnt = BTreeMap<Position, u64>;
 
 /// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.
@@ -254,10 +254,11 @@ pub(crate) fn segment(
             gap: gap::behind(image, next.map(|n| n.header), walked, before, learnt),
         }
     };
-    // Ends the log here and classifies the remaining bytes. A torn end is always cut off, and a clean end only if necessary.
+    // Ends the log here and classifies the remaining bytes. A torn end always needs a new editlog. A clean end needs one only in some
+    // cases.
     let ends = |walked: Walked, cut_if_clean| {
-        // A patch that reaches the end replaces lost records. The log then needs a new editlog, so that no record is written in the place
-        // of another.
+        // If a patch reaches the end, it replaces records that were lost there. The log must then continue in a new editlog, so that no new
+        // record is written at a lost record's position.
         let patched = walked.patched_to == Some(walked.end.offset);
         let here = Position {
             segment: number,
@@ -296,8 +297,8 @@ pub(crate) fn segment(
             return Ok(Judged::new(walked, End::Continued));
         }
     }
-    // The seal is missing. A crash may have come after the next editlog was created and before the seal was synced. That editlog then holds
-    // only its header. Anything else is corruption.
+    // The seal is missing. The process may have crashed after it created the next editlog and before it synced the seal. In that case the
+    // next editlog holds only its header. Any other state is corruption.
     let unused = next.header.follows == Follows::Seal
         && next_is_last
         && next.header.durable <= here

@@ -1,6 +1,6 @@
-//! Reads a whole data directory, and finds which records its editlogs and patches hold and which are missing.
+//! Reads a whole data directory. Finds which records its editlogs and patches hold, and which ranges (*gaps*) are missing.
 //!
-//! A scan changes nothing. [`recover`] decides whether a missing range was torn or corrupted.
+//! A scan changes nothing. [`recover`] decides whether a missing range comes from an interrupted write or from corruption.
 
 use super::found::{Found, find};
 use super::recover::{self, End, Judged, Learnt, Verdict};
@@ -41,13 +41,13 @@ pub(crate) struct Scan {
     pub(crate) layout: Layout,
     /// The names of unused files.
     pub(crate) leftovers: Vec<String>,
-    /// Whether the file `end` is lost or has a damaged slot.
+    /// Whether the file `end` is lost, or one of its two copies is damaged.
     pub(crate) end_is_spoilt: bool,
     /// The intact patches, oldest first.
     pub(crate) patches: Patches,
     /// The highest number of a patch.
     pub(crate) patch_number: u32,
-    /// The editlog in which the log ends. If a later one exists, it was created for a seal that was never written.
+    /// The editlog in which the log ends. A later editlog exists only if a crash came between its creation and the seal of this one.
     pub(crate) last: Found,
     /// The log's end within that editlog.
     pub(crate) end: Cursor,
@@ -63,8 +63,9 @@ pub(crate) struct Scan {
 impl Scan {
     /// Reads all editlogs except those with a valid summary in `metadata`. Calls `progress` with the size of each file.
     ///
-    /// A record after a gap may have an older term than the records before the gap. The gap then contained their truncation. If only a
-    /// later file reveals this, the scan starts again with that knowledge. Each restart lowers a term, so the scan ends.
+    /// A record after a gap may have an older term than the records before the gap. The gap then contained a truncation of those records.
+    /// If only a later file reveals this, the scan notes the term and starts again. Each restart lowers a noted term, so the scan
+    /// terminates.
     pub(crate) fn of(
         env: &Env,
         dir: &Path,
@@ -115,8 +116,9 @@ impl Scan {
             stale.filter_map(|p| Some(file::path_of(dir, p.number).file_name()?.to_str()?.to_owned()));
         directory.leftovers.extend(stale);
         // A process that was killed between a write and its sync leaves data only in the page cache. Everything read here counts as durable
-        // from now on, so sync it first. This affects the last editlog and the seal of the previous one. Every earlier seal was synced
-        // before a record followed it. It also affects names: the rename of an editlog or a patch may not be durable yet.
+        // from now on, so sync it first. Only the last editlog and the seal of the previous editlog can be unsynced, because every earlier
+        // seal was synced before a record followed it. Sync the directory too, because the rename of an editlog or a patch may not be
+        // durable yet.
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
         for s in segments.iter().rev().take(2).filter(|s| !s.is_lost) {
             s.file(files)?
@@ -124,8 +126,7 @@ impl Scan {
                 .map_err(OpenError::io("sync", &s.lies.path))?;
         }
         let mut index = LogIndex {
-            // Accept whichever record the first file begins with. The earlier log is unknown, and that record may have been truncated
-            // later.
+            // Accept any first record in the first file. The earlier log is unknown, and that record may have been truncated later.
             ids: LogIds {
                 end: segments.first().map_or(0, |s| s.header.next_index),
                 ..LogIds::default()
@@ -171,8 +172,8 @@ impl Scan {
                 let next = next_image.as_ref();
                 match recover::segment(&image, next, next_is_last, &index, &patches, learnt) {
                     Ok(judged) => break judged,
-                    // Continue after the gap: there may be more gaps, and peers can use the intact records. If the same gap comes up again,
-                    // its description does not fit the log.
+                    // Continue after the gap, because there may be more gaps, and peers can use the intact records. If the same gap is
+                    // found again, its description does not match the log, and the next arm fails the scan.
                     Err(Verdict::Rot { gap: Some(gap), .. }) if !gaps.iter().any(|g| g.from == gap.from) => {
                         patches.push(Patch::of_gap(&gap));
                         gaps.push(gap);
@@ -225,7 +226,7 @@ impl Scan {
             }
             if let Some(beginning) = &told.beginning
                 && !index.ids.trim(beginning.trimmed)
-                // With gaps, this check waits until they are repaired.
+                // If there are gaps, skip this check until they are repaired.
                 && gaps.is_empty()
             {
                 return Err(OpenError::Contradiction {
@@ -237,7 +238,7 @@ impl Scan {
                 }
                 .into());
             }
-            // Only committed records are trimmed. The records that stated the commit may be trimmed too.
+            // Every trimmed record was committed, even if the headers that stated the commit are trimmed too.
             let trimmed = told.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
             index.committed_end = index.committed_end.max(trimmed);
             return Ok(Scan {
@@ -286,7 +287,7 @@ impl From<OpenError> for Refused {
 }
 
 impl Refused {
-    /// Attributes a misfitting record of `term` to the last of `gaps`, unless an earlier scan has already tried that.
+    /// Blames the last of `gaps` for a record of `term` that does not continue the log, unless an earlier scan has already tried that.
     fn because_of(error: OpenError, gaps: &[Gap], term: Option<u64>, learnt: &Learnt) -> Refused {
         let misfit = gaps.last().map(|gap| gap.from).zip(term);
         Refused {
@@ -296,7 +297,7 @@ impl Refused {
     }
 }
 
-/// Notes that a truncation from `from` on follows `gaps`.
+/// Notes in each of `gaps` that a later record truncates the log, starting at the index `from`.
 fn removed(gaps: &mut [Gap], from: Option<u64>) {
     for gap in gaps {
         gap.removed_from = gap.removed_from.into_iter().chain(from).min();

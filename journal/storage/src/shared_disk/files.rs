@@ -1,7 +1,8 @@
 //! The file system of the named journals.
 //!
-//! Files opened for reading pass through, because their users close them soon. A journal keeps its writable files for as long as it runs,
-//! so those get a handle that can close and reopen. A caller MUST NOT open a file for writing while another thread renames or removes it.
+//! A file that is opened for reading is not wrapped, because its user closes it soon. A journal keeps its writable files for as long as it
+//! runs, so each of those gets a handle that can close and reopen the file. A caller MUST NOT open a file for writing while another thread
+//! renames or removes it.
 
 use super::handles::Handles;
 use crate::mutex::lock;

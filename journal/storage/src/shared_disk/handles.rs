@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-/// The errors for a system, and for a process, that has no file descriptor left.
+/// The error numbers for "no file descriptor is left": in the whole system, and in this process.
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 /// How long an open waits for a file descriptor. It is long enough for the other journals to close theirs.
@@ -127,7 +127,8 @@ impl Handles {
         Ok(descriptor.file.insert(file).clone())
     }
 
-    /// Opens a file, and waits if no file descriptor is free. An error would count as a failed write, which closes the journal's copy.
+    /// Opens a file, and waits if no file descriptor is free. Returning that error would count as a failed write, and close the journal
+    /// here.
     pub(super) fn open_patiently(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let until = self.env.now().plus(DESCRIPTOR_PATIENCE);
         loop {

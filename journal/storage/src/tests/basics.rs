@@ -384,9 +384,9 @@ fn a_lost_file_is_missed_and_a_strange_one_is_not_formatted_over() {
         let name = path.file_name().unwrap().to_string_lossy();
         let as_it_should = match &*name {
             "identity" | "vote" => matches!(error, Some(OpenError::Missing { .. })),
-            // This file is only a witness, so it is recreated.
+            // This file holds only evidence of the log's end, so the start recreates it.
             "end" => error.is_none(),
-            // Peers have the lost records.
+            // A lost editlog counts as corruption, which a repair from the peers can fix.
             _ => matches!(error, Some(OpenError::Rot { .. })),
         };
         assert!(as_it_should, "{path:?}: {error:?}");
@@ -428,7 +428,7 @@ fn where_the_records_of_sealed_segments_lie_is_not_kept_in_memory() {
         assert!(read == want[index as usize..=index as usize], "record {index}");
     }
     drop(storage);
-    // If the summaries are lost while the node runs, the places come from the files.
+    // If the summaries are lost while the node runs, the reader finds the record positions by scanning the files.
     let (storage, _) = node.open().unwrap();
     for (key, _) in node.metadata.all() {
         node.metadata.remove(&key).unwrap();

@@ -119,7 +119,7 @@ fn is_found(node: &Node) -> bool {
     }
 }
 
-/// Opens and scrubs the node until it is intact, at most `times` times. Fills its gaps from `log`, which stands for a peer.
+/// Opens and scrubs the node until it is intact, at most `times` times. Fills its gaps from `log`, which plays the role of a peer.
 pub(super) fn healed(
     node: &Node,
     log: &[LogRecord],
@@ -219,13 +219,13 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
         println!("  {kind}, {harm:?}: {outcomes:?}");
     }
     // The only unused bytes are the zeros after the records, and those that pad a record to a multiple of eight bytes. A file with
-    // redundant copies has none, because its checksums cover all of it.
+    // redundant copies has no unused bytes, because its checksums cover all of it.
     let lost_nothing = table
         .iter()
         .filter(|(_, o)| o.contains_key(&Outcome::NothingLost));
     assert!(lost_nothing.clone().all(|((kind, harm), _)| match kind.as_str() {
         "editlog" | "merged editlog" => *harm != Harm::Gone,
-        // This file is obsolete.
+        // This is an obsolete editlog that waits to be recycled.
         "used" => true,
         kind => kind == "patch" && *harm == Harm::BitFlipped,
     }));
@@ -293,7 +293,7 @@ fn a_file_that_is_cut_short_anywhere_behind_an_old_witness_or_lost_is_had_again_
                 log.len()
             );
         } else {
-            // A loss after the position in `end` has no witness: see docs/disk-format.md, "What remains".
+            // Nothing on disk reveals a loss after the position in the file `end`. See "What remains" in docs/disk-format.md.
             assert!(read.len() >= 5 && log.starts_with(&read), "cut at {cut}");
             assert!(recovered.last.is_some());
         }
@@ -311,7 +311,7 @@ fn the_witness_is_never_old_while_the_log_is_in_use() {
     let (mut testimonies, mut last) = (0, node.bytes(&beside));
     let env = Env::real();
     let (began, (_pauses, pause)) = (env.now(), std::sync::mpsc::channel::<()>());
-    // Append like a lease that is renewed, so that the log is never idle for a second.
+    // Append as regularly as lease renewals do, so that the log is never idle for a second.
     for n in 0.. {
         let (done, answered) = std::sync::mpsc::channel();
         storage.append(

@@ -46,8 +46,8 @@ fn life() -> Vec<Act> {
     life
 }
 
-/// Runs the history on a new disk. `fail` gives the number of the call that fails, its fault, and whether only the process ends instead of
-/// the power.
+/// Runs the history on a new disk. `fail` gives the number of the call that fails, its fault, and whether the process is then killed
+/// (`true`) or the power is cut (`false`).
 fn live(seed: u64, fail: Option<(u64, Fault, bool)>) -> World {
     let mut world = World::new(SimFiles::new(seed), seed);
     if let Some((nth, fault, kill)) = fail {

@@ -1,5 +1,5 @@
-//! Tests H4 on a disk that behaves as badly as ext4, while other programs fill it and free space. Whichever call finds no space, a log with
-//! its own workers must stay up, serve reads, restart and trim. It must accept records as soon as there is space.
+//! Tests H4 on a disk that behaves as badly as ext4, while other programs fill it and free space. Any call may find no space. A log with
+//! its own workers must still stay up, serve reads, restart and trim. It must accept records as soon as there is space.
 
 use super::*;
 use redoubt_env::files::Files;
@@ -118,7 +118,7 @@ impl Life {
         self.storage = None;
         self.node.files.kill();
         self.node.options.execution = Execution::Threads;
-        // A start may need a new name for which the directory has no space. Retry, as the node does.
+        // A start may need to create a file name, and the directory may have no space for it. Retry, as the node does.
         for _ in 0..100 {
             match self.node.open() {
                 Ok((storage, _)) => {
@@ -158,7 +158,7 @@ impl Life {
                     }
                 }
             }
-            // Control entries.
+            // Append a small control entry, which is allowed even when space is low.
             0..=7 if room != Room::None => self.append(60),
             8 => self.fill(true),
             9 => self.fill(false),
@@ -200,7 +200,7 @@ fn h04_a_log_is_trimmed_while_a_record_waits_for_the_room_that_this_frees() {
     life.node.options.merge_every = Duration::from_secs(3600);
     life.restart(true);
     while life.node.files.free_space() > 8 * SEGMENT {
-        // Spares may be used faster than they are made.
+        // The log may use its spare files faster than they are made, so append only while there is plenty of space.
         if *life.storage().room().borrow() == Room::Plenty {
             life.append(1000);
         }

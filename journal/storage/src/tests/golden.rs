@@ -47,7 +47,7 @@ fn header() -> SegmentHeader {
     }
 }
 
-/// Returns an editlog with one record of each kind. Each links to the previous checksum plus `skew`.
+/// Returns an editlog with one record of each kind. Each record's link is the previous checksum plus `skew`.
 fn segment(skew: u32) -> Vec<u8> {
     let (mut bytes, mut link) = header().encode();
     let mut add = |kind, payload: &[u8], (term, leader, index): (u64, u64, u64)| {

@@ -45,7 +45,7 @@ pub(super) enum Act {
         free: u64,
     },
     Close,
-    /// Corrupts a bit of any record except the last while the node is down. Its peers have the lost data.
+    /// Stops the node and flips a bit of any record except the last. Its peers still have the lost data.
     Rot {
         record: usize,
         byte: u64,
@@ -78,7 +78,7 @@ impl Step {
     }
 }
 
-/// A value that each save replaces: all versions submitted since the last start, and the last one that was acknowledged.
+/// The history of a value that each save replaces: all versions submitted since the last start, and the last acknowledged version.
 pub(super) struct Kept<T> {
     pub(super) values: Vec<T>,
     pub(super) acked: usize,

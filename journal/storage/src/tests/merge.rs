@@ -1,4 +1,4 @@
-//! Tests that merges are invisible to the log's users: no read changes, whatever fails during a merge.
+//! Tests that merges are invisible to the log's users: no read changes, even if a merge fails at any point.
 
 use super::repair::{flip, heal, patched};
 use super::*;
@@ -44,7 +44,7 @@ fn every_byte_of_every_segment_stays() {
         );
     }
     assert!(read_all(&storage).unwrap() == log);
-    // Merge again once there are neighbours of similar size, after starts without and with metadata.
+    // Write more files of similar size, and merge again. Do so once after a start without the metadata, and once with it.
     fill(&storage, 1, 60, 120, 900);
     let log = read_all(&storage).unwrap();
     drop(storage);
@@ -369,7 +369,7 @@ fn a_file_that_is_not_needed_any_more_is_a_segment_again_one_day() {
     assert_eq!(used.len(), 1, "{used:?}");
     assert!(node.bytes(&used[0]).iter().any(|b| *b != 0));
     provide_all(&storage);
-    // The zeroed file becomes a spare only when one is missing.
+    // The zeroed file becomes a spare only when a spare is missing.
     assert!(node.bytes(&used[0]).iter().all(|b| *b == 0));
     assert_eq!(node.paths("spare-").len(), 1);
     fill(&storage, 1, 60, 72, 900);

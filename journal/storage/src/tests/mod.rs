@@ -48,7 +48,8 @@ impl Node {
     }
 
     pub(super) fn over(files: SimFiles) -> Self {
-        // Use small sizes, so that a few records roll editlogs, leave the cache and pass the zeros written ahead.
+        // Use small sizes, so that a few records are enough to fill an editlog, to overflow the cache and to go beyond the zeros written
+        // ahead.
         let options = Options {
             segment_bytes: 16 * 1024,
             cache_bytes: 1024,
@@ -192,7 +193,7 @@ pub(super) fn read_all(storage: &Storage) -> Result<Vec<LogRecord>, ReadError> {
     }
 }
 
-/// Returns the result of a future that must be ready at once, as reads without workers are.
+/// Returns the result of a future that must be ready at once. Reads are ready at once if the storage has no workers.
 pub(super) fn ready<F: Future>(f: F) -> F::Output {
     match Box::pin(f).as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(out) => out,

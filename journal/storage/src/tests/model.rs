@@ -1,5 +1,5 @@
-//! Checks random histories against a model. Whichever call fails and whenever the power is cut, acknowledged data survives, truncated
-//! records stay gone, and the vote never reverts.
+//! Checks random histories against a model. Any call may fail, and the power may be cut at any time. Acknowledged data must survive,
+//! truncated records must stay gone, and the vote must never revert.
 
 use super::history::Act;
 use super::world::World;
@@ -110,8 +110,8 @@ fn a_log_closes_on_a_disk_that_has_no_room_for_its_last_mark() {
     assert_eq!(World::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
 }
 
-/// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. A lack of space alone
-/// would let the start keep it.
+/// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. The start would keep
+/// such a spare if the only problem were a lack of space.
 #[test]
 fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
     let fail = |nth, fault| Act::Fail {

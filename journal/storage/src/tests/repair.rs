@@ -326,8 +326,8 @@ fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "healed");
 }
 
-/// Returns the logs that leaders could have had, one per term. Each is a prefix of an earlier log, followed by its own records. `shape`
-/// gives `(parent, kept, own)` for each.
+/// Returns the logs that leaders could have had, one per term. Each is a prefix of an earlier log, followed by its own records. For each
+/// log, `shape` gives the earlier log, the length of the prefix, and the number of its own records.
 fn histories(shape: &[(prop::sample::Index, prop::sample::Index, u64)]) -> Vec<Vec<u64>> {
     let mut logs: Vec<Vec<u64>> = vec![vec![]];
     for (term, (parent, kept, own)) in (1..).zip(shape) {

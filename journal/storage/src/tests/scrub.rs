@@ -1,4 +1,4 @@
-//! Tests H7: the scrub finds corruption in data that nobody reads.
+//! Tests H7: the scrub, which rereads all files, finds corruption in data that no reader asks for.
 
 use super::repair::{flip, heal, long_log, patched, places};
 use super::*;
@@ -153,7 +153,8 @@ fn what_the_disk_cannot_read_is_repaired_like_what_it_reads_wrongly() {
     let mut node = Node::new(1);
     let want = long_log(&node);
     node.metadata = Arc::default();
-    // Search the reads of a start for a pair of faults: the read of a whole sealed editlog, and one of the page reads that follow it.
+    // Try each position among a start's reads for two faults: one hits the read of a whole sealed editlog, and the other hits one of the
+    // page reads that follow.
     let mut repaired = 0;
     for nth in 1..20 {
         node.files.fail_nth(Call::Read, nth, Fault::Io);

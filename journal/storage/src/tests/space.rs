@@ -84,8 +84,8 @@ fn the_spare_that_comes_next_is_filled_once_its_turn_is_near() {
     assert_eq!(one.take().unwrap().filled, SEGMENT);
 }
 
-/// Appends until the disk is full and the log's space has dropped to `until`. Returns the next index. On a busy machine, spares may be used
-/// faster than they are made. It then waits, as admission does.
+/// Appends until the disk is full and the log's space has dropped to `until`. Returns the next index. On a busy machine, the log may use
+/// spares faster than they are made. This function then waits, as a real node's admission does.
 fn fill_up(node: &Node, storage: &Storage, from: u64, until: Room) -> u64 {
     let is_full = || node.files.free_space() < SEGMENT + 8192;
     let mut next = from;

@@ -1,4 +1,4 @@
-//! Tests H7: a torn write is cut off, corruption is not, and nothing that was cut off comes back.
+//! Tests H7: recovery cuts off a torn (interrupted) write, but never cuts off corruption. Records that were cut off never come back.
 
 use super::*;
 use format::{Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
@@ -118,7 +118,7 @@ fn h07_rot_of_the_last_record_is_told_from_a_torn_write_by_the_mark() {
     let earlier = node.bytes(&beside);
     storage.idle();
     drop(storage);
-    // Restore the older `end`, because the mark is written before that file.
+    // Restore the older file `end`, so that only the mark is evidence. This state can occur, because the mark is written before that file.
     node.files.put(&beside, &earlier);
     node.files
         .flip_bit(&node.segment(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);

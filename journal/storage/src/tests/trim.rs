@@ -1,4 +1,4 @@
-//! Tests trimming: trimmed records are gone for good, while the later records and the state at the new beginning survive.
+//! Tests trimming: trimmed records never come back, while the later records and the state at the new beginning survive.
 
 use super::history::Act;
 use super::world::World;
@@ -167,7 +167,7 @@ fn what_rots_behind_the_beginning_is_repaired_and_what_lay_before_is_not_missed(
     assert!(trim(&storage, all[first as usize - 1].id, b"state").is_ok());
     storage.remove_trimmed();
     drop(storage);
-    // Drop the summaries, or the start would trust them and skip the files.
+    // Drop the summaries. Otherwise the start would trust them and skip the files.
     node.metadata = Arc::default();
     for (segment, offset, _) in repair::places(&node).into_iter().step_by(7) {
         repair::flip(&node, segment, offset + 70);

@@ -34,7 +34,7 @@ pub(super) struct World {
     committed_floor: u64,
     term: u64,
     seed: u64,
-    /// Whether a power failure, and a failed call, only kill the process and keep the page cache.
+    /// For a power failure and for a failed call: whether the event only kills the process, so that the page cache survives.
     kill_when_off: bool,
     kill_when_failed: bool,
     full: bool,
@@ -50,7 +50,7 @@ pub(super) struct World {
     pub(super) merged_again: usize,
     /// The number of files that trims removed.
     pub(super) removed: usize,
-    /// The number of closed gaps, and of corruptions that could not be repaired.
+    /// The number of closed gaps, and the number of corruptions that could not be repaired.
     pub(super) healed: usize,
     pub(super) refused: usize,
 }
@@ -211,15 +211,15 @@ impl World {
         }
         check!(!faults.is_empty() || self.full, "it failed for no reason");
         self.refuses_everything()?;
-        // A failed sync leaves pages that read as written but are not on disk (docs/disk-format.md, "What remains"). Cut the power, or the
-        // next process could read data that a later power cut loses.
+        // A failed sync leaves pages that read as written but are not on disk (docs/disk-format.md, "What remains"). Cut the power in that
+        // case. Otherwise the next process could read data that a later power cut loses.
         let kill = self.kill_when_failed && !has_failed_sync(&faults);
         self.restart_disk(kill)?;
         self.crash()
     }
 
-    /// Checks that the storage may continue after `faults`. It may skip or retry reads and preallocations. It may also retry a call that
-    /// found no space, except a sync, because it may have removed a spare.
+    /// Checks that the storage was allowed to continue after `faults`. It may skip or retry reads and preallocations. It may also retry any
+    /// call except a sync that found no space, because it may have removed a spare to free space.
     fn taken_well(&self, faults: &[(Call, Fault)]) -> Check {
         let reads = [Call::Open, Call::Read, Call::List, Call::Allocate];
         let syncs = [Call::Sync, Call::SyncDir];

@@ -1,4 +1,5 @@
-//! Runs the background work of an open log: scrubs, spares, merges and the removal of trimmed files.
+//! Runs the background work of an open log. It rereads files (scrubs), preallocates files (spares), merges editlogs and removes trimmed
+//! files.
 //!
 //! Each job runs when an event makes it due. It polls only while the disk refuses its requests.
 
@@ -13,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// Gives the background duties their steps, and sets their first alarms.
+/// Assigns a step function to each background job, and schedules the first runs.
 pub(crate) fn start(core: &Arc<Core>, env: &Env) -> io::Result<()> {
     let (duties, options) = (&core.duties, &core.options);
     assign(core, &duties.remove, remove_step)?;
@@ -40,7 +41,7 @@ fn assign(
     duty.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
 }
 
-/// Returns a random time in the second half of the period. A node opens all its journals at once, and they should not scrub at once.
+/// Returns a random time in the second half of the period. A node opens all its journals at once, and they should not all scrub together.
 fn first_scrub_after(every: Duration, random: [u8; 2]) -> Duration {
     every - every / (2 << u16::BITS) * u32::from(u16::from_le_bytes(random))
 }
@@ -64,7 +65,7 @@ fn pace(core: &Core, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
 pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl FnOnce()) -> Checked {
     let mut checked = Checked::default();
     scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && pace(bytes));
-    // The writing thread checks the slots. Otherwise a slot that is being written would look damaged.
+    // The writing thread checks the files with two copies. On any other thread, a copy that is being written would look damaged.
     let (answer, answered) = mpsc::channel();
     core.submit(Op::CheckSlots(Box::new(move |mended| drop(answer.send(mended)))));
     work();
@@ -90,7 +91,7 @@ pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl F
 
 /// The interval between attempts to make a spare while the disk refuses.
 const PROVIDE_EVERY: Duration = Duration::from_millis(250);
-/// The pause between two steps of filling a spare. It leaves the disk to the log's syncs most of the time.
+/// The pause between two steps of zeroing a spare. It keeps the disk free for the log's syncs most of the time.
 const FILL_EVERY: Duration = Duration::from_millis(20);
 
 /// Does one step of making the log's spares.
@@ -149,11 +150,11 @@ pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
 /// The factor by which the pause is longer after a failed attempt.
 const MERGE_LATER: u32 = 6;
 
-/// Returns a step that merges one run of small editlogs each time it runs.
+/// Returns a step function that merges one series of adjacent small editlogs each time it runs.
 fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
     let (mut last_attempt, mut pause, mut told) = (env.now(), Duration::ZERO, String::new());
     move |core| {
-        // A roll does not shorten the pause.
+        // A new editlog wakes this job, but must not shorten the pause.
         if let Some(left) = pause.checked_sub(env.now().since(last_attempt)) {
             return Some(left);
         }

@@ -1,9 +1,9 @@
-//! Merges many small editlogs into a few larger files, invisibly to the log's users.
+//! Merges many small editlogs into a few larger files. The log's users notice nothing.
 //!
-//! Every restart that cuts off a torn end, and every change of the editlog size, leaves small files. Each keeps the preallocated space of a
-//! large one.
+//! Every restart that cuts off an interrupted write, and every change of the editlog size, leaves small files. Each small file keeps the
+//! preallocated space of a full editlog.
 //!
-//! Whatever fails, every editlog always exists whole in some file. The originals are removed only after the merged file is durable, has
+//! After any failure, every editlog still exists whole in some file. The originals are removed only after the merged file is durable, has
 //! been read back and checked record by record, and has its final name.
 
 use super::scrub::{Left, Scrub};
@@ -38,7 +38,7 @@ pub(crate) struct Piece {
     bytes: u64,
 }
 
-/// Chooses adjacent `pieces` to merge into one file. The pieces are in log order. Returns the first and the last editlog.
+/// Chooses adjacent `pieces` to merge into one file. They are given in log order. Returns the first and the last editlog.
 ///
 /// A merged file waits for neighbours of similar size: the largest input may be at most two thirds of the total. A byte is therefore copied
 /// again only when its file grows by half, as in a size-tiered log-structured merge tree.
@@ -119,7 +119,7 @@ pub(crate) struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// Merges one run of editlogs, if there is one to merge.
+    /// Merges one series of adjacent editlogs, if any series qualifies.
     pub(crate) fn run(&mut self) -> Result<Merging, Stopped> {
         let Some(range) = plan(&self.pieces(), &self.core.options) else {
             return Ok(Merging::Nothing);
@@ -130,7 +130,8 @@ impl Merge<'_> {
         let fresh = path.with_extension("new");
         let made = self.make(&merged, &sources, &path, &fresh);
         if matches!(made, Err(Stopped::NotNow(_) | Stopped::Rot(_))) {
-            // The unfinished file holds only copies, so remove it. After a fatal failure nothing may change, and the next start removes it.
+            // The unfinished file holds only copies, so remove it. After a fatal failure no file may change, so the next start removes it
+            // instead.
             let files = &self.scrub.files;
             self.core
                 .held
@@ -255,7 +256,7 @@ impl Merge<'_> {
             .ok_or_else(Stopped::ended)?
     }
 
-    /// Copies one editlog, with zeros for unreadable bytes. The later check finds out whether patches cover those bytes.
+    /// Copies one editlog, with zeros for unreadable bytes. The later check finds out whether a repair has already replaced those bytes.
     fn copy(
         &mut self,
         member: &Member,
@@ -333,7 +334,7 @@ impl Merge<'_> {
             .and_then(|()| sync())
             .and_then(|()| merged.write_beside(&**files, dir));
         if let Err(failure) = named {
-            // On a full disk, remove the new files again, unless they replaced a file of the same name that holds editlogs.
+            // On a full disk, remove the new files again. Keep them if the merged file replaced an input of the same name.
             if failure.is_for_want_of_room() && sources.iter().all(|lies| *lies.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
                 file::remove(
@@ -414,8 +415,8 @@ impl Merge<'_> {
         Ok(Some(old.len()))
     }
 
-    /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_be_used` allows it, renames the file for recycling
-    /// instead, and returns its number as a spare.
+    /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_be_used` is set, it may rename the file for
+    /// recycling instead. It then returns the file's number as a spare.
     fn dispose_of(&self, old: &Path, number: u32, may_be_used: bool) -> Result<Option<u32>, Failure> {
         let Scrub {
             shared, dir, files, ..

@@ -1,7 +1,7 @@
-//! Reads the intact records of a directory that is too corrupt to open, and closes its gaps.
+//! Reads the intact records of a directory that is too corrupt to open, and closes its gaps. A gap is a range of unreadable records.
 //!
-//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller must prove that its records are the missing ones.
-//! This module checks only that they fit.
+//! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller must prove that the records that it supplies are
+//! the missing ones. This module checks only that their indexes fit.
 
 use crate::files::beginning::BEGINNING;
 use crate::files::end::END;
@@ -58,7 +58,7 @@ impl Salvage {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Salvage, OpenError> {
         let files = env.files();
-        // Read the identity first, so that no lock file is created in a directory that is not a node's.
+        // Read the identity first, so that no lock file is created in a directory that does not belong to a node.
         let (identity, identity_damaged) = peek_identity(&**files, dir)?;
         let lock = lock_dir(&**files, dir)?;
         let mut spoilt_copies = Vec::new();
@@ -108,8 +108,8 @@ impl Salvage {
         &self.identity
     }
 
-    /// Returns the files with one damaged copy: two-slot files, the beginning, and the tables of merged files. The next start restores that
-    /// copy from the other.
+    /// Returns the files in which one of two copies is damaged: the vote, the identity, `end`, the beginning, and the tables of merged
+    /// files. The next start restores the damaged copy from the intact one.
     pub fn spoilt_copies(&self) -> &[String] {
         &self.spoilt_copies
     }

@@ -32,7 +32,7 @@ pub struct Checked {
     pub bytes: u64,
     /// The first corruption in each damaged file.
     pub rot: Vec<Rot>,
-    /// The two-slot files in which a damaged copy was restored.
+    /// The files with two copies of their value in which a damaged copy was restored.
     pub mended: Vec<&'static str>,
     /// The reasons why files could not be checked. Empty if all were checked.
     pub unchecked: Vec<String>,
@@ -104,7 +104,7 @@ impl Scrub {
         self.tables(checked);
     }
 
-    /// Whether the log now begins after editlog `number`. A fault of that editlog then is no corruption.
+    /// Whether the log now begins after editlog `number`. An error in reading that editlog then does not count as corruption.
     pub(crate) fn is_trimmed(&self, number: u32) -> bool {
         number < lock(&self.shared).first_segment
     }
@@ -153,7 +153,7 @@ impl Scrub {
     }
 
     /// Checks the records of one file. It stops at `end`, at the seal that names `next`, or where the header of `next` says that the file
-    /// was cut. A patch has neither `end` nor `next`, and ends with its own seal.
+    /// was cut. For a patch (a file of records from a repair), `end` and `next` are `None`, and the check stops at the patch's seal.
     pub(crate) fn file(
         &self,
         opened: Arc<dyn File>,
@@ -226,8 +226,8 @@ impl Scrub {
         }
     }
 
-    /// Returns an editlog's header and its block's checksum, or `None` if the header is damaged. The check of that editlog reports the
-    /// damage.
+    /// Returns an editlog's header and its block's checksum, or `None` if the header is damaged. That damage is reported when the editlog
+    /// itself is checked.
     pub(crate) fn header_of(&self, number: u32) -> Result<Option<(SegmentHeader, u32)>, Left> {
         let file = match self.open(number).map_err(Stop::from) {
             Ok(file) => file,

@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing::Span;
 
-/// How long a duty waits before it retries after the operating system refused a thread.
+/// How long a job waits before it retries after the operating system refused to start a thread.
 const ASK_FOR_THREAD_AGAIN: Duration = Duration::from_millis(100);
 
 type Step = Box<dyn FnMut() -> Option<Duration> + Send>;
 
-/// A step that runs whenever it is woken. Cheap to clone; dropping the last clone cancels its alarm.
+/// A job that runs a function, its *step*, whenever it is woken. Cheap to clone; dropping the last clone cancels its alarm.
 ///
 /// - Two runs never overlap.
 /// - A run begins after every [`Duty::wake`]. Several wake-ups may share one run.
-/// - A duty has one alarm, and the earliest time wins. So the step may run early, and MUST say after each run when it is due next.
+/// - A job has one alarm, which keeps the earliest requested time. So the step may run early, and MUST always return when it is due next.
 /// - A step that panics is dropped, and never runs again.
 #[derive(Clone)]
 pub struct Duty(Arc<Runner>);
@@ -31,7 +31,7 @@ pub(super) struct Runner {
 
 #[derive(Default)]
 struct Schedule {
-    /// `None` before it is assigned, and while a thread has it.
+    /// `None` before a step is assigned, and while a thread runs the step.
     step: Option<Step>,
     is_assigned: bool,
     has_thread: bool,
@@ -40,7 +40,7 @@ struct Schedule {
 }
 
 impl Duty {
-    /// Creates a duty that runs in the current tracing span. It ignores wake-ups until it has a step.
+    /// Creates a job that runs in the current tracing span. It ignores wake-ups until it has a step.
     pub fn new(env: &Env) -> Self {
         Duty(Arc::new(Runner {
             env: env.clone(),
@@ -49,7 +49,7 @@ impl Duty {
         }))
     }
 
-    /// Gives the duty its step, once. The step returns how soon it is due again, or `None` to wait for a wake-up.
+    /// Sets the job's step. Call it only once. The step returns how soon it is due again, or `None` to wait for a wake-up.
     ///
     /// # Errors
     /// When the timer's thread can't be started.
@@ -71,7 +71,7 @@ impl Duty {
         self.0.wake_within(delay);
     }
 
-    /// Runs the step again after its current run, which needs no alarm. If it is not running, runs it after `delay` at the latest.
+    /// If the step is running, runs it again afterwards, without setting an alarm. Otherwise runs it after `delay` at the latest.
     pub(crate) fn wake_lazily(&self, delay: Duration) {
         let mut schedule = lock(&self.0.schedule);
         if schedule.has_thread {
@@ -82,7 +82,7 @@ impl Duty {
         }
     }
 
-    /// Whether the duty neither runs nor has an alarm.
+    /// Whether the job is not running and has no alarm.
     #[cfg(test)]
     pub(crate) fn is_asleep(&self) -> bool {
         let schedule = lock(&self.0.schedule);

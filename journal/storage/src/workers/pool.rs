@@ -1,4 +1,4 @@
-//! A thread pool that keeps as many threads as there recently were concurrent jobs.
+//! A thread pool that starts a thread whenever all its threads are busy, and ends threads that stay idle.
 
 use super::lock;
 use redoubt_env::Env;

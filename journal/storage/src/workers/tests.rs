@@ -91,7 +91,7 @@ fn a_duty_keeps_the_order_and_misses_no_wake_up() {
             );
         }
     };
-    // Submit from one thread first, because another submitter's wake-up would hide a lost one.
+    // Submit from a single thread first. With several threads, one thread's wake-up would hide that another thread's wake-up was lost.
     submit();
     thread::scope(|scope| drop([(); 3].map(|()| scope.spawn(submit))));
     until("it sleeps", || duty.is_asleep());

@@ -1,4 +1,4 @@
-//! The single thread that wakes duties when they are due. It runs none of them itself.
+//! The single thread that wakes recurring jobs when they are due. It runs none of them itself.
 
 use super::duty::Runner;
 use super::lock;
@@ -24,7 +24,6 @@ struct Timer {
     is_started: bool,
 }
 
-/// An alarm that was set.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Alarm {
     /// The time when the alarm rings, on the clock of [`now`].
@@ -41,7 +40,7 @@ pub(super) fn now(env: &Env) -> Duration {
 pub(super) fn start(env: &Env) -> io::Result<()> {
     let mut timer = lock(&TIMER);
     if !timer.is_started {
-        // The thread never ends. With the caller's `Env` it would keep the caller's files and their lock forever.
+        // The thread never ends, so it gets its own `Env`. The caller's `Env` would keep the caller's files open and locked forever.
         env.spawn_thread("timer", || ring_alarms(&Env::real()))?;
         timer.is_started = true;
     }

@@ -39,7 +39,8 @@ pub(crate) struct AddressFlags {
 }
 
 impl AddressFlags {
-    /// Returns the addresses of `--virtual-ip` with their voters, or a message that says what is wrong with the flags.
+    /// Returns the addresses of `--virtual-ip`, each with its voters: the journal nodes or Sentinels that say which host has the master.
+    /// The error says what is wrong with the flags.
     pub(crate) fn virtual_ips(&self) -> Result<Vec<VirtualIp>, String> {
         let mut all: Vec<VirtualIp> = Vec::new();
         for mut vip in self.virtual_ip.iter().cloned() {

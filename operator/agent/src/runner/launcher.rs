@@ -2,9 +2,9 @@
 //!
 //! 1. The agent starts a copy of itself, the launcher, which waits on a pipe.
 //! 2. The agent writes the launcher's pid file.
-//! 3. The agent sends a byte. The launcher executes the program, which keeps its pid and start time.
+//! 3. The agent sends a byte. The launcher executes the program, which keeps the launcher's pid and start time.
 //!
-//! If the agent dies before step 3, the pipe closes and the launcher exits. So the next agent never starts a second copy.
+//! If the agent dies before step 3, the pipe closes and the launcher exits. So the next agent never runs the program a second time.
 
 use super::Process;
 use crate::directory::{Directory, failed};
@@ -17,7 +17,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 /// The first argument that makes `redoubt-agent` a launcher.
 const LAUNCH: &str = "--launch";
-/// The prefixes of environment variables that are meant only for the agent. Its processes don't inherit them.
+/// The prefixes of environment variables that are meant only for the agent. The processes that the agent starts don't inherit them.
 const OWN_VARIABLES: [&str; 3] = ["REDOUBT_", "NOTIFY_SOCKET", "WATCHDOG_"];
 
 /// Starts a launcher, writes its pid file and lets it execute `command`. Runs in the agent, and blocks.
@@ -52,7 +52,7 @@ pub(super) fn spawn(
         .spawn()?;
     let recorded = Process::record(launcher.id(), &directory.pid_file(name, role));
     if matches!(recorded, Ok(Some(_))) {
-        // The write fails only if the launcher has died, which the handle reports.
+        // The write fails only if the launcher has died. The returned `Process` then reports that it has ended.
         let _ = release.write_all(b"\n");
     } else {
         drop(release);
@@ -61,7 +61,7 @@ pub(super) fn spawn(
     recorded
 }
 
-/// Executes the program if this process is a launcher, and then returns only on failure. Returns `None` if this process is not a launcher.
+/// If this process is a launcher, executes the program, and returns only if that fails. In any other process, returns `None`.
 pub(crate) fn run_if_asked() -> Option<ExitCode> {
     let mut args = std::env::args_os().skip(1);
     args.next().filter(|first| first == LAUNCH)?;

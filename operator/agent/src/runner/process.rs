@@ -1,7 +1,7 @@
 //! A handle on a process that need not be the agent's child.
 //!
-//! A pid file holds `PID START-TIME BOOT-ID`. The kernel reuses pids, but not these three together. The handle is a pidfd, so its signals
-//! can't reach a later process with the same pid.
+//! A pid file holds `PID START-TIME BOOT-ID`. The kernel reuses pids, but the three values together are unique. The handle is a pidfd, so
+//! its signals can't reach a later process with the same pid.
 
 use crate::directory::{failed, if_found, read_text, write_text};
 use rustix::io::Errno;
@@ -80,7 +80,7 @@ impl Process {
 
     /// Waits until all threads of the process have ended, so that its ports and locks are free. Cancel-safe.
     pub(crate) async fn ended(&self) {
-        // This fails only while the runtime shuts down, which says nothing about the process.
+        // The wait fails only while the runtime shuts down. The process may still run then, so this function must not return.
         if self.pidfd.readable().await.is_err() {
             std::future::pending().await
         }
@@ -93,13 +93,14 @@ impl Process {
         }
     }
 
-    /// Kills the children that an ended process has left, such as a server's fork. Returns its status if the agent is its parent.
+    /// Kills the children that an ended process has left, such as a server's fork. Returns the process's status if the agent is its parent.
     pub(super) fn reap(&self) -> Option<ExitStatus> {
         let status = waitid(
             WaitId::PidFd(self.pidfd.as_fd()),
             WaitIdOptions::EXITED | WaitIdOptions::NOHANG,
         );
-        // A pid is not reused while its group has members. So if a live process has this pid, the group is no longer ours.
+        // A pid is not reused while its process group has members. So if a live process has this pid, the process group belongs to that
+        // process, and must not be killed.
         if matches!(Process::open(self.pid.as_raw_pid().unsigned_abs()), Ok(None)) {
             // The call fails if the process group is empty, which is the usual case.
             let _ = kill_process_group(self.pid, Signal::KILL);
@@ -117,7 +118,7 @@ fn read_stat(pid: Pid) -> io::Result<Option<String>> {
     }
 }
 
-/// The start time in a line of proc_pid_stat(5), or `None` for a zombie. A zombie that still has other threads counts as running.
+/// Returns the start time in a line of proc_pid_stat(5), or `None` for a zombie. A zombie that still has other threads counts as running.
 fn start_time(stat: &str) -> Option<&str> {
     // The second field is the program's name in parentheses, which may contain anything.
     let (_, rest) = stat.rsplit_once(") ")?;

@@ -81,7 +81,7 @@ impl Systemd {
             .map_err(io::Error::other)?;
         let pid_file = directory.pid_file(name, role);
         let recording = directory.run(move |_| {
-            // The unit runs whether or not the file can be written.
+            // The unit runs even if the pid file can't be written, so such an error is only logged.
             Process::record(pid, &pid_file).or_else(|error| {
 tracing::warn!(%error, unit, "the process has no pid file, so the next agent will restart it");
 Process::open(pid)
@@ -94,8 +94,7 @@ Process::open(pid)
         self.if_loaded("stop", name, role).await
     }
 
-    /// Returns the exit status of a unit's process, or `None` if systemd does not know it. systemd forgets a unit that has ended without a
-    /// failure.
+    /// Returns the exit status of a unit's process, or `None` if systemd does not know it. systemd forgets a unit that ended successfully.
     pub(super) async fn exit_status(&self, name: &str, role: Role) -> Option<ExitStatus> {
         let unit = self.unit(name, role);
         let cause = self.property(name, &unit, "ExecMainCode").await.ok()?;
@@ -126,7 +125,8 @@ Process::open(pid)
         self.systemctl(name, &["daemon-reload"]).await.map(drop)
     }
 
-    /// Returns the unit's name. It must not begin with `redoubt-`: the package's drop-in for such units sets their user and restarts them.
+    /// Returns the unit's name. It must not begin with `redoubt-`, because Redoubt's package installs a drop-in file for units with that
+    /// prefix. The drop-in sets their user and makes systemd restart them.
     fn unit(&self, name: &str, role: Role) -> String {
         format!("redoubt.{}.{name}-{role}.service", self.agent)
     }
@@ -142,7 +142,7 @@ Process::open(pid)
         let search = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
         let words: Vec<String> = search.iter().chain(command).map(|word| quote(word)).collect();
         let escape = |path: PathBuf| path.to_string_lossy().replace('%', "%%");
-        // With systemd's default OOMPolicy, a unit would stop when the kernel kills a saving child or a scratch server.
+        // With systemd's default OOMPolicy, the whole unit would stop when the kernel kills a server's forked child or a scratch server.
         format!(
             "# redoubt-agent writes this file. Put changes in a drop-in.\n\
              [Unit]\n\
@@ -168,8 +168,8 @@ Process::open(pid)
         )
     }
 
-    /// Runs `systemctl VERB` on the unit if it is loaded. It passes a pattern, because a pattern matches only loaded units and systemctl
-    /// succeeds if none matches.
+    /// Runs `systemctl VERB` on the unit if the unit is loaded. The unit is given as a pattern, because a pattern matches only loaded
+    /// units, and systemctl succeeds if no unit matches.
     async fn if_loaded(&self, verb: &str, name: &str, role: Role) -> io::Result<()> {
         let pattern = format!("{}*", self.unit(name, role));
         self.systemctl(name, &[verb, &pattern]).await.map(drop)

@@ -1,4 +1,4 @@
-//! The state of one workload, which requests and its supervisor share. A record appears here only once it is durable.
+//! The state of one workload. The request handlers and the workload's supervisor share it. A record appears here only once it is durable.
 
 use super::{Shared, lock};
 use crate::health::Health;

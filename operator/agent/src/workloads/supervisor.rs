@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tracing::Instrument;
 
-/// How often a supervisor checks for due restarts, oversized logs and a member's data, and retries a failed step.
+/// How often a supervisor retries a failed step, and checks for due restarts, oversized logs and a quorum member's data.
 const TICK: Duration = Duration::from_millis(250);
 
 pub(super) struct Supervisor {
@@ -148,7 +148,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stops the processes in reverse order. The proxy stops first, because it needs its server to answer its last clients.
+    /// Stops the processes in reverse order. The proxy stops first, because it still needs the server while it answers its last clients.
     async fn stop(&mut self, roles: &[Role]) -> io::Result<()> {
         for &role in roles.iter().rev() {
             self.shared
@@ -182,7 +182,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Looks for a member's data, and rotates the logs.
+    /// Checks whether a quorum member has data on disk, and rotates the logs.
     async fn tend_files(&self) {
         let entry = Arc::clone(&self.entry);
         let tending = self.shared.directory.run(move |directory| {

@@ -1,5 +1,4 @@
-//! Checks that each instance has enough hosts, and that no address or port is used twice. Each check is a look-up, so large files stay
-//! fast.
+//! Checks that each instance has enough hosts, and that no address or port is used twice. The checks use maps, so large files stay fast.
 
 use super::{Access, DeclaredSite, Instance};
 use redoubt_kubernetes::KubernetesConfig;

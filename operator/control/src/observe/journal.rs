@@ -70,7 +70,8 @@ impl JournalReader {
         let described = match nodes.describe(DESCRIBE_DEADLINE).await {
             Ok(described) => described,
             Err(ClientError::Refused { reason, message }) => {
-                // Drop the clients: a client stays bound to the first journal of this name that it has seen.
+                // Drop the cached clients. A client stays bound to the first journal that it has seen, even if a new journal gets the same
+                // name.
                 *self = JournalReader::default();
                 return match reason {
                     Reason::UnknownJournal => Ok(JournalView::without_cells(Journal::Missing)),
@@ -146,8 +147,8 @@ pub(crate) fn serving(writer: &Writer) -> Option<String> {
     (writer.serves() && has_lease).then(|| writer.holder_name.clone())
 }
 
-/// Returns the role of the cell that holds the lease. A proxy keeps its lease for a while when its server hangs. Its reports then come
-/// late, so the latest report counts however old it is.
+/// Returns the role of the cell that holds the lease. A proxy keeps its lease for a while when its server hangs. The proxy's reports then
+/// arrive late, so this function uses the latest report, even if it is old.
 fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
     let reports = status.cells.iter().filter(|(cell, _)| cell.name == name);
     match reports.min_by_key(|(_, age)| *age) {

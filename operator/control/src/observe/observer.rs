@@ -1,4 +1,4 @@
-//! Gathers the answers of sites, journal and servers, and measures how long each state has lasted.
+//! Gathers the responses of the sites, the journal and the servers, and measures how long each state has lasted.
 
 use super::journal::{JournalReader, JournalView};
 use super::{Journal, Observed, Probe, Role, Seen, SeenSite, SiteState};
@@ -27,7 +27,7 @@ pub(crate) struct Observer {
     observed_at: BootTime,
     journal: Option<Poller<JournalView>>,
     servers: Servers,
-    /// A poller for each plain server, by address. The inner error says why a server that replies is not ready.
+    /// A poller for each plain server, by address. The inner error is for a server that replies but is not ready, and gives the reason.
     probes: BTreeMap<String, Poller<Result<Probe, String>>>,
     /// Each site's containers as it last reported them.
     known: BTreeMap<String, Vec<Container>>,
@@ -85,7 +85,7 @@ impl Observer {
         self.observe(record, since).await
     }
 
-    /// Observes the instance within a second, even if a peer hangs. Ignores the answers to requests that were sent before `since`.
+    /// Observes the instance within a second, even if a peer hangs. Ignores the responses to requests that were sent before `since`.
     pub(crate) async fn observe(&mut self, record: &Record, since: BootTime) -> Observed {
         let sights = self.context.fleet.look(since).await;
         let taken = addresses_of_others(&sights, &record.instance);
@@ -139,7 +139,8 @@ impl Observer {
         }
     }
 
-    /// Returns the containers, without their roles yet. It includes the containers of silent sites, because a server outlives its agent.
+    /// Returns the containers; the caller fills in their roles. Silent sites are included, because a server keeps running if its agent
+    /// dies.
     fn containers(&mut self, record: &Record, sites: &BTreeMap<String, SeenSite>) -> Vec<Seen> {
         self.known.retain(|name, _| {
             sites.get(name).is_some_and(SeenSite::is_silent) && record.sites.contains(name)

@@ -16,7 +16,7 @@ const ASK: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(100);
 /// The time after which a handover has either finished or expired.
 const HANDOVER_MAX: Duration = Duration::from_secs(15);
-/// The lease that keeps writers away while their journal is deleted.
+/// The length of the lease that the operator takes to exclude other writers while it deletes a journal.
 const DELETION_LEASE: Duration = Duration::from_secs(60);
 
 pub(super) async fn create_journal(job: &Job) -> Result<Outcome, Failure> {
@@ -38,8 +38,7 @@ pub(super) async fn create_journal(job: &Job) -> Result<Outcome, Failure> {
 }
 
 /// Waits until a cell has taken over. The failover itself does not wait for the operator: the journal demotes the old master by granting a
-/// higher epoch, and the successor's proxy promotes its server. The operator only makes sure that an alarm is raised if this does not
-/// happen.
+/// higher epoch, and the successor's proxy promotes its server. The operator only raises an alarm if no cell takes over.
 pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
     let command = command(job, Weight::Critical, "wait for a cell to take over");
@@ -80,7 +79,7 @@ pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure>
         let mut described = client.describe(ASK).await.map_err(transient)?;
         let (epoch, mut asked_leader) = (described.writer.epoch, None);
         while described.writer.epoch == epoch && serving(&described.writer).as_deref() != Some(name) {
-            // A handover lives in the leader's memory, so a new leader must be asked again.
+            // The leader keeps a handover request only in memory, so the request must be repeated to a new leader.
             if described.leader != asked_leader && described.writer.serves() {
                 job.check_lease()?;
                 client.hand_over(Some(name), ASK).await.map_err(failure)?;
@@ -112,8 +111,8 @@ async fn await_writer(job: &Job, client: &Client) -> Result<(String, String), Fa
     }
 }
 
-/// Exports a last base with `redoubt export`, unless the file exists. That command creates the file only when it is complete and synced,
-/// and the name contains the cluster id and the offset. So an existing file is the result of an earlier try.
+/// Exports a last base with `redoubt export`, unless the file exists. An existing file is the complete result of an earlier try: the file
+/// appears only once it is complete and synced, and its name contains the cluster id and the offset.
 pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
     let (context, flags) = (&job.context, &job.context.flags);
     let described = context
@@ -165,7 +164,7 @@ pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
     job.exported(&path, Some(end))
 }
 
-/// Deletes the journal if it still ends at `end`. Becoming its writer makes the tail final, so no write can slip in after the check.
+/// Deletes the journal if it still ends at `end`. The operator first becomes the journal's writer, so no write can arrive after the check.
 pub(super) async fn delete_journal(job: &Job, end: &JournalEnd) -> Result<(), Failure> {
     let client = &job.context.client(&job.instance.name)?;
     // The holder id is the task's number. An operator that resumes the task gets the same id, so it need not wait for the lease to expire.

@@ -1,4 +1,4 @@
-//! Tasks that plain servers execute.
+//! Tasks that plain servers execute. A plain server is a stock server without a proxy or a journal.
 
 use super::{EXPORT_MAX, Job, Outcome, done};
 use crate::server::{Connection, Servers};
@@ -17,17 +17,17 @@ use std::time::Duration;
 const CATCH_UP: Duration = Duration::from_secs(3);
 const AGAIN: Duration = Duration::from_millis(20);
 const DISCONNECT_CLIENTS: &[&str] = &["CLIENT", "KILL", "TYPE", "normal"];
-/// The settings that stop writes. A master that requires more replicas than it can have refuses writes, but still serves a full sync.
+/// The settings that stop writes. They require more replicas than a master can have, so it refuses writes, but still serves a full sync.
 const FROZEN: [(&str, &str); 2] = [
     ("min-replicas-to-write", "1000000"),
     ("min-replicas-max-lag", "10"),
 ];
 const THAWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
 
-/// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so only the record demotes it: clients
-/// are directed elsewhere, and it is made a replica as soon as it replies.
+/// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so it is demoted only in the
+/// operator's record. Later tasks direct the clients to `to`, and make the failed master a replica as soon as it replies.
 pub(super) async fn promote(job: &Job, from: Option<Target>, to: Target) -> Result<Outcome, Failure> {
-    // One try: if this server fails too, the planner must choose again.
+    // Try only once: if this server fails too, the planner must choose again.
     let command = command(Weight::Critical, &to, "promote the server").once();
     job.context
         .executor
@@ -61,7 +61,7 @@ async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Re
     let replicaof = ["REPLICAOF", host, port];
     let mut commands = vec![&replicaof[..]];
     // If the successor died during a handover, the master waits for ever and refuses `REPLICAOF`. `FAILOVER ABORT` ends the wait, but also
-    // resumes the paused clients. The server must be a replica before it serves them, so both commands go in one write.
+    // resumes the paused clients. The server must become a replica before it serves those clients, so both commands are sent in one write.
     if is_handing_over(&info) {
         commands.insert(0, &["FAILOVER", "ABORT"]);
     }
@@ -75,7 +75,8 @@ async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Re
     Ok(())
 }
 
-/// `FAILOVER` pauses writes until the replica has them all, and demotes the master before it promotes the replica.
+/// Moves the master with `FAILOVER`. That command pauses writes until the replica has caught up, and demotes the master before it promotes
+/// the replica.
 pub(super) async fn hand_over(job: &Job, from: &Target, to: Target) -> Result<Outcome, Failure> {
     let (host, port) = host_and_port(&to)?;
     let hand_over = || async {

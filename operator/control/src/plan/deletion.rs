@@ -1,4 +1,5 @@
-//! Deletes an instance, so that its last base has every acknowledged write.
+//! Plans the deletion of an instance. The order of the steps ensures that the last base, an exported RDB file, has every acknowledged
+//! write.
 //!
 //! | | first | then | last |
 //! |---|---|---|---|
@@ -62,7 +63,8 @@ pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why:
         _ if now.record.strangers.contains(name) => plan.wait(format!(
             "{name} keeps its containers, since they have data of unknown origin"
         )),
-        // Send the removal even if the site looks empty: its token makes the site refuse a deployment that is still in flight.
+        // Send the removal even if the site looks empty. The removal's newer token makes the site refuse a deployment that is still in
+        // flight.
         (_, true) => plan.add(
             Task::Remove {
                 site: name.to_owned(),

@@ -49,8 +49,8 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     }
 }
 
-/// Chooses the successor among cells, and accepts a cell that already serves. Cells take over by themselves, usually before the operator
-/// notices. Choosing another cell would interrupt the clients again.
+/// Chooses the successor among cells. Cells take over by themselves, usually before the operator notices. If a cell already serves, that
+/// cell is chosen, because another choice would interrupt the clients again.
 fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>, released_by: Option<&String>) -> Choice<'a> {
     let serving = writer
         .map(|name| {
@@ -116,7 +116,7 @@ fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
     if let Some(seen) = now.observed.containers.iter().find(is_successor) {
         return Ok((seen, format!("the master {name} has handed over")));
     }
-    // A replica that has only just stopped replying may have the highest offset.
+    // Wait briefly for a replica that has only just stopped replying, because it may have the highest offset.
     let is_late = |seen: &&Seen| seen.probe.is_none() && !seen.has_ended() && seen.lasted < now.patience.down;
     if let Some(late) = now
         .observed

@@ -35,7 +35,7 @@ pub(super) fn place<'a>(
         hosts.rotate_left(first);
         hosts.sort_by_key(|(name, seen)| {
             let is_lost = seen.is_silent() && seen.lasted >= declaration.patience.replace;
-            // One late answer must not move a container.
+            // A host that has a container counts as down only after a delay, so that a single late response does not move the container.
             let is_down = seen.is_silent()
                 && (!record.sites.contains(*name) || seen.lasted >= declaration.patience.down);
             let has_master = record.master.as_ref().is_some_and(|master| master.site == **name);

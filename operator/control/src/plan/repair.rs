@@ -1,4 +1,4 @@
-//! Plans the tasks that create, start and connect containers. None of them takes a working copy away.
+//! Plans the tasks that create, start and connect containers. None of these tasks removes a working copy of the data.
 
 use super::{Plan, Situation};
 use crate::observe::{Journal, Role, Seen, SiteState};
@@ -44,7 +44,7 @@ fn connect(now: &Situation<'_>, master: &Target, plan: &mut Plan) {
             );
         }
     }
-    // Compare run IDs, because two containers have the same address when a Pod has inherited it from another Pod.
+    // Compare run IDs and not addresses, because a Pod can inherit the address of another Pod.
     for seen in now
         .observed
         .containers
@@ -124,7 +124,7 @@ fn deploy(now: &Situation<'_>, site: &str, count: u32, plan: &mut Plan) {
 
 fn restart(now: &Situation<'_>, seen: &Seen, plan: &mut Plan) {
     let name = seen.name();
-    // A container on a host that was cut off gets time to reconnect.
+    // Count the time only since the site began to answer again, so that a container on a host that was cut off gets time to reconnect.
     let lasted = now
         .observed
         .sites
@@ -169,8 +169,8 @@ fn may_mend_by_settings(now: &Situation<'_>, seen: &Seen, lasted: Duration) -> b
         && (seen.has_ended() || lasted >= now.patience.down)
 }
 
-/// Whether the container's silence proves that it hangs. A plain server may only be unreachable from this operator. After a restart, the
-/// operator could then not promote it again.
+/// Whether the container's silence proves that it hangs. A silent plain server may be healthy, and only unreachable from this operator. If
+/// the operator restarted such a server, it could not promote the server again.
 fn is_silence_proof(now: &Situation<'_>, seen: &Seen) -> bool {
     let all = || now.observed.containers.iter();
     let is_master = now

@@ -1,4 +1,4 @@
-//! Voluntary changes of a serving instance: moving the master, applying settings, removing surplus containers.
+//! Plans the changes to a serving instance that no failure forces: moving the master, applying settings and removing surplus containers.
 
 use super::deletion::remove_from;
 use super::failover::preference;
@@ -77,8 +77,8 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
     }
 }
 
-/// Restarts an unready standby that has outdated settings, since they may be why it never gets ready. This is safe, because the journal has
-/// all of its data. While any standby is unready with the new settings, the other standbys keep their old settings.
+/// Restarts an unready standby that has outdated settings, since those settings may be why it never gets ready. This is safe, because the
+/// journal has all of the standby's data. If a standby has the new settings and is still unready, no further standby is restarted.
 fn restart_unready(now: &Situation<'_>, unready: &[&Seen], plan: &mut Plan) {
     let may_restart = matches!(now.observed.journal, Journal::Found { .. })
         && unready.iter().all(|seen| seen.container.outdated);

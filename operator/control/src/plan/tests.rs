@@ -1,4 +1,4 @@
-//! The planner against a simulated world: a table of situations, and random histories.
+//! Tests the planner in a simulated world, with a table of situations and with random histories.
 
 mod effects;
 mod world;
@@ -7,7 +7,7 @@ use effects::Luck;
 use proptest::prelude::*;
 use world::{Life, World};
 
-/// A test case: its name, a change to a settled instance, the seconds that the operator then runs, and all expected tasks.
+/// A test case: its name, a change to a settled instance, how many seconds the operator runs after the change, and all expected tasks.
 type Row = (&'static str, fn(&mut World), usize, &'static str);
 
 const DELETE: &str = "rule = 'east', containers = 3, delete = true";
@@ -145,13 +145,13 @@ fn recover_with_record_of(cluster: Option<String>) {
     world.cluster += 1;
     assert_eq!(world.run(999), "");
     assert!(world.step().waits[0].contains("save their data"));
-    // The journal's members have changed, and the cells' settings with them.
+    // Change the cells' settings, as a change of the journal's members would.
     world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
     assert_eq!(
         world.run(999),
         "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west"
     );
-    // The standbys serve the new cluster. The former master still has the last copy.
+    // The standbys restart and join the recovered journal. The former master still has the last copy of the data.
     world.unit("a2").life = Life::Ended;
     world.unit("west-0").life = Life::Ended;
     assert_eq!(
@@ -306,7 +306,7 @@ proptest! {
         for happening in history.into_iter().chain([Happening::Heal]) {
             happen(&mut world, happening);
         }
-        // If all plain servers hang, a person must step in, because the operator can't distinguish that from a firewall.
+        // If all plain servers hang, a person must step in, because to the operator this looks the same as a firewall that blocks it.
         if !journal && world.units.values().all(|unit| unit.life == Life::Hung) {
             happen(&mut world, Happening::Fail(0, Life::Ended));
         }

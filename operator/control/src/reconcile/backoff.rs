@@ -1,4 +1,4 @@
-//! Spaces out a task that is needed again and again, such as the start of a process that always crashes.
+//! Adds growing pauses between the runs of a task that is needed again and again, such as the start of a process that always crashes.
 
 use crate::task::{Cause, Task};
 use redoubt_types::BootTime;
@@ -35,7 +35,7 @@ impl Backoff {
 
     pub(super) fn allows(&self, task: &Task, hung_after: Duration, now: BootTime) -> bool {
         let (first, most) = match task {
-            // A container that seems to hang may only be slow to start. Each restart doubles the time that it gets.
+            // A container that seems to hang may only be slow to start. So the pause before the next restart doubles each time.
             Task::Restart {
                 cause: Cause::Hung, ..
             } => (hung_after, MEMORY),

@@ -13,7 +13,7 @@ fn ms(n: u64) -> Duration {
 #[test]
 fn design_4_rows_of_timeouts() {
     let policy = Policy::new(&ExecutorFlags::default());
-    // The command, its earlier failures, the load, and the timeout.
+    // Each row holds a command, its earlier failures, the load, and the expected timeout.
     let rows = [
         (command(Low), 0, 0, 2000),
         (command(Normal), 0, 0, 3000),
@@ -36,7 +36,7 @@ fn design_4_rows_of_timeouts() {
 #[test]
 fn design_4_rows_of_giving_up() {
     let policy = Policy::new(&ExecutorFlags::default());
-    // The command, its limit of time, and the pauses between its tries.
+    // Each row holds a command, its time limit, and the pauses between its tries.
     let rows: [(_, _, &[u128]); 6] = [
         (command(Low).once(), 5500, &[]),
         (command(Low), 16_000, &[250, 500]),

@@ -52,7 +52,7 @@ fn check_limits(scheduler: &Scheduler) {
 
 #[test]
 fn design_4_rows_of_scheduling() {
-    // The situation, the slots, the jobs, and when each starts. A lane has two connections.
+    // Each row holds a situation, the number of slots, the jobs, and their expected start times. A lane has two connections.
     let rows: &[(&str, usize, &[Job], &[u64])] = &[
         (
             "more weight goes first",

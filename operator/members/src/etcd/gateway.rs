@@ -40,8 +40,8 @@ pub(super) struct Status {
     pub(super) leader: u64,
     #[serde(default, deserialize_with = "number")]
     pub(super) raft_term: u64,
-    /// etcd before 3.4 lacks this field, so its status fails to parse and the operator never asks it for a change. This is intended: if
-    /// asked to add a learner, such a version would add a voter.
+    /// etcd before 3.4 lacks this field, so its status fails to parse and the operator never asks it for a change. This is intended,
+    /// because such a version would add a voter when it is asked to add a learner.
     #[serde(deserialize_with = "number")]
     pub(super) raft_applied_index: u64,
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! The rules for a service without a quorum: it is either new or down.
+//! The rules for a service without a quorum. Such a service is either new or down.
 
 use super::{Planner, on_host, on_process, take};
 use crate::file::Listed;
@@ -9,7 +9,7 @@ use crate::{Service, flags};
 const IS_NEW: &str = "no cluster answers, and no host has data";
 
 impl Planner<'_> {
-    /// Finishes an interrupted bootstrap, which has left journal nodes that are members but don't know it yet.
+    /// Finishes an interrupted bootstrap. After such an interruption, some journal nodes are members but don't know it yet.
     pub(super) fn finish_bootstrap(&self) -> Option<Plan> {
         let answers = &self.world.report.answers;
         let is_member = |id| match &self.world.report.roster {
@@ -71,8 +71,8 @@ impl Planner<'_> {
         ))
     }
 
-    /// Whether the process may hold data of a cluster. A journal node formats its directory when it starts, so only its response shows that
-    /// it is empty.
+    /// Whether the process may hold data of a cluster. A journal node formats its directory when it starts, so even an empty node has
+    /// files. Only the node's response shows that it is empty.
     fn may_have_data(&self, process: &Process) -> bool {
         let answer = self
             .world
@@ -115,7 +115,7 @@ impl Planner<'_> {
     fn prepare_node(&self, listed: &Listed) -> Option<Plan> {
         let host = listed.host.as_ref()?;
         let processes = || self.world.processes.iter();
-        // If a node with a former name has this address, use that node for now, since discarding it needs the lease.
+        // If a node still runs at this address under a former name, use that node for now, since discarding it needs the lease.
         if processes().any(|process| process.obstructs(listed) && !process.has_place_of(listed)) {
             return None;
         }
@@ -135,7 +135,8 @@ impl Planner<'_> {
         }
     }
 
-    /// etcd begins with one member. The others join as learners, so each is sealed before it votes.
+    /// Creates an etcd cluster with one member. The other members join later as learners, so each is sealed before it votes. A sealed
+    /// member can't start without its data.
     fn create_etcd(&self) -> Plan {
         if let Some(wait) = self.wait_for_data() {
             return wait;
@@ -151,7 +152,8 @@ impl Planner<'_> {
                 if flags::is_sealed(&process.workload) {
                     return on_process(Verb::Discard, process, IS_NEW);
                 }
-                // Seal it first. Otherwise its agent could still start it, and the discard would then destroy a running cluster.
+                // Seal the member before discarding it. Otherwise its agent could still start it, and the discard would then destroy a
+                // running cluster.
                 on_host(
                     Verb::Seal,
                     &process.host,

@@ -18,8 +18,8 @@ impl Planner<'_> {
         if self.wait_for_voters(roster, None).is_some() {
             return None;
         }
-        // Consider only nodes that no journal needs: each journal must either have finished the last change, or be closed on this node
-        // already.
+        // Consider only nodes that no journal needs. A journal does not need a node if the journal has applied the last membership change,
+        // or if its copy on that node is already closed.
         let spare = roster.voters().filter(|node| {
             roster
                 .unfinished
@@ -37,8 +37,8 @@ impl Planner<'_> {
             .or_else(|| self.first_due(ailing.iter().filter_map(|one| self.update_or_remove(roster, one))))
     }
 
-    /// Restarts the node that was restarted least recently. Operators that have seen the same restarts choose the same node, and its host
-    /// restarts each incarnation only once.
+    /// Restarts the node that was restarted least recently. Operators that have seen the same restarts choose the same node, and the node's
+    /// host ignores a second request to restart the same process.
     fn restart_in_turn(&self, roster: &Roster, ailing: &[Ailing<'_>]) -> Option<Plan> {
         let hosted = ailing
             .iter()
@@ -49,8 +49,8 @@ impl Planner<'_> {
         if !outage.is_restart_due(self.file.hung_after) || (outage.restarted_at.is_some() && !may_repeat) {
             return None;
         }
-        // If no operator has restarted the node in time, the failed journal may be the one that stores the lease. So the step then needs no
-        // lease.
+        // If the restart is long overdue, the failed journal may be the journal that stores the lease. In that case no operator can hold
+        // the lease, so the step must not need it.
         Some(
             match outage.is_restart_due(self.file.hung_after.saturating_mul(2)) {
                 true => self.without_lease(restart(process, why)),

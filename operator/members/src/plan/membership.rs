@@ -52,7 +52,8 @@ impl Planner<'_> {
     /// Removes a member that contributes nothing to the quorum.
     ///
     /// A dead voter is removed before its successor is added. With one of three voters dead, the quorum needs both live voters, with or
-    /// without the removal. But if the successor became a fourth voter and then failed, two live voters of four would be too few.
+    /// without the removal. But if the successor became a fourth voter and then failed, only two of four voters would be alive, which is no
+    /// quorum.
     fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
         roster.members.iter().find_map(|member| {
             // If a restart may still bring the voter back, keep it until its successor is a voter.
@@ -121,8 +122,8 @@ impl Planner<'_> {
         if self.world.health(learner) != Health::Well {
             return None;
         }
-        // Only the host can confirm that the learner is sealed. Apply new settings now, because restarting a learner does not affect the
-        // quorum.
+        // Only the host can confirm that the learner is sealed, which means that it can't start without its data. Apply new settings now,
+        // because restarting a learner does not affect the quorum.
         let update = match listed.host {
             Some(_) => self.update(listed, self.world.process(listed)?),
             None => None,
@@ -147,8 +148,8 @@ impl Planner<'_> {
             .filter(|listed| !roster.members.iter().any(|member| listed.is(member)));
         let (free, obstructed): (Vec<_>, Vec<_>) =
             missing.partition(|listed| self.obstacle(roster, listed).is_none());
-        // Remove a member to make way for a new one only if no other member can be added. So the cluster is never more than one voter
-        // short.
+        // Some new members can be added only after an old member is removed. Add all other new members first, so that the cluster never
+        // lacks more than one voter.
         let next = if free.is_empty() { obstructed } else { free };
         next.into_iter()
             .map(|listed| self.add(roster, listed))
@@ -269,7 +270,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Waits until the hosts run nothing but the members.
+    /// Waits until the hosts run no process that is not a member.
     fn wait_for_strays(&self, roster: &Roster) -> Option<Plan> {
         let is_member = |process| {
             roster

@@ -1,4 +1,4 @@
-//! The rules that act on processes and leave the membership alone.
+//! The rules that act on processes and don't change the membership.
 
 use super::{Planner, on_host, on_process};
 use crate::file::Listed;
@@ -12,7 +12,7 @@ impl Planner<'_> {
         self.first_due(self.staying().filter_map(seal))
     }
 
-    /// Revives a process that has ended, or restarts one that hangs. Those that have not been restarted yet come first.
+    /// Revives a process that has ended, or restarts a process that hangs. Processes that have not been restarted yet come first.
     pub(super) fn restart_failed(&self) -> Option<Plan> {
         let roster = self.world.report.roster.as_ref();
         let needed = self.staying().filter(|process| {
@@ -35,9 +35,9 @@ impl Planner<'_> {
         Some(self.without_lease(plan))
     }
 
-    /// Whether the members may only be unreachable from this operator. Without a roster, a hung member looks the same as an unreachable
-    /// one. If some node reports a quorum, the operator assumes that it is cut off. Otherwise it restarts one member as a trial: a hung
-    /// member responds afterwards, and an unreachable one does not.
+    /// Whether the members may be healthy, and only unreachable from this operator. Without a roster (the confirmed list of members), a
+    /// hung member looks the same as an unreachable member. If some node reports a quorum, the operator assumes that its own network is at
+    /// fault. Otherwise it restarts one member as a trial: a hung member responds after the restart, and an unreachable member does not.
     fn may_be_cut_off(&self) -> bool {
         let report = &self.world.report;
         report.roster.is_none() && (report.has_quorum() || self.memory.trial.is_some())
@@ -69,7 +69,7 @@ impl Planner<'_> {
                 || !(report.has_quorum() || self.file.members.iter().any(is_down_with_new_settings)))
     }
 
-    /// Updates one member. A member whose update has begun comes first, so bad settings never reach a second one.
+    /// Updates one member. A member whose update has begun comes first, so bad settings never reach a second member.
     pub(super) fn roll_out_settings(&self) -> Option<Plan> {
         let members = self.file.members.iter();
         let mut placed: Vec<_> = members
@@ -92,7 +92,8 @@ impl Planner<'_> {
     }
 
     pub(super) fn discard(&self, roster: &Roster, process: &Process) -> Option<Plan> {
-        // If no member runs on our hosts, the file may name a foreign cluster while ours is down.
+        // If no member of the roster runs on our hosts, the file may name a foreign cluster while our own cluster is down. So the data of a
+        // silent process is then kept.
         let is_ours = roster
             .members
             .iter()

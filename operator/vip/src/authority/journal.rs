@@ -1,4 +1,4 @@
-//! Asks journal nodes for the writer. A node answers from memory, without a quorum.
+//! Asks journal nodes which cell is the writer. A node answers from memory, and needs no quorum for that.
 
 use super::Voters;
 use super::polls::{Polls, Probe};
@@ -10,16 +10,16 @@ use redoubt_types::{BootTime, ClusterId, JournalName};
 use std::collections::BTreeMap;
 use std::io;
 
-/// The start of a node's error while it opens or repairs its copy, or waits for disk space. The client reports that response and a broken
-/// connection as the same error, so only the text distinguishes them.
+/// A node's error message begins with this text while the node opens or repairs its copy, or waits for disk space. The client reports that
+/// response and a broken connection as the same error, so only the text distinguishes them.
 const COPY_IS_CLOSED: &str = "this node ";
 
 pub(super) struct WriterWatch {
     host: String,
     polls: Polls<Description>,
-    /// The newest writer that any node has reported, by cluster id. A node reports only committed writers, so this writer also applies to
-    /// nodes that lag or have just restarted. Epochs are comparable only within one cluster id: a node that was down may still hold a
-    /// deleted journal of the same name.
+    /// The newest writer that any node has reported, by cluster id. Nodes report only committed writers, so this writer replaces the report
+    /// of a node that lags or has just restarted. Epochs are comparable only within one cluster id, because a node that was down may still
+    /// hold a deleted journal of the same name.
     newest: BTreeMap<ClusterId, Writer>,
 }
 
@@ -49,7 +49,7 @@ impl WriterWatch {
         let interpret = |answer: &Description| match self.newest.get(&answer.cluster) {
             Some(writer) if writer.holder_name != self.host => Vote::Elsewhere,
             Some(writer) if !writer.released => Vote::Here,
-            // Nobody has taken over yet, and this cell may be the next writer.
+            // No writer is known, or this host has released its lease. No other host has taken over, and this cell may be the next writer.
             _ => Vote::Abstain,
         };
         self.polls.votes(now, lease.unwrap_or(LEASE), interpret)

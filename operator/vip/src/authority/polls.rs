@@ -1,4 +1,4 @@
-//! Polls each voter on a separate task, so that a hung voter delays no other.
+//! Polls each voter (a journal node or a Sentinel) on a separate task, so that a hung voter delays no other voter.
 //!
 //! Subscribing to changes at one voter would not work: the stream falls silent during an election, just as it does in a partition.
 
@@ -11,7 +11,7 @@ use std::io;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Asks one voter. Each voter has its own clone, which outlasts its connections.
+/// Asks one voter where the master is. Each voter has its own clone of the probe, which is kept when the connection is replaced.
 pub(super) trait Probe: Clone + Send + Sync + 'static {
     type Connection: Send;
     type Answer: Send + Sync;
@@ -26,7 +26,7 @@ pub(super) trait Probe: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = io::Result<Option<Self::Answer>>> + Send;
 }
 
-/// A voter's latest answer. `None` is an abstention.
+/// A voter's latest response. If `answer` is `None`, the voter abstains.
 pub(super) struct Ballot<A> {
     pub(super) voter: String,
     pub(super) asked: BootTime,
@@ -39,8 +39,8 @@ pub(super) struct Polls<A> {
 }
 
 impl<A: Send + Sync + 'static> Polls<A> {
-    /// Starts polling. Each voter counts as abstaining at first, so an address survives a restart of its keeper, and a change of the
-    /// voters.
+    /// Starts polling. Each voter counts as abstaining until its first response. An address therefore stays in place when its keeper
+    /// restarts, or when the set of voters changes.
     pub(super) fn start(env: &Env, voters: &Voters, probe: &impl Probe<Answer = A>) -> Self {
         let abstention = |voter: &String| Ballot {
             voter: voter.clone(),
@@ -63,7 +63,7 @@ impl<A: Send + Sync + 'static> Polls<A> {
         }
     }
 
-    /// One vote for each voter. `interpret` sees only recent answers.
+    /// Returns one vote for each voter. `interpret` turns a recent response into a vote. A voter without a recent response is silent.
     pub(super) fn votes(&self, now: BootTime, lease: Duration, interpret: impl Fn(&A) -> Vote) -> Vec<Vote> {
         let vote = |ballot: &Ballot<A>| match &ballot.answer {
             _ if !is_recent(ballot.asked, now, lease) => Vote::Silent,
@@ -107,7 +107,7 @@ async fn poll<P: Probe>(
     }
 }
 
-/// Asks once. A failure or a cancellation closes the connection.
+/// Asks a voter once, on the `idle` connection or on a new connection. A failure or a cancellation closes the connection.
 async fn ask<P: Probe>(
     env: &Env,
     probe: &mut P,
@@ -123,7 +123,7 @@ async fn ask<P: Probe>(
     Ok(answer)
 }
 
-/// A refusal shows that the voter's host is reachable, and that the voter does not run.
+/// Whether the voter's port refuses connections. A refusal shows that the voter's host is reachable, and that the voter is not running.
 async fn refuses_connections(env: &Env, voter: &str) -> bool {
     let connected = env.net().connect(voter).await;
     connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)

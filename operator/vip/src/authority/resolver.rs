@@ -1,4 +1,5 @@
-//! Resolves the master's name. While the name stays the same, a DNS server that fails or hangs changes no vote.
+//! Resolves the master's host name and remembers its last addresses. A DNS server that fails or hangs therefore changes no vote, as long as
+//! the name stays the same.
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};

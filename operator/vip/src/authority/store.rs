@@ -1,5 +1,5 @@
-//! Follows the operator's store, for all plain instances together. The nodes are polled for its tail, and the store is read only
-//! when the tail has moved.
+//! Follows the operator's store, which names the master of each plain instance (an instance without a journal). One watch serves all these
+//! instances. It polls the nodes for the tail of the store's journal, and reads the store only when the tail has moved.
 
 use super::Voters;
 use super::journal::NodeProbe;
@@ -20,13 +20,13 @@ pub(super) struct StoreWatch {
     _reading: Task<()>,
 }
 
-/// A cluster id, and the store's tail under it.
+/// A cluster id, and the tail of the store's journal in that cluster.
 type Tail = (ClusterId, Offset);
 
 /// The result of the last read of the store.
 #[derive(Default)]
 struct Snapshot {
-    /// The keys that name this host. `None` before the first read.
+    /// The keys whose value is this host's name. `None` before the first read.
     keys: Option<BTreeSet<String>>,
     /// The highest tails that nodes had reported before the read.
     covered: BTreeMap<ClusterId, Offset>,
@@ -71,8 +71,8 @@ impl Snapshot {
             {
                 Vote::Silent
             }
-            // The store has an unread change. Most changes concern other keys, so keep an address that is already here. But don't add one:
-            // a host that returns from a partition must read the change first.
+            // The store has an unread change. Most changes concern other keys, so abstain, which keeps an address that is already here.
+            // Abstaining never adds an address: a host that returns from a partition must read the change first.
             _ => Vote::Abstain,
         }
     }

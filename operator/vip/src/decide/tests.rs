@@ -21,7 +21,7 @@ fn situation(votes: &[Vote], is_present: bool) -> Situation {
 
 #[test]
 fn design_2_rows_of_votes() {
-    // The decisions of a host that has the address, and of one that lacks it.
+    // Each row has a name, the votes, the decision of a host that has the address, and the decision of a host that lacks it.
     let rows: &[(&str, &[Vote], Decision, Decision)] = &[
         ("this host serves", &[H, H, H], Keep, Announce),
         ("another host serves", &[E, E, E], Drop, Drop),
@@ -51,7 +51,7 @@ fn design_2_rows_of_votes() {
 
 #[test]
 fn design_2_rows_of_links_and_announcements() {
-    // The vote, has_link, is_present, and the milliseconds since the last announcement.
+    // Each row has a name, the vote, `has_link`, `is_present`, the milliseconds since the last announcement, and the expected decision.
     let rows = [
         ("just announced", H, true, true, Some(999), Keep),
         ("a second later", H, true, true, Some(1000), Announce),

@@ -1,4 +1,5 @@
-//! The keeper's loop. Each round reads the interfaces, decides on every address and acts. It never waits for a voter.
+//! The keeper's loop. Each round reads the interfaces, and then adds, renews or removes each virtual IP. A round uses the latest votes on
+//! the master's location, and never waits for a voter.
 
 use super::{Settings, VirtualIp};
 use crate::authority::Watches;
@@ -22,7 +23,7 @@ pub(super) struct Report {
     pub(super) problem: Option<String>,
     announced: Option<BootTime>,
     overlap_end: Option<BootTime>,
-    /// When and why the last try to add it failed.
+    /// When and why the last try to add the address failed.
     failure: Option<(BootTime, String)>,
 }
 
@@ -91,7 +92,7 @@ impl Rounds {
         self.watches.set(&self.env, &self.settings, authorities);
     }
 
-    /// Waits until a verdict changes, an overlap ends or the renewals are due.
+    /// Waits until the votes give a new result, the overlap after a handover ends, or the renewals are due.
     async fn next_round(&mut self) {
         let due = self.env.now().plus(RENEW_EVERY);
         loop {
@@ -132,7 +133,8 @@ impl Rounds {
         Ok(())
     }
 
-    /// Adds, renews and announces an address as decided. Also returns the interface that is to keep it.
+    /// Decides on an address, and adds, renews or announces it. Returns the report, and the interface on which the address must stay, if
+    /// any.
     async fn keep(&mut self, vip: &VirtualIp, last: Option<&Report>) -> (Report, Option<u32>) {
         let (ip, now, network) = (vip.ip, self.env.now(), &self.network);
         let link = network.link_for(ip, vip.prefix, self.settings.interface.as_deref());
@@ -191,7 +193,7 @@ impl Rounds {
         (report, Some(link))
     }
 
-    /// A standby must report a missing privilege before it is chosen as the master.
+    /// Checks that the process may add and announce addresses. A standby must report a missing privilege before it is chosen as the master.
     fn check_privileges(&mut self) -> Result<(), String> {
         Kernel::may_add().map_err(|error| problem("add", "CAP_NET_ADMIN", &error))?;
         let opened = self.kernel.packet_socket().map(drop);

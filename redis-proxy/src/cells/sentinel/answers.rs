@@ -1,4 +1,4 @@
-//! The replies to `SENTINEL` and `INFO`, with a stock Sentinel's fields in its order. Pure.
+//! Builds the replies to `SENTINEL` and `INFO`, with the same fields and order as a stock Sentinel. This module does no I/O.
 
 use super::topology::DOWN_AFTER;
 use super::view::{Instance, View};
@@ -11,7 +11,7 @@ pub(super) const AS_OF: &str = "7.0.0";
 
 type Fields = Vec<(&'static str, Reply)>;
 
-/// The facts for one reply.
+/// The state from which one reply is built.
 pub(super) struct Context<'a> {
     /// The master's name.
     pub(super) name: &'a str,

@@ -27,7 +27,8 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
     match &old.master {
         None => (old_replicas, old_sentinels) = (&[], &[]),
         Some(former) if former.address != master.address => {
-            // node-redis does not subscribe to `+switch-master`. It relies on the `+slave` events, or else on these.
+            // node-redis does not subscribe to `+switch-master`. It relies on the `+slave` events. Without replicas there are none, so
+            // announce that the former master is down.
             if new.replicas.is_empty() {
                 events.master(describe(former), old_flags, (true, true));
             }

@@ -33,7 +33,7 @@ fn take_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     }
 }
 
-/// A class without `]` ends with the pattern.
+/// Matches `byte` against a class such as `[a-z]`. A class without a closing `]` extends to the end of the pattern.
 fn take_class(mut class: &[u8], byte: u8, must_contain: bool) -> Option<&[u8]> {
     let mut contains = false;
     loop {

@@ -15,7 +15,8 @@ use tokio::io::AsyncReadExt;
 /// The pause between two attempts to connect.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// One task for each port and its state. A link to a host that has crashed never ends, so a new state gets a new link.
+/// One task for each pair of a Sentinel port and its down flag. A connection to a crashed host never closes, so the link is replaced
+/// whenever the flag changes.
 #[derive(Default)]
 pub(super) struct Links(BTreeMap<(Address, bool), Task<()>>);
 
@@ -32,7 +33,8 @@ impl Links {
     }
 }
 
-/// A link is lost only if it has worked and can't be opened again. A firewall may block the port, and a TLS port closes a silent client.
+/// Keeps a link to `address` open. The link counts as lost only if it has worked before and can't be opened again. Other failures prove
+/// nothing: a firewall may block the port, and a TLS port closes a silent client.
 async fn keep(common: Arc<Common>, address: Address) {
     let (env, name) = (&common.env, address.to_string());
     let (mut has_worked, mut was_brief) = (false, false);
@@ -41,9 +43,9 @@ async fn keep(common: Arc<Common>, address: Address) {
         if let Ok(Ok(mut conn)) = env.timeout(RPC_DEADLINE, env.net().connect(&name)).await {
             has_worked = true;
             common.update(|topology, _| topology.regain_link(&address));
-            // The port sends nothing, so any outcome is the link's end.
+            // The port never sends anything, so the read returns only when the link ends.
             let _ = conn.read_u8().await;
-            // A process that is ending may accept one more connection. Only the second brief link in a row waits.
+            // A process that is ending may accept one more connection. So reconnect at once, and pause only after two brief links in a row.
             let is_brief = env.now().since(began) < PAUSE;
             if !(std::mem::replace(&mut was_brief, is_brief) && is_brief) {
                 continue;

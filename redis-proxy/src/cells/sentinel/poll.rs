@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The pause between two polls while a client is connected. The cells report as often.
 const PAUSE: Duration = Duration::from_millis(500);
-/// The pause while no client is connected. A client that asks once gets an answer of this age at most.
+/// The pause while no client is connected. The first reply to a new client is based on data of at most this age.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 const NO_LEADER: &str = "no journal node answers as the leader of a quorum";
 
@@ -58,7 +58,7 @@ pub(super) async fn run(common: Arc<Common>, client: Client, config: ClientConfi
         links.update(&common);
         env.sleep(PAUSE).await;
         if common.topology.is_closed() {
-            // Both outcomes end the pause.
+            // The pause ends when a client connects or the timeout expires.
             let _ = env.timeout(IDLE_PAUSE - PAUSE, common.connected.notified()).await;
         }
     }
@@ -77,7 +77,7 @@ struct Poller {
 }
 
 impl Poller {
-    /// Asks the last leader, and then each other configured node. A follower's client also asks the leader that the follower names.
+    /// Asks the last leader, and then each other configured node. If a node is a follower, the leader that it names is asked too.
     async fn poll(&mut self) -> Result<Census, String> {
         let cluster = match self.cluster {
             Some(cluster) => cluster,
@@ -96,7 +96,8 @@ impl Poller {
         for _ in 0..self.config.endpoints.len() {
             self.turn = (self.turn + 1) % self.config.endpoints.len();
             let endpoint = self.config.endpoints[self.turn].clone();
-            // A second wait for a frozen leader would outlast `DOWN_AFTER`, although its successor answers.
+            // Skip the node that has just failed. Waiting twice for a frozen leader would exceed `DOWN_AFTER`, even though a new leader
+            // responds.
             if tried.as_ref() == Some(&endpoint) {
                 continue;
             }
@@ -133,7 +134,7 @@ impl Poller {
     }
 }
 
-/// Accepts only the confirmed answer of our cluster's leader. Any node answers this call, whichever cluster it belongs to.
+/// Accepts a status only from our cluster's leader, confirmed by a quorum. A node of another cluster would respond to `Status` too.
 async fn census_of(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<Census> {
     let mut journal = status.description.filter(|journal| journal.cluster == cluster)?;
     let node = journal.node;

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use std::io;
 use std::ops::RangeInclusive;
 
-/// How much of a client's words an error quotes.
+/// The most characters of a client's command that an error quotes.
 const QUOTED_CHARS_MAX: usize = 128;
 
 /// How many words a command has, with its name. `None` for an unknown command.

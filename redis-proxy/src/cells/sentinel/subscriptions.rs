@@ -19,7 +19,7 @@ impl Subscriptions {
         self.channels.len() + self.patterns.len()
     }
 
-    /// Fails once the subscriptions take more room than one request may. Sentinel has a few dozen events.
+    /// Fails once the subscriptions use more bytes than one request may have. That is plenty, since Sentinel has only a few dozen events.
     pub(super) fn check_size(&self) -> io::Result<()> {
         let bytes: usize = self.channels.iter().chain(&self.patterns).map(Bytes::len).sum();
         match bytes > HANDSHAKE_REQUEST_BYTES_MAX {
@@ -35,7 +35,8 @@ impl Subscriptions {
         }
     }
 
-    /// Executes `subscribe`, `psubscribe`, `unsubscribe` or `punsubscribe`. Each confirmation has the count after its own change.
+    /// Executes `subscribe`, `psubscribe`, `unsubscribe` or `punsubscribe`. Each confirmation reports how many subscriptions exist after
+    /// that change.
     pub(super) fn change(&mut self, command: &str, names: &[Bytes]) -> Vec<Reply> {
         let names = match names {
             [] => self.set_for(command).iter().cloned().collect(),

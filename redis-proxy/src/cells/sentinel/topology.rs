@@ -1,10 +1,11 @@
-//! Decides which instances exist, and which are down. Pure: the caller passes the journal's answers and the time.
+//! Decides which instances exist, and which are down. This module is pure: the caller passes in the journal's responses and the time.
 //!
-//! The Sentinels don't vote. The master is the journal's writer. It is `s_down` once this cell has not seen it serve for [`DOWN_AFTER`],
-//! and also `o_down` if the journal's leader confirms that no cell serves.
+//! The Sentinels don't vote. The master is the journal's writer. It is `s_down` (subjectively down) once this cell has not seen it serve
+//! for [`DOWN_AFTER`]. It is also `o_down` (objectively down) if the journal's leader confirms that no cell serves.
 //!
-//! A replica is a standby's stale-reads port. It is never a server's own address: a client there would bypass the hold once the server
-//! is promoted (H27). It is up only while the standby has caught up and could take over (H29).
+//! A replica's address is a standby's stale-reads port, never the server's own address. Once the server is promoted, a client at that
+//! address would get replies before they are committed (H27). A replica is up only while its standby has caught up and could take over
+//! (H29).
 
 mod peers;
 #[cfg(test)]
@@ -20,10 +21,10 @@ use std::time::Duration;
 
 /// How long no cell may serve before the master counts as down. A handover or an election is shorter.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
-/// How long a lost link counts. By then the journal shows whether the cell is dead.
+/// How long a lost link marks its cell as down. After that time, the journal shows whether the cell is dead.
 const LOST_LINK_LIFE: Duration = DOWN_AFTER.saturating_mul(2);
 
-/// One confirmed answer of the journal's leader.
+/// One response of the journal's leader, confirmed by a quorum.
 #[derive(Clone, Debug)]
 pub(super) struct Census {
     pub(super) leader: NodeId,
@@ -81,12 +82,12 @@ pub(super) struct Topology {
     master: Option<Master>,
     /// The reports of the last poll.
     cells: Vec<(Cell, Duration)>,
-    /// Indexed by [`Ports`], as is `sentinels`.
+    /// The plain ports and the TLS ports, indexed by [`Ports`]. `sentinels` has the same layout.
     replicas: [Peers; 2],
     sentinels: [Peers; 2],
     /// The cells whose link was lost, and when.
     lost_links: BTreeMap<String, BootTime>,
-    /// The leader that has answered every poll since this time.
+    /// The node that leads, and the time since which it has answered every poll.
     leader: Option<(NodeId, BootTime)>,
     /// Since when every poll has failed.
     failing_since: Option<BootTime>,
@@ -108,7 +109,8 @@ impl Topology {
         }
     }
 
-    /// Takes the newest writer. `None` means that the journal was deleted, and a cell of another journal may take any address.
+    /// Records the newest writer. `None` means that the journal was deleted. All addresses are then forgotten, since another journal's
+    /// cells may reuse them.
     pub(super) fn hear_writer(&mut self, writer: Option<&Writer>, now: BootTime) {
         let Some(writer) = writer else {
             if self.master.take().is_some() {
@@ -139,7 +141,8 @@ impl Topology {
                 doubted_since: None,
                 odown_since: None,
             });
-            // The view hides this port until the next switch. It is down then, until its cell has caught up.
+            // The view hides the new master's stale-reads port. After the next switch the port reappears, and must be down until its cell
+            // has caught up.
             let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
             replicas
                 .filter(|peer| peer.cell == *cell)
@@ -150,7 +153,7 @@ impl Topology {
         }
     }
 
-    /// Takes the result of a poll.
+    /// Applies the result of a successful poll.
     pub(super) fn hear_census(&mut self, census: &Census, now: BootTime) {
         (self.failing_since, self.no_quorum) = (None, None);
         self.cells.clone_from(&census.cells);
@@ -161,7 +164,7 @@ impl Topology {
 
         let same_leader = self.leader.filter(|(leader, _)| *leader == census.leader);
         let (_, since) = *self.leader.insert(same_leader.unwrap_or((census.leader, now)));
-        // A new leader has not heard of every cell yet.
+        // A new leader needs some time to receive a report from every cell.
         let is_complete = now.since(since) >= REPORT_LIFE;
         let fresh = census.cells.iter().filter(|(_, age)| *age < REPORT_LIFE);
         let fresh: Vec<&Cell> = fresh.map(|(cell, _)| cell).collect();
@@ -183,7 +186,7 @@ impl Topology {
 
     fn judge_master(&mut self, writer: &Writer, now: BootTime) {
         let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
-        // A poll may be older than the last push.
+        // Ignore a poll that is older than the last writer that the nodes pushed.
         let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
             return;
         };
@@ -201,7 +204,7 @@ impl Topology {
             .master
             .as_ref()
             .is_some_and(|master| master.cell == cell.address);
-        // A former master's last report says that it is fit.
+        // A former master's last report still says that it could take over, so that report must not mark it as up.
         let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
         let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
         let is_up = cell.unfit.is_empty() && !is_master && !was_master;
@@ -220,7 +223,7 @@ impl Topology {
         }
     }
 
-    /// Takes note that the poll which began at `asked` has failed, or is overdue.
+    /// Records that the poll that began at `asked` has failed, or is overdue.
     pub(super) fn miss_census(&mut self, why: String, asked: BootTime, now: BootTime) {
         self.leader = None;
         let has_lasted = now.since(*self.failing_since.get_or_insert(asked)) >= DOWN_AFTER;
@@ -228,8 +231,8 @@ impl Topology {
             self.no_quorum = Some(why);
         }
         if has_lasted {
-            // Without a quorum the master holds its replies, and the standbys refuse reads. The other Sentinels may know better,
-            // so they stay up.
+            // Without a quorum the master holds its replies, and the standbys refuse reads. The other Sentinels stay up, because they may
+            // still reach a quorum.
             if let Some(master) = &mut self.master {
                 master.instance.down_since.get_or_insert(now);
             }
@@ -238,7 +241,8 @@ impl Topology {
         }
     }
 
-    /// The other cells' Sentinel ports, and whether their reports have ceased. A TLS port counts only if its cell has no plain one.
+    /// Returns the other cells' Sentinel ports, each with whether it is down. A cell's TLS port is included only if it has no working plain
+    /// port.
     pub(super) fn sentinel_ports(&self) -> Vec<(Address, bool)> {
         let [plain, tls] = &self.sentinels;
         let has_plain = |cell: &str| {
@@ -254,7 +258,7 @@ impl Topology {
             .collect()
     }
 
-    /// Takes note that the proxy with this Sentinel port has closed its link, and accepts no new one.
+    /// Records that the proxy with this Sentinel port has closed its link, and accepts no new connection.
     pub(super) fn lose_link(&mut self, sentinel: &Address, now: BootTime) {
         if let Some(peer) = self.sentinels.iter().find_map(|peers| peers.0.get(sentinel)) {
             self.lost_links.insert(peer.cell.clone(), now);
@@ -267,7 +271,7 @@ impl Topology {
         }
     }
 
-    /// The topology for a client that is told these ports.
+    /// Returns the topology as it is shown to a client that uses this kind of ports.
     pub(super) fn view(&self, ports: Ports) -> View {
         let master = self.master.as_ref();
         let show = |peer: &Peer| {

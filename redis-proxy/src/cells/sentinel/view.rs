@@ -1,4 +1,4 @@
-//! The master, the replicas and the other Sentinels, at the addresses that one client is told.
+//! The master, the replicas and the other Sentinels, with the addresses that are announced to one client.
 
 use fnv::FnvHasher;
 use redoubt_client::Cell;
@@ -23,13 +23,13 @@ impl Address {
         })
     }
 
-    /// `host port`, as events have it.
+    /// Returns `host port`, the format that events use.
     pub(super) fn words(&self) -> String {
         format!("{} {}", self.host, self.port)
     }
 }
 
-/// A replica's name.
+/// Formats the address as Sentinel names a replica.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host.contains(':') {
@@ -39,7 +39,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The kind of ports that the clients of one listener are told.
+/// The kind of ports that one listener announces to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ports {
     Plain,
@@ -85,7 +85,7 @@ impl Instance {
     }
 }
 
-/// The facts that replies and events are made of.
+/// The state from which replies and events are built.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
     /// The cell that serves, or served last.
@@ -116,7 +116,8 @@ impl View {
     }
 }
 
-/// Forty hexadecimal digits for a reported address. All cells compute the same id, and it survives a restart as a Sentinel's id does.
+/// Derives a run id of forty hexadecimal digits from a reported address. All cells compute the same id. Like a stock Sentinel's id, it
+/// survives a restart.
 pub(super) fn run_id_of(address: &str) -> String {
     let mut hasher = FnvHasher::default();
     let mut part = || {

@@ -48,9 +48,9 @@ pub(super) enum Reply {
     NullBulk,
     NullArray,
     Array(Vec<Reply>),
-    /// An array in RESP2.
+    /// A push message. RESP2 sends it as an array.
     Push(Vec<Reply>),
-    /// An array of names and values in RESP2.
+    /// A map. RESP2 sends it as an array of names and values.
     Map(Vec<(&'static str, Reply)>),
 }
 
@@ -93,7 +93,8 @@ impl Reply {
     }
 }
 
-/// Errors quote the client's words. A line end among them would make a second reply of the rest.
+/// Writes one line, with line breaks replaced by spaces. Errors quote the client's input, and a line break there would start a second
+/// reply.
 fn line(out: &mut BytesMut, kind: u8, text: &impl ToString) {
     out.put_u8(kind);
     out.put_slice(text.to_string().replace(['\r', '\n'], " ").as_bytes());

@@ -76,7 +76,7 @@ pub(super) async fn learn(env: Env, upstream: Upstream, learned: watch::Sender<B
     }
 }
 
-/// Adds the reads among one entry of COMMAND's reply and its subcommands (`object|encoding`).
+/// Adds `command`, one entry of COMMAND's reply, to `reads` if it is read-only. Does the same for its subcommands (`object|encoding`).
 fn add_reads(command: &Value, reads: &mut BTreeSet<String>) {
     let parts = command.as_array().unwrap_or_default();
     let name = parts.first().and_then(Value::as_str).map(str::to_ascii_lowercase);

@@ -65,7 +65,7 @@ struct Connection<'a> {
     command: Option<Command>,
     server: Option<Server>,
     replies: Replies,
-    /// The verdicts, and their count of closings when the client subscribed. `None` until it subscribes.
+    /// The status for subscribers, and its `closings` count at the time when the client subscribed. `None` until the client subscribes.
     subscription: Option<(watch::Receiver<Verdict>, u64)>,
     unwanted_since: Option<BootTime>,
 }
@@ -153,8 +153,8 @@ impl Connection<'_> {
         Ok(Command::Passed(before))
     }
 
-    /// Waits until the server has caught up, or returns why it has not. Waiting is better than an error, after which few libraries
-    /// subscribe again.
+    /// Waits until the server has caught up, or returns why it has not. Waiting is better than an error, because few client libraries
+    /// subscribe again after an error.
     async fn wait_until_fresh(&mut self) -> Option<String> {
         if self.subscription.is_some() {
             return None;

@@ -3,8 +3,9 @@
 //! The age of its data follows from two values: the journal's tail, which a quorum confirms, and the server's offset. A server that has
 //! reached a tail has every write that was acknowledged before the proxy asked for that tail.
 //!
-//! A read is judged by an `INFO replication` in the same write. A published message has no request, so the proxy polls the server while
-//! there are subscribers. A server that catches up delivers old messages again, so no client may subscribe until it has finished.
+//! The proxy sends `INFO replication` together with each read, and checks that reply. A published message has no request, so the proxy
+//! polls the server while there are subscribers. A server that is catching up delivers old messages again, so no client may subscribe until
+//! it has finished.
 
 use super::Common;
 use super::connection::open;
@@ -26,7 +27,7 @@ use tokio::sync::watch;
 const TAILS: u32 = 16;
 /// The longest pause between two requests to the journal. After a takeover, reads are refused until the new replid is known.
 const LINEAGE_EVERY: Duration = Duration::from_millis(100);
-/// The pause between two verdicts for subscribers.
+/// The pause between two checks of the server on behalf of subscribers.
 const VERDICT_EVERY: Duration = Duration::from_millis(50);
 /// How long the server may be stale before its subscribers are closed. An election or a takeover is shorter.
 const SUBSCRIBERS_PATIENCE: Duration = Duration::from_secs(5);
@@ -37,7 +38,7 @@ pub(super) const IS_MASTER: &str = "STALE this cell's server is the master: conn
 pub(super) struct Tails {
     /// When the journal was asked, and where its tail was.
     recent: VecDeque<(BootTime, Offset)>,
-    /// The newest lineage. An offset under any other replid counts another journal's bytes (H26).
+    /// The newest lineage. If the server's replid is not in it, the server's offset refers to another journal (H26).
     lineage: Option<Lineage>,
 }
 
@@ -50,7 +51,7 @@ pub(super) struct Freshness {
     pub(super) tails: watch::Receiver<Tails>,
 }
 
-/// The latest verdict for subscribers.
+/// The result of the latest check on behalf of subscribers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Verdict {
     /// The error for a client that wants to subscribe.
@@ -116,7 +117,7 @@ pub(super) async fn follow_tails(env: Env, client: Client, age_max: Duration, to
     }
 }
 
-/// Publishes verdicts while a client is subscribed or waits to subscribe.
+/// Checks the server and publishes the result, while a client is subscribed or waits to subscribe.
 pub(super) async fn judge_for_subscribers(common: Arc<Common>) {
     loop {
         common.env.sleep(VERDICT_EVERY).await;

@@ -7,7 +7,8 @@
 //! | a read | `INFO replication`, then the read | The offset decides whether the read's reply is shown |
 //! | a command with any number of replies | that command, then an unknown command: the *marker* | The marker's error ends the replies |
 //!
-//! Messages pass at any time. In RESP3 they are pushes. In RESP2 they are arrays, and a subscriber gets only errors to its reads.
+//! Published messages may come at any time, and go to the client. In RESP3 they are pushes. In RESP2 they are arrays, which can't be
+//! mistaken for replies because the server answers a subscriber's reads only with errors.
 
 use bytes::BytesMut;
 use redoubt_resp::reply::{ReplyScanner, Value, parse_frame};
@@ -37,7 +38,7 @@ pub(super) struct Replies {
     pub(super) awaited: Awaited,
     marker: String,
     scanner: ReplyScanner,
-    /// While a frame passes in pieces, whether it is the awaited reply.
+    /// While a frame has only partly arrived: whether that frame is the awaited reply.
     within: Option<bool>,
     /// Whether the command before the awaited marker has got an error or a simple reply.
     is_answered: bool,
@@ -59,7 +60,7 @@ impl Replies {
         self.awaited == Awaited::Nothing && self.within.is_none()
     }
 
-    /// Moves the client's part of `input` to `output`. `refuses` judges the reply to `INFO`.
+    /// Moves the client's part of `input` to `output`. `refuses` gets the reply to `INFO`, and returns an error if the server is stale.
     pub(super) fn take(
         &mut self,
         input: &mut BytesMut,
@@ -103,7 +104,7 @@ impl Replies {
         refuses: impl Fn(&Value) -> Option<String>,
     ) {
         let error = value.as_error().unwrap_or_default();
-        // Valkey refuses an unknown command with `NOAUTH` too, without naming it.
+        // Valkey also replies `NOAUTH` to an unknown command such as the marker, and that error does not name the command.
         let is_marker = error.contains(&self.marker) || (self.is_answered && error.starts_with("NOAUTH"));
         self.is_answered = self.awaited == Awaited::Marker && !is_marker;
         self.awaited = match self.awaited {

@@ -1,7 +1,7 @@
 //! Reads a dedicated connection's client, and decides which of its bytes the server gets.
 //!
-//! No request is forwarded before its turn, or while a CLIENT PAUSE covers it. A waiting client is still read, if only to detect that it
-//! has left.
+//! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE covers the request. A waiting client is still
+//! read, so that the proxy notices when it leaves.
 
 use super::{ClientRead, Connection, Ended, Step, UpstreamWrite, poll_read};
 use crate::client::requests::{Doubt, Offence};
@@ -65,7 +65,7 @@ impl Connection {
         let has_asked = std::mem::take(&mut self.has_asked);
         let server_is = self.session.hold.server_is(self.env.now());
         self.requests.server_is(match server_is {
-            // The barrier that this client waited for counts, however old it is by now.
+            // This client has waited for a barrier. That barrier's reply counts, however old it is by now.
             ServerIs::Unasked if has_asked => ServerIs::Free,
             known => known,
         });
@@ -120,7 +120,7 @@ impl Connection {
         heard
     }
 
-    /// Refuses the next command as the busy server does, once everything before it is answered.
+    /// Refuses the next command with the busy server's error, once the client has the replies to all earlier commands.
     fn refuse_next(&mut self, busy: &Busy, cx: &mut Context<'_>) -> Step {
         let answers = self.replies.answers();
         let all_answered = self.replies.is_empty()
@@ -167,14 +167,14 @@ impl Connection {
         Step::Progress
     }
 
-    /// Reads a little without forwarding it. A request that waits for its turn counts for the deadline, as a held reply does. Its client
-    /// may have left long ago, and none of it has been executed.
+    /// Reads a few of the client's bytes without forwarding them. The release deadline applies to a request that waits, as it does to a
+    /// held reply. Closing then is safe: the request has not been executed, and its client may have left long ago.
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
         if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
             match self.hear(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
-                // A close is read again after the earlier bytes were forwarded.
+                // Ignore a close for now. A later read sees it again, after the earlier bytes were forwarded.
                 Poll::Ready(Ok(_)) | Poll::Pending => {}
                 Poll::Ready(Err(_)) => return Step::Close(Ended::Dropped("the client is gone")),
             }

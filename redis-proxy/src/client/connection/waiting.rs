@@ -9,7 +9,8 @@ impl Connection {
         self.cache.is_some() || self.requests.has_subscribed()
     }
 
-    /// Acts on a lapse of the lease. A client that came during the lapse has got no reply yet, so it waits as other clients do.
+    /// Closes the client if the lease has lapsed (expired) while it was listening or blocked. A client that connected during the lapse has
+    /// no reply yet, so it waits like other clients.
     pub(super) fn poll_lapse(&mut self, cx: &mut Context<'_>) -> Option<Ended> {
         let is_blocked = self.requests.is_blocked(self.replies.answers());
         if self.listening_since.is_none() && !is_blocked {
@@ -26,7 +27,8 @@ impl Connection {
         }
         if is_blocked && Some(self.heard_at) <= lapse.cut_off_at && self.client_read_side != ClientRead::Ended
         {
-            // The server may have popped an element for this client. It closes its side after that reply, which waits as usual.
+            // Close only the write side, because the server may have popped an element for this client. The server sends that reply and
+            // then closes. The reply is held as usual.
             self.stop_requests(UpstreamWrite::Closing);
             cx.waker().wake_by_ref();
         }

@@ -1,8 +1,8 @@
 //! Decides whether a `CLIENT KILL` could close one of the proxy's own connections.
 //!
-//! A server closes the connections that match all filters. So the proxy's connections are safe if each of them fails at least one filter. A
-//! filter on a property that the proxy does not know may match. A malformed command closes nothing on any server, so the server gets it and
-//! returns the error. Unknown filters are treated the same way.
+//! A server closes the connections that match all filters. So the proxy's connections are safe if each of them fails at least one filter.
+//! If the proxy does not know the property that a filter tests, it assumes a match. A malformed command closes nothing on any server, so it
+//! is forwarded and the server returns the error. A command with an unknown filter is forwarded too.
 
 use crate::client::peers::{OwnConnection, Peers, Purpose, SHARED_NAME};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub(super) fn is_own_id(arg: &[u8], peers: &Peers) -> bool {
 pub(super) fn may_end_own(args: &[Bytes], peers: &Peers) -> bool {
     match args {
         [] => false,
-        // The old form. All connections of a unix socket have the same address, including the proxy's own.
+        // This is the old form, `CLIENT KILL addr`. All connections of a unix socket have the same address, including the proxy's own.
         [addr] => peers.own().iter().any(|own| own.addr.as_bytes() == addr),
         _ => read(args).is_some_and(|filters| {
             let may_end = |own: &OwnConnection| {

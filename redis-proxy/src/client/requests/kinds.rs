@@ -67,7 +67,7 @@ pub(super) fn answering(head: &RequestHead) -> Answering {
         () if WAIT.iter().any(is) => Answering::MayWait,
         () if OTHERWISE.iter().any(is) => Answering::Otherwise,
         () if is(&"client") && head.is(1, "reply") => Answering::Otherwise,
-        // The debugger has its own protocol.
+        // The Lua debugger has its own protocol.
         () if is(&"script") && head.is(1, "debug") => Answering::Otherwise,
         () => Answering::AtOnce,
     }

@@ -8,10 +8,10 @@ use redoubt_types::limits::{
     CLIENT_HELD_BYTES_MAX, GUEST_ANSWER_BYTES_MAX, GUEST_UNANSWERED_FIRST, GUEST_UNANSWERED_MAX,
 };
 
-/// Each further reply reduces the remembered largest size by one part in this many.
+/// Each further reply reduces the remembered largest size by `1 / FORGET`.
 const FORGET: usize = 16;
 
-/// One client's allowance.
+/// The limit on one client's commands in flight.
 #[derive(Debug)]
 pub(super) struct Allowance {
     window: usize,

@@ -1,12 +1,13 @@
 //! Tracks the commands in flight on a shared connection, and matches each reply to its client.
 //!
-//! A server answers the commands of one connection in order, with one reply each. Only commands that keep to this may be sent here
-//! ([`super::plain`]). They go out in *pipeline batches*. Each is one batch of this connection's [`Gate`], and its barrier follows it on
-//! the same connection. This module decides nothing about release, and must not know a socket, a client or a clock.
+//! A server answers the commands of one connection in order, with one reply each. Only commands that follow this rule may be sent here
+//! ([`super::plain`]). They go out in *pipeline batches*. Each batch ends with a *barrier* on the same connection. The barrier's reply
+//! gives the offset that must be committed before this connection's [`Gate`] releases the batch. This module decides nothing about release,
+//! and must not know a socket, a client or a clock.
 //!
 //! **If a server sent one reply too many**, every later reply would go to the wrong client. So a barrier here is two commands: `ECHO` of
-//! the batch's number, and `INFO`. The gate gets a barrier offset only if both replies are in their places, which is impossible after a
-//! shift. An error in their place releases nothing, but is allowed, since a busy server refuses barriers. Any other reply ends the
+//! the batch's number, and `INFO`. The gate gets a barrier offset only if both replies are in their places, which is impossible after such
+//! a shift. An error in their place releases nothing, but is allowed, since a busy server refuses barriers. Any other reply ends the
 //! connection, and the replies since the last barrier are discarded ([`Flights::distrust`]).
 
 use crate::hold::{
@@ -42,7 +43,7 @@ enum Expected {
     Reply(Sent, Option<Bytes>),
     /// The reply to the `ECHO` that ends a batch.
     Number(BatchId),
-    /// The reply to the batch's `INFO`, and the mark of what had been forwarded when it was sent.
+    /// The reply to the batch's `INFO`. The mark records how much had been forwarded when the `INFO` was sent.
     Fence(BatchId, Mark),
 }
 
@@ -61,7 +62,7 @@ struct Sent {
 pub(super) enum Arrived<'a> {
     /// A piece of a client's reply.
     Reply(Piece<'a>),
-    /// The reply to this batch's barrier, and the mark of what had been forwarded when the barrier was sent.
+    /// The reply to this batch's barrier. The mark records how much had been forwarded when the barrier was sent.
     Fence(BatchId, Value, Mark),
 }
 
@@ -128,7 +129,7 @@ pub(super) struct Flights {
     gate: Gate,
     /// The clients that got replies in unreleased batches, oldest first.
     waiting: VecDeque<(Ticket, Slot)>,
-    /// Those of them whose reads may turn out to be clean.
+    /// The clients in `waiting` whose reads may turn out to be clean, that is, to touch no key with an uncommitted write.
     reading: VecDeque<(Ticket, Slot)>,
     /// The number of unanswered barriers.
     fences_out: usize,
@@ -137,7 +138,7 @@ pub(super) struct Flights {
 }
 
 impl Flights {
-    /// Creates the empty state, in a session with this horizon.
+    /// Creates an empty pipeline, starting from the session's current release point.
     pub(super) fn new(horizon: Horizon) -> Self {
         Flights {
             scanner: ReplyScanner::new(),
@@ -182,7 +183,8 @@ impl Flights {
         self.expected.push_back(Expected::Reply(sent, instead));
     }
 
-    /// Ends the batch, and appends the commands of its barrier to `output`. An empty batch repeats the barrier for the earlier ones.
+    /// Ends the batch, and appends the commands of its barrier to `output`. An empty batch serves to repeat the barrier for earlier
+    /// batches.
     pub(super) fn seal(&mut self, asked: Mark, output: &mut BytesMut) -> BatchId {
         let id = self.gate.seal_now();
         encode_command(&[b"ECHO", number_of(id).as_bytes()], output);
@@ -313,7 +315,7 @@ impl Flights {
         self.gate.follow(horizon, indexed_end, heard);
     }
 
-    /// Returns what the gate has released.
+    /// Returns how far the gate has released replies.
     pub(super) fn released(&self) -> Released {
         self.gate.released()
     }

@@ -1,7 +1,8 @@
 //! Decides which bytes of one shared client may go to the shared connection.
 //!
-//! Only two things go there: whole plain commands, unchanged, and a stand-in for each command that the proxy answers. No byte of an
-//! incomplete command does, and nothing that a server could parse differently. This module must not know the other clients.
+//! Only two things go there: whole *plain* commands (those that need no state on the connection), unchanged, and a stand-in for each
+//! command that the proxy answers itself. An incomplete command is never sent, nor are bytes that a server could parse differently. This
+//! module must not know the other clients.
 
 use super::allowance::Allowance;
 use super::flights::{Piece, Slot};
@@ -32,7 +33,8 @@ pub(super) enum Then {
     Stays,
     /// It is closed, after QUIT or an error.
     Ends,
-    /// It moves to a dedicated connection. The cause is this command, whose bytes are still in its scanner, or else its large replies.
+    /// The client moves to a dedicated connection. The cause is this command, whose bytes are still in the scanner. With `None`, the cause
+    /// is the size of its replies.
     Moves(Option<RequestHead>),
 }
 
@@ -67,7 +69,7 @@ pub(super) struct Guest {
     pub(super) unanswered: usize,
     /// The limit for `unanswered`.
     pub(super) allowance: Allowance,
-    /// Whether the client was not read because it has reached that limit.
+    /// Whether the client was not read because it has reached the limit for `unanswered`.
     pub(super) is_full: bool,
     /// The next command, if it was scanned ahead. Its body is still in the scanner.
     pub(super) next: Option<RequestHead>,
@@ -75,13 +77,13 @@ pub(super) struct Guest {
     pub(super) then: Then,
     /// Whether the client is on the list of clients that must wait to send.
     pub(super) deferred: bool,
-    /// When the client's input began to wait for the server, or for its turn.
+    /// When the client's input began to wait for the server, or for backpressure to end.
     pub(super) waits_since: Option<BootTime>,
     /// When the client's input was read, while a script keeps the server busy.
     pub(super) heard_at: Option<BootTime>,
     /// The names that the client has set for itself.
     pub(super) names: Names,
-    /// The client's place under the limit for all clients.
+    /// The client's slot under the limit on connected clients.
     pub(super) permit: Permit,
     /// Scans the client's commands.
     pub(super) scanner: RequestScanner,
@@ -183,7 +185,7 @@ impl Guest {
         if !matches!(self.then, Then::Stays) {
             return;
         }
-        // An error is found again when the command is taken.
+        // Ignore a protocol error here. It is found again when the command is taken.
         if let Ok(Some(head)) = self.next_head() {
             match self.fit(plain, &head) {
                 Fit::Needs => self.then = Then::Moves(Some(head)),
@@ -192,12 +194,12 @@ impl Guest {
         }
     }
 
-    /// Whether the next command that it would send on the shared connection runs a script.
+    /// Whether the client's next command runs a script, and would go to the shared connection.
     pub(super) fn script_is_next(&mut self, plain: &Plain) -> bool {
         if !matches!(self.then, Then::Stays) {
             return false;
         }
-        // An error is found again when the command is taken.
+        // Ignore a protocol error here. It is found again when the command is taken.
         self.next = self.next_head().ok().flatten();
         self.next
             .as_ref()
@@ -266,7 +268,7 @@ impl Guest {
             && match self.then {
                 Then::Stays => false,
                 Then::Ends => self.outbox.is_empty(),
-                // The client takes its released replies along.
+                // Released replies need not be written first: they move with the client.
                 Then::Moves(_) => !self.outbox.has_held(),
             }
     }

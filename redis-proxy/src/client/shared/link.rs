@@ -1,8 +1,8 @@
-//! Opens and proves the shared connection, and opens it again when it is lost.
+//! Opens the shared connection, checks that it reaches the session's server process, and opens it again when it is lost.
 //!
 //! The connection uses the server's default user, like any connection that has not logged in. So a client can do nothing there that it
-//! could not do on a dedicated connection. If that user can't send barriers, because it needs a password or lacks the permission, no client
-//! shares.
+//! could not do on a dedicated connection. If that user can't send barriers, because it needs a password or lacks the permission, every
+//! client gets a dedicated connection.
 
 use super::plain::Plain;
 use crate::client::peers::SHARED_NAME;

@@ -28,10 +28,10 @@ const TOUCHES: &[&str] = &["readonly", "write"];
 /// A plain command has none of these flags.
 const UNFIT: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
 
-/// What a command needs from its connection.
+/// The kind of connection that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fit {
-    /// Nothing.
+    /// The command may use a shared connection.
     Plain,
     /// The proxy must remember the client's name, library or version.
     Names,
@@ -41,7 +41,7 @@ pub enum Fit {
     Needs,
 }
 
-/// The server's commands.
+/// The server's commands, each with the kind of connection that it needs.
 #[derive(Clone, Debug, Default)]
 pub struct Plain {
     /// A command that has subcommands is listed only through them.
@@ -85,7 +85,7 @@ fn fit_of(command: &Command<'_>) -> Fit {
     match &*command.name {
         "client|setname" | "client|setinfo" => Fit::Names,
         "quit" => Fit::Quits,
-        // Newer servers block the connection until the keys are gone.
+        // On newer servers these commands block the connection until the keys are deleted.
         "flushall" | "flushdb" | "sflush" => Fit::Needs,
         name if ALSO.contains(&name) => Fit::Plain,
         _ if command.has_any(TOUCHES) && !command.has_any(UNFIT) => Fit::Plain,

@@ -133,16 +133,17 @@ impl Worker {
     /// without clients, since the other worker may still send some.
     async fn run(mut self) {
         let session = Arc::clone(&self.session);
-        // However the worker ends, nothing may wait for it for ever.
+        // End the session however the worker ends, so that nothing waits for the worker for ever.
         let end = session.end_with_guard("nobody serves those who share a connection any more");
-        // When the proxy stops, the worker is dropped after its last client, while the session still has bytes to commit.
+        // Except when the proxy stops: the worker is then dropped after its last client, while the session still has bytes to commit.
         let _end = end.unless(self.common.draining.clone());
         if self.server.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
             // Connect now: a thread may get its first client when the server accepts no more connections.
             self.server.make_link();
         }
         let mut over = pin!(session.wait_end());
-        // The worker yields by its own count of rounds. The runtime's budget per socket call would end a round in the middle of a batch.
+        // The worker counts its rounds and yields by itself. Tokio's budget of socket calls is turned off, because it would end a round in
+        // the middle of a batch.
         let serve = poll_fn(|cx| {
             if over.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(());

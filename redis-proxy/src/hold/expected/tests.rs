@@ -138,8 +138,8 @@ fn asked() -> impl Strategy<Value = Asked> {
 }
 
 proptest! {
-    /// A reply that counts as revealing nothing never belongs to an executed command, whatever scripts return and whenever the server is
-    /// busy. All replies of a busy server count as revealing nothing, except those to scripts outside a transaction.
+    /// If a reply counts as revealing nothing, its command was not executed. This holds for every script result, and for a busy or free
+    /// server. All replies of a busy server count as revealing nothing, except the replies to scripts outside a transaction.
     #[test]
     fn what_reveals_nothing_was_not_executed(
         steps in prop::collection::vec((asked(), any::<bool>(), any::<bool>(), 0usize..5, 0usize..4), 1..60),

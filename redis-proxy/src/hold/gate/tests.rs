@@ -120,7 +120,7 @@ fn h14_a_renewal_that_ended_before_the_fence_came_proves_nothing() {
 
 #[test]
 fn h14_the_process_may_sleep_between_the_release_and_the_write() {
-    // Released in time and delivered late: a later lapse of the lease does not undo a release.
+    // The reply is released during the lease, and may be delivered later. A lapse of the lease does not undo a release.
     let (gate, batch) = gate_with(100, 1000, 100, 999);
     assert!(is_released(&gate, batch));
 }
@@ -167,7 +167,7 @@ enum Fate {
     Read,
     /// The lease is renewed, unless another writer has come.
     Renew,
-    /// A round begins; it ends with the next `Answer`.
+    /// A quorum round begins. It ends with the next `Answer`.
     Ask,
     /// The round in flight reaches the journal.
     Answer,
@@ -178,7 +178,7 @@ enum Fate {
     Pause(u64),
 }
 
-/// How long a lease lasts, as the journal counts.
+/// How long a lease lasts by the journal's clock.
 const LEASE: u64 = 100;
 
 proptest! {

@@ -109,7 +109,7 @@ fn an_idle_client_keeps_only_a_small_buffer() {
 enum Event {
     /// The server executes a command of this client.
     Reply(usize, Reply),
-    /// Seals like a shared connection if true, and otherwise like the barrier task.
+    /// Seals the open batch: as a shared connection does if the flag is true, and otherwise as the barrier task does.
     Seal(bool),
     /// The oldest barrier is answered. The flag says whether any client caches.
     Fence(bool),
@@ -159,11 +159,11 @@ const CLIENTS: usize = 4;
 #[derive(Default)]
 struct Model {
     now: u64,
-    /// The key and the end of each effect. Each has one byte.
+    /// The key and the end offset of each effect. Each effect is one byte long.
     stream: Vec<(u8, u64)>,
     committed: u64,
     indexed: u64,
-    /// The ends of leases that count, and the beginnings of quorum rounds.
+    /// The end time of each trusted lease, and the start time of each quorum round.
     sole_until: Vec<u64>,
     heard: Round,
     is_busy: bool,
@@ -287,7 +287,7 @@ proptest! {
         let (mut crowded, mut roomy) = (Outbox::default(), Outbox::default());
         let crowd = CLIENT_HELD_PIECES_MAX / 2 - 1;
         for n in 0..crowd {
-            // These wait for nothing, and differ from their neighbours.
+            // These pieces wait for nothing. Each differs from its neighbours, so that they are not merged.
             let mut kind = Reply::Invalidation(Invalidates::Surely).kind();
             kind.answered.changes = n % 2 == 0;
             crowded.receive(b"i", at(1));

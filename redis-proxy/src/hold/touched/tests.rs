@@ -138,7 +138,7 @@ fn some_group() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
 }
 
 proptest! {
-    /// Compares the index with a full list of touched keys. Exactly those with an uncommitted effect are dirty.
+    /// Compares the index with a full list of touched keys. A key must be dirty exactly when it has an uncommitted effect.
     #[test]
     fn h21_what_is_called_clean_is_clean(
         groups in prop::collection::vec(some_group(), 1..30),

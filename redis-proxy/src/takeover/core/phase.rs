@@ -32,7 +32,7 @@ impl Path {
     }
 }
 
-/// The server's position when it was last seen to advance, and the time of that.
+/// The server's last known position (link state, offset and replid), and when that position last changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) at: Option<(bool, Offset, ReplId)>,
@@ -52,7 +52,7 @@ pub(super) enum Phase {
     Feeding(Path, RunId, Progress),
     RecordingSession(Path, Box<Look>),
     Promoting(Path, Promotion),
-    /// Holds the server's state, and whether it is a live master that is resumed.
+    /// Contains the server's state, and a flag that is true if a live master is being resumed.
     Capturing(Path, Box<Look>, bool),
     RecordingLineage(Path, RunId, ReplId),
     AwaitingWall(Path, RunId, ReplId),

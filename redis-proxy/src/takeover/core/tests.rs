@@ -23,7 +23,7 @@ fn epoch(n: u64) -> Epoch {
     Epoch::new(n).unwrap()
 }
 
-/// Returns a replica of the replay in process `run`, fed to `offset` under replid `fed`.
+/// Returns the state of a replica of the replay. Its process is `run`, and it was fed to `offset` under the replid `fed`.
 fn replica(run: u8, fed: u8, offset: u64) -> Look {
     Look {
         server: ServerInfo {
@@ -250,7 +250,7 @@ fn a_restarted_proxy_resumes_its_live_master() {
             (looked(master(50, 2, Some((1, 0)), 530)), "describe"),
             (described(now()), "acquire"),
             (granted(2, now()), "look"),
-            // 40 bytes of backlog reach back to 490: 10 before the tail.
+            // The 40 bytes of backlog reach back to offset 490, which is 10 bytes before the tail.
             (
                 looked(master(50, 2, Some((1, 0)), 530)),
                 "capture 2 at 500 overlap 10",
@@ -387,7 +387,7 @@ fn a_foreign_master_is_left_as_it_is() {
             (looked(master(70, 90, None, 12345)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),
-            // A record with its run_id changes nothing, because its history is unknown.
+            // The session record names this server's run_id. It is still refused, because the lineage has neither of its replids.
             (looked(master(50, 90, Some((91, 10)), 12345)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),

@@ -1,4 +1,4 @@
-//! Derives each named journal's next step from a survey. This module is pure.
+//! Derives each named journal's next step from a survey, which is a poll of all voters' copies. It does no I/O.
 //!
 //! A journal is *done* when its members are exactly the copies on the voters of `default`. Every copy has its own node id, so a copy that
 //! was lost and recreated is replaced like a lost node (H6).
@@ -35,13 +35,13 @@ pub(in crate::server) enum Plan {
     Align(Alignment),
 }
 
-/// The requests that bring a journal one step nearer to its voters.
+/// The requests that bring a journal's members one step nearer to the wanted voters.
 #[derive(Debug, PartialEq)]
 pub(in crate::server) struct Alignment {
     pub(in crate::server) cluster_id: String,
     pub(in crate::server) leader: Member,
     pub(in crate::server) voters: Vec<Member>,
-    /// The requests for the empty copies, each with its node's address.
+    /// The requests that ask empty copies to join, each with its node's address.
     pub(in crate::server) joins: Vec<(String, JoinRequest)>,
 }
 
@@ -50,7 +50,8 @@ impl Voter {
         self.journals.as_ref()?.get(&number)?.copy.as_ref()
     }
 
-    /// Returns the member that this node should be in a journal. If the node reports no copy, that is its current member.
+    /// Returns the member that should represent this node in a journal. If the node reports no copy, it returns the node's entry in
+    /// `members`.
     fn wanted(&self, number: u64, members: &[Member]) -> Option<Member> {
         if let Some(copy) = self.copy(number) {
             return Some(Member {
@@ -105,9 +106,10 @@ impl Survey {
         self.voters.iter().all(|voter| voter.journals.is_some())
     }
 
-    /// Returns a journal that must finish an earlier change before the voter `leaving` may be removed. Former voters get no more catalog
-    /// updates, so they must not be a journal's majority. A silent voter may be removed anyway, unless no later survey would find the
-    /// journal.
+    /// Returns a journal that must finish an earlier change before the voter `leaving` may be removed.
+    ///
+    /// Former voters get no more catalog updates, so they must not be a journal's majority. A voter that does not respond may be removed
+    /// despite that rule. It must stay only if later surveys could not find the journal without it.
     pub(in crate::server) fn depends_on(&self, leaving: NodeId) -> Option<&JournalName> {
         let depends = |number: u64| {
             let members = self
@@ -138,9 +140,9 @@ impl Survey {
             .map(|(_, name)| name)
     }
 
-    /// Returns a new journal's voters, once a majority has copies. A node without a copy gets a *placeholder*, which has the node's id in
-    /// `default`. A placeholder never votes but counts as a voter, so a commit needs as many disks as in `default`. The node's copy
-    /// replaces it later.
+    /// Returns a new journal's voters, once a majority of the nodes have copies. A node without a copy gets a *placeholder*: a member with
+    /// the id that the node has in `default`. A placeholder never votes, but it counts as a voter, so a commit needs as many disks as in
+    /// `default`. The node's copy replaces the placeholder later.
     pub(super) fn first_voters(&self, number: u64) -> Option<Vec<SeedMember>> {
         if 2 * self.voters.iter().filter_map(|voter| voter.copy(number)).count() <= self.voters.len() {
             return None;
@@ -180,7 +182,7 @@ impl Survey {
         };
         let entry = self.catalog.journals().get(&number);
         let seed = entry.and_then(|entry| entry.seed.as_ref()).ok_or_else(creating)?;
-        // The id is not taken from the seed: `redoubt recover` changes it.
+        // Take the cluster id from a copy, not from the catalog's seed, because `redoubt recover` changes it.
         let Some(
             best @ JournalCopy {
                 cluster_id: Some(cluster_id),
@@ -211,7 +213,7 @@ impl Survey {
             return Err(missing.unwrap_or_default());
         }
         voters.sort_by_key(|member| member.node_id);
-        // A first voter takes its group from the seed, and then also proposes the journal's first entry.
+        // A first voter needs no request to join. It takes its Raft group from the seed, and then also proposes the journal's first entry.
         let is_first = |id| seed.members.iter().any(|member| member.node.get() == id);
         let join = |voter: &Voter| {
             let empty = voter
@@ -226,7 +228,7 @@ impl Survey {
         };
         let all_vote = matches!(&membership.configs[..], [config] if config.voters.len() == voters.len());
         if best.membership_committed && all_vote && membership.nodes == voters {
-            // A node that replaced another at the same address, and has no copy yet, looks like a member.
+            // Still check for missing copies. A node that replaced another at the same address looks like a member, even without a copy.
             return missing
                 .or_else(|| self.straggler(number))
                 .map_or(Ok(Plan::Done), Err);

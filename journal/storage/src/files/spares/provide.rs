@@ -1,4 +1,5 @@
-//! Makes spares, a step at a time: from new files, and from editlogs that the log no longer needs.
+//! Makes spares, one step at a time. A spare is a preallocated file that will become an editlog. It is either a new file, or a recycled
+//! editlog that the log no longer needs.
 
 use super::Space;
 use crate::files::file;
@@ -13,7 +14,7 @@ impl Space {
     /// Does one step: makes a missing spare, or fills more of a spare with zeros. Returns whether more work is ready.
     ///
     /// # Errors
-    /// When a file operation fails, except for a lack of space. [`Space::room`] reports that.
+    /// When a file operation fails. A lack of space is not an error here, because [`Space::room`] reports it.
     pub(crate) fn provide(&self) -> io::Result<bool> {
         let (used, is_missing, for_beginning, is_claimed) = {
             let state = lock(&self.state);
@@ -82,7 +83,7 @@ impl Space {
         state.used = None;
         named?;
         state.spares.insert(number, self.segment_bytes);
-        // Once all spares exist, an earlier refusal no longer matters.
+        // Once all spares exist, it no longer matters that the disk refused space earlier.
         state.refused &= state.spares.len() < self.wanted();
         self.tell(&mut state);
         Ok(true)
@@ -103,7 +104,7 @@ impl Space {
         state.spares.len() < self.wanted() && !state.refused && !state.is_claimed
     }
 
-    /// Whether the log still needs space for anything. The provider then polls, because no event reports that a disk has space again.
+    /// Whether the log lacks any of the space that it wants. The background job then polls, because no event reports new free space.
     pub(crate) fn lacks_anything(&self) -> bool {
         let state = lock(&self.state);
         state.spares.len() < self.wanted() || !state.for_beginning || state.is_claimed || state.is_starved
@@ -133,7 +134,7 @@ impl Space {
                 Ok(true)
             }
             Err(e) => {
-                // Whatever the error was, the disk can't be relied on for more space.
+                // After any kind of error, assume that the disk gives no more space.
                 state.refused = true;
                 self.tell(&mut state);
                 // The unfinished spare may hold the disk's last free blocks.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The interval between updates of the file `end`. Each update costs two syncs.
 const TESTIFY_EVERY: Duration = Duration::from_secs(1);
-/// A record leaves the cache after between one and two of these periods.
+/// The interval between sweeps, which evict old records from the cache. A record stays for one to two intervals.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
 struct Driver {
@@ -36,7 +36,7 @@ impl Core {
         });
         self.duties.write.assign(move || {
             let next = driver.as_mut()?.work();
-            // The core owns this duty, and the driver holds the core. Break that cycle, or neither would be freed.
+            // The queue owns this job, and the job holds a reference to the queue. Break that cycle, or neither would be freed.
             if let Some(ended) = driver.take_if(|driver| driver.core.is_over()) {
                 ended.core.end();
                 return None;
@@ -56,7 +56,7 @@ impl Core {
         lock(&self.shared).cache.sweep()
     }
 
-    /// Blocks background work for `how_long`. Returns `false` at once when the storage ends.
+    /// Blocks background work for `how_long`. If the storage ends meanwhile, it returns `false` at once.
     pub(crate) fn pause(&self, how_long: Duration) -> bool {
         let goes_on = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
         let waited = self
@@ -72,7 +72,7 @@ impl Core {
     fn end(&self) {
         lock(&self.io).take();
         self.closed.store(true, Ordering::SeqCst);
-        // This takes the queue's lock, so a `pause` has either seen the end or is waiting by now.
+        // This call takes the queue's lock. After it, each `pause` has either seen the end, or is waiting and gets the notification.
         self.fail_if_closed();
         self.ended.notify_all();
     }
@@ -84,11 +84,11 @@ impl Core {
 }
 
 impl Driver {
-    /// Does all work that is due. Returns how soon more is due if no operation arrives.
+    /// Does all work that is due. Returns the time until more work is due, assuming that no operation arrives.
     fn work(&mut self) -> Option<Duration> {
         let core = self.core.clone();
         while !core.has_ended() {
-            // Do not count a committed end. It may have waited in the queue, and must not delay the mark again.
+            // `Op::Committed` does not count as activity. It may have waited in the queue, and must not delay the mark again.
             if core.turn_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
                 self.last_operation = self.env.now();
                 self.unswept_since.get_or_insert(self.last_operation);
@@ -126,7 +126,7 @@ impl Driver {
         let now = self.env.now();
         if now.since(self.unswept_since?) >= SWEEP_EVERY {
             self.unswept_since = self.core.sweep().then_some(now);
-            // A store fails only while it is used.
+            // The metadata store can fail only while the log is in use, so it is enough to check it here.
             if self.core.metadata_needs_revival() {
                 self.core.duties.revive.wake();
             }

@@ -35,7 +35,7 @@ struct Turn<'a> {
     /// The callbacks that wait for the next sync.
     waiting: Vec<Done>,
     answers: Vec<Answer>,
-    /// The number of the last staged record.
+    /// The cache's sequence number of the last record that was passed to the writer.
     number: u64,
 }
 
@@ -99,7 +99,7 @@ impl Turn<'_> {
         }
     }
 
-    /// Saves a two-slot file, but only after all earlier operations are durable.
+    /// Saves the vote or the identity, but only after all earlier operations are durable.
     fn slots(&mut self, io: &mut Io, done: Done, save: impl FnOnce(&mut Io) -> Result<(), Failure>) {
         self.settle(&mut io.writer);
         self.waiting.push(done);
@@ -115,7 +115,8 @@ impl Turn<'_> {
     /// Makes the log begin after `trimmed`, in the file that holds the next record. If the log has no later record, it begins in a new
     /// editlog.
     ///
-    /// The order matters: the beginning must be durable before readers see the trim and before files are removed (`every_call_may_fail…`).
+    /// The order matters: the new beginning must be durable before readers see the trim, and before any file is removed. The test
+    /// `every_call_may_fail…` checks this.
     fn begin(&mut self, io: &mut Io, trimmed: LogId, state: Vec<u8>, done: Done) {
         self.settle(&mut io.writer);
         self.waiting.push(done);

@@ -171,7 +171,7 @@ impl World {
             Merging::Nothing => {}
             Merging::Done { files: merged, .. } => {
                 let (left, tables_left) = files(&self.node);
-                // A full disk may keep the originals.
+                // On a full disk, the removal of the original files may fail.
                 let is_removal = |(call, _): &(Call, Fault)| matches!(call, Call::Remove | Call::Rename);
                 let (removals, faults): (Vec<_>, Vec<_>) =
                     self.new_faults().into_iter().partition(is_removal);

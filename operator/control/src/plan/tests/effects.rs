@@ -1,11 +1,11 @@
-//! Carries out tasks in the simulated world, and fails the test if one would lose data.
+//! Carries out tasks in the simulated world, and fails the test if a task would lose data.
 
 use super::world::{Life, World};
 use crate::record::LastBase;
 use crate::task::{Effect, Task};
 use redoubt_workload::Workload;
 
-/// Whether the tasks of one step succeed, or lose their request or their answer.
+/// Whether the tasks of one step succeed, or lose their request or their response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Luck {
     Done,

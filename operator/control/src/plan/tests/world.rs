@@ -1,4 +1,4 @@
-//! A simulated instance on three hosts (`east`) and a Kubernetes cluster (`west`). Each step is a second, and one write.
+//! A simulated instance on three hosts (`east`) and a Kubernetes cluster (`west`). Each step takes one second and makes one write.
 
 use crate::declaration::{Declaration, parse};
 use crate::observe::{Journal, Observed, Probe, Role, Seen, SeenSite, SiteState};

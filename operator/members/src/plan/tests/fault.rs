@@ -2,7 +2,7 @@
 
 use super::simulation::Simulation;
 
-/// What can happen to a host and its members.
+/// A fault of a host or of its members.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Kill,

@@ -14,14 +14,14 @@ const ENOUGH: u32 = 300;
 
 #[derive(Clone, Debug)]
 enum Event {
-    /// Replaces the file's word with this index. An empty word removes a member.
+    /// Replaces the word at this index in the members file. Each word, such as `a1`, stands for a member. An empty word removes the member.
     Edit(usize, String),
     Setting(u8),
     Fault(Fault, usize),
     Tick,
     /// The operator works undisturbed for some seconds.
     Run(u32),
-    /// The operator plans from its last look at the hosts.
+    /// The operator plans from its latest observation of the hosts.
     Plan,
     /// The operator takes the planned step, and is interrupted after this many requests.
     Perform(usize),

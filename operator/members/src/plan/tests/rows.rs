@@ -1,4 +1,4 @@
-//! The table of situations, each with all its steps and the plan that remains.
+//! A table of situations. Each row lists all expected steps, and the plan that remains after them.
 
 use super::fault::Fault::{self, *};
 use super::simulation::{BAD, MUTE, Simulation, file};
@@ -38,7 +38,8 @@ enum Given {
     Within(u32),
 }
 
-/// The situation, the services, what is given, the steps, and a part of the last plan. `+d4` stands for the steps that bring in `d4`.
+/// A row holds the situation, the services, the preconditions, the expected steps, and a part of the last plan's text. `+d4` stands for the
+/// steps that add the member `d` on the host `h4`.
 type Row = (
     &'static str,
     &'static [Service],

@@ -1,6 +1,6 @@
-//! Hosts and a service that behave like the real ones. The simulation panics when a step breaks an invariant.
+//! Simulates the hosts and a service (the journal or etcd). The simulation panics when a step breaks an invariant.
 //!
-//! A file is written as words: `a1` is the member `a` on the host `h1`, and `a1'` has another port.
+//! A members file is written as words: `a1` is the member `a` on the host `h1`, and `a1'` is the same member with another port.
 
 mod observe;
 
@@ -13,9 +13,9 @@ use redoubt_workload::{Kind, Workload};
 use std::collections::BTreeSet;
 
 pub(super) const HOSTS: usize = 9;
-/// Members with this value of their one setting do not start.
+/// Members have one setting, `x`. With this value, they do not start.
 pub(super) const BAD: &str = "bad";
-/// Members with this value start, but never answer.
+/// With this value of the setting `x`, members start but never answer.
 pub(super) const MUTE: &str = "mute";
 
 pub(super) struct Simulation {
@@ -32,9 +32,9 @@ pub(super) struct Simulation {
     /// Hosts whose agent answers, but fails every step.
     pub(super) read_only: BTreeSet<String>,
     pub(super) has_instances: bool,
-    /// The true membership, with each member's vote.
+    /// The true membership. The flag says whether the member is a voter.
     pub(super) members: Vec<(Peer, bool)>,
-    /// Seconds until the named journals have followed the last change.
+    /// The seconds until the named journals have applied the last membership change.
     pub(super) unfinished: u32,
     /// The membership before a recovery.
     lost_members: Vec<(Peer, bool)>,
@@ -97,7 +97,7 @@ impl Simulation {
         }
     }
 
-    /// Lets an undisturbed operator work. Returns its steps, and its last plan without a step.
+    /// Runs the operator without interruptions. Returns its steps, and the last plan that had no step.
     pub(super) fn run(&mut self, seconds: u32) -> (Vec<Step>, Plan) {
         let (mut steps, mut last) = (Vec::new(), Plan::Wait(String::new()));
         for _ in 0..seconds {
@@ -372,7 +372,7 @@ impl Simulation {
         self.disks().any(|disk| disk.cluster.is_some())
     }
 
-    /// Whether a majority of the voters still have their disks, and one of them knows of the cluster.
+    /// Whether a majority of the voters still have their disks, and at least one of those disks has a cluster id.
     pub(super) fn can_recover(&self) -> bool {
         let voters = self.voters();
         let intact = || {

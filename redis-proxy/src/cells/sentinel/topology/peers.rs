@@ -52,7 +52,8 @@ impl Peers {
         Address::parse(port).is_some_and(|address| self.0.contains_key(&address))
     }
 
-    /// Marks the ports that `fresh` lacks as down, and forgets old ones. Unless `is_complete`, a silent cell keeps its state.
+    /// Marks as down each port that no cell in `fresh` reports, and forgets old ports. While `is_complete` is false, a cell that has not
+    /// reported keeps its state.
     pub(super) fn expire(
         &mut self,
         fresh: &[&Cell],

@@ -171,7 +171,7 @@ fn a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
     let unfit: fn(&mut Cell) = |cell| cell.unfit = Cell::LOADING.to_owned();
     for spoil in [unfit, |cell| cell.stale_reads.clear()] {
         let mut history = History::new();
-        // A new leader excuses only silence.
+        // Under a new leader, only a cell that has not reported keeps its state. A bad report counts at once.
         history.census.leader = NodeId::new(2).unwrap();
         let mut third = Cell {
             sentinel: String::new(),

@@ -234,8 +234,8 @@ fn hostile() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    /// Whatever a client sends, the shared connection gets only whole plain commands that no server could misread. The result does not
-    /// depend on how the bytes were split.
+    /// For any input, the shared connection gets only whole plain commands that no server could misread. The result does not depend on how
+    /// the bytes were split.
     #[test]
     fn a_hostile_neighbour_sends_nothing_but_whole_commands(input in hostile(), cut in 1usize..50) {
         let (out, _) = taken(&input, cut);

@@ -101,8 +101,8 @@ impl ClientTable {
         !ahead.is_empty()
     }
 
-    /// Reads a little from a waiting client. Its commands count for the deadline, as held replies do. The client may have left long ago,
-    /// and none of them has been executed.
+    /// Reads a little from a waiting client. The release deadline applies to its commands, as it does to held replies. Closing then is
+    /// safe: none of the commands has been executed, and the client may have left long ago.
     fn look(&mut self, slot: Slot) {
         let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
@@ -118,7 +118,7 @@ impl ClientTable {
                     guest.then = Then::Ends;
                     return self.let_go(slot);
                 }
-                // The close is read again after the earlier bytes were taken.
+                // A later read sees the close again, after the earlier bytes were taken.
                 Some(0) => break,
                 Some(_) => {}
                 None => {
@@ -127,14 +127,14 @@ impl ClientTable {
                 }
             }
         }
-        // Until the server's commands are known, none is plain. That is no reason to move.
+        // Until the server's commands are known, none counts as shareable. That must not move the client to a dedicated connection.
         if guest.unanswered == 0 && !self.plain.is_empty() {
             guest.look(&self.plain);
         }
         if guest.may_go() {
             return self.let_go(slot);
         }
-        // A client that waits for its own earlier reply has no deadline, as at the server.
+        // A client that waits for its own earlier reply has no deadline. A server would set none either.
         if guest.unanswered == 0 && (!guest.input.is_empty() || guest.next.is_some()) {
             guest.waits_since.get_or_insert(self.common.env.now());
         }

@@ -163,8 +163,8 @@ impl ClientTable {
                 }
                 Poll::Pending => {
                     if matches!(guest.then, Then::Stays) && guest.is_choked() {
-                        // The client may not read until it has sent all its commands. On a dedicated connection the server buffers its
-                        // replies that long.
+                        // The client might not read until it has sent all its commands. Move it to a dedicated connection, where the server
+                        // buffers its replies until then.
                         guest.then = Then::Moves(None);
                     }
                     break;

@@ -31,7 +31,7 @@ impl ClientTable {
         self.defer(slot);
     }
 
-    /// While draining, closes the clients that have nothing to send. They need not wait for the connection.
+    /// While draining, closes the clients that have nothing to send. They need not wait for the shared connection.
     pub(super) fn end_idle(&mut self) -> bool {
         if !self.draining {
             return false;

@@ -28,7 +28,7 @@ pub(super) struct BatchSender {
     scripts: Vec<(Slot, Bytes)>,
     /// Whether the last batch had scripts.
     flew_scripts: bool,
-    /// Whether the last batch checked that the server is free, for a waiting script.
+    /// Whether the last batch was sent to check that the server is not busy, because a script waits to be sent.
     probed: bool,
     /// The server's error while a script keeps it busy.
     busy: Watched<Option<Busy>>,
@@ -104,8 +104,8 @@ impl BatchSender {
 
     /// Fills a batch from the listed clients, and seals it unless it is empty.
     ///
-    /// A script waits for one barrier unless the server has just answered. Another connection's script may be running, and a `-BUSY` in
-    /// reply to a script must be held until that ends.
+    /// A script is sent only if the server has just answered. Otherwise it first waits for one barrier. The reason is that another
+    /// connection's script may be running, and a `-BUSY` in reply to a script must be held until the running script ends.
     fn board(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
         let is_free = self.probed || self.session.hold.server_is(self.common.env.now()) == ServerIs::Free;
         let (mut script_bytes, mut waiting) = (0, Vec::new());
@@ -142,15 +142,15 @@ impl BatchSender {
 
     /// Sends a barrier on an idle connection, so that the server does not close it.
     fn keep_link(&mut self, cx: &mut Context<'_>, server: &mut SharedConnection, plain: &Plain) {
-        // If no client shares, the server may refuse barriers on this connection.
+        // If no client can share this connection, the server may refuse barriers on it.
         let shares = !plain.is_empty();
         if shares && poll_pause(cx, &mut self.idle, &self.common.env, SHARED_FENCE_EVERY) {
             server.send_fence();
         }
     }
 
-    /// Takes as many commands as allowed from a client that was taken off the list. With `scripts_wait`, it stops at a script and adds the
-    /// client there.
+    /// Takes as many commands as allowed from a client that was taken off the list. If `scripts_wait` is given, it stops before a script
+    /// and adds the client to that list.
     fn read(
         &mut self,
         server: &mut SharedConnection,
@@ -174,7 +174,7 @@ impl BatchSender {
         loop {
             guest.is_full = !guest.has_room();
             if guest.is_full {
-                // The client is listed again after it gets a reply or a write.
+                // The client is listed again when a reply arrives for it, or when replies are written to it.
                 return;
             }
             if server.outbound.len() >= FLIGHT_BYTES_MAX {

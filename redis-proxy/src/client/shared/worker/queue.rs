@@ -17,7 +17,7 @@ pub(super) struct SendQueue {
     /// The timer that detects a stall. `stall_landed` is the number of completed batches when it was set.
     stall: Option<Timer>,
     stall_landed: Option<u64>,
-    /// Whether sending has been blocked for unusually long. Waiting clients are then read ahead.
+    /// Whether sending has been blocked for unusually long. The worker then reads a little from waiting clients, without sending it.
     stalled: bool,
     /// The clients to read ahead during a stall.
     ahead: Vec<Slot>,

@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 struct Fence {
     flight: BatchId,
     answer: Value,
-    /// The mark of what had been forwarded when the barrier was sent.
+    /// How much had been forwarded when the barrier was sent.
     asked: Mark,
 }
 
@@ -163,7 +163,8 @@ impl SharedConnection {
         self.flights.cut();
         self.outbound.clear();
         clients.drop_guests(|guest| guest.unanswered > 0);
-        // An administrator ends this connection after giving `default` a password. Older connections would still need none.
+        // Drop the spares too. An administrator kills this connection after giving the user `default` a password, and older connections
+        // would still work without that password.
         clients.departures.spares.clear();
         self.make_link();
     }

@@ -16,7 +16,7 @@ pub(super) struct ReplyReleaser {
     env: Env,
     pub(super) horizon: Watched<Horizon>,
     indexed: Watched<Offset>,
-    /// The last round that all caching clients have heard.
+    /// The last round of invalidations that all caching clients have received.
     heard: Watched<Round>,
     /// The timer for repeating a barrier.
     again: Option<Timer>,

@@ -1,7 +1,8 @@
 //! Keeps spare connections for clients that will need a dedicated one.
 //!
-//! No connection can be proven while a script keeps the server busy (H11), but clients must still be able to kill that script. So the last
-//! spare is reserved for that.
+//! A new connection must be *proven*: the proxy checks that it reaches the session's server process. That is impossible while a script
+//! keeps the server busy (H11), but clients must still be able to kill that script. So the last spare is reserved for a command that kills
+//! a script.
 
 use crate::session::Session;
 use crate::upstream::{Proven, prove_for_client};

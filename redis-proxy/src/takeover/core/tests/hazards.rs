@@ -49,7 +49,7 @@ fn h16_what_is_not_there_is_not_promoted() {
             (looked(replica(50, 2, 500)), "record session 2 at 500"),
         ],
     );
-    // These are not the server that the takeover began with.
+    // Each of these servers has changed since the takeover began.
     for (look, action) in [
         (replica(51, 2, 500), "begin again"),
         (replica(50, 2, 501), "release 2"),
@@ -87,7 +87,7 @@ fn h16_an_overlap_that_differs_is_refused_and_the_epoch_given_back() {
             (Event::CaptureDiffers("byte 3".into()), "release 1"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
-            // Later feeding, after another cell's takeover, does not repair it.
+            // The server stays refused, even after it was fed more bytes following another cell's takeover.
             (looked(replica(50, 2, 500)), "refused"),
             (Event::Done, "look"),
             (looked(replica(51, 2, 500)), "acquire"),
@@ -107,7 +107,7 @@ fn h17_a_replica_that_skipped_commands_is_not_promoted() {
             (looked(skipped), "release 2"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
-            // No further epoch is acquired for the same process, whatever it reports now.
+            // No further epoch is acquired for the same process, even if it now reports no skipped commands.
             (looked(replica(50, 2, 500)), "refused"),
             (Event::Done, "look"),
             (looked(replica(51, 2, 500)), "acquire"),
@@ -203,7 +203,7 @@ fn h18_an_epoch_that_leads_nowhere_is_given_back() {
         "release 2"
     );
     assert!(!core.holds_epoch());
-    // The cell leaves the lease to others until its server moves.
+    // The cell leaves the lease to other cells until its server's offset advances.
     let journal = || described(past(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
     play(
         &mut core,
@@ -222,7 +222,7 @@ fn h18_an_epoch_that_leads_nowhere_is_given_back() {
 #[test]
 fn h26_a_cell_whose_replay_feeds_another_journal_gives_the_lease_back_and_leaves_it_to_others() {
     let journal = || described(past(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
-    // Another journal has other replids. The cluster from before a recovery has the same ones, and more bytes.
+    // Another journal has other replids. The cluster from before a recovery has the same replids, but more bytes.
     for (replid, offset) in [(9, 100), (2, 600), (1, 1)] {
         let mut core = core();
         play(&mut core, about_to_be_fed());
@@ -324,7 +324,7 @@ fn h10_an_own_epoch_that_came_to_nothing_does_not_hide_whose_clock_was_last() {
             (Event::Done, "serve 3 under 3"),
         ],
     );
-    // A master that was promoted but never served does not prove that this cell's clock was the last either.
+    // The cell also waits when it resumes a master that was promoted but never served. Another cell may have been the last to serve.
     play(
         &mut Takeover::new(REPLAY.to_owned()),
         vec![
@@ -381,8 +381,7 @@ fn catches_the_planted_bugs_of_the_takeover() {
     }
 }
 
-/// A server that is being adopted has writes that exist nowhere else. It is resumed or left unchanged, and every other server is left
-/// unchanged.
+/// A server that is being adopted has writes that exist nowhere else. The takeover may only resume it, and must change no other server.
 #[test]
 fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_place() {
     let adopted = || past(None, &[(1, 0)], 500);
@@ -430,7 +429,7 @@ fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_pl
             (looked(replica(60, 1, 500)), "release 3"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
-            // The journal lacks more than a failover may lose.
+            // The server is further ahead of the journal than the amount that a failover may lose.
             (looked(master(50, 1, None, 500 + (1 << 26))), "describe"),
             (described(adopted()), "refused"),
             (Event::Done, "look"),

@@ -93,7 +93,7 @@ impl Simulation {
         planner.plan()
     }
 
-    /// The roster of a cluster, if it has a quorum and the operator reaches its leader. The first voter that works leads.
+    /// Returns a cluster's roster, if the cluster has a quorum and the operator reaches its leader. The first working voter is the leader.
     fn roster(&self, cluster: u64, members: &[(Peer, bool)]) -> Option<Roster> {
         let working = |peer: &Peer| self.working_in(cluster, peer.id);
         let voters = || members.iter().filter(|(_, votes)| *votes);

@@ -13,7 +13,7 @@ use named::NamedJournal;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
-use redoubt_journal::segment::{OpenError, Salvage};
+use redoubt_journal::storage::{OpenError, Salvage};
 use redoubt_types::{JournalName, NodeId};
 use serde::Serialize;
 use std::io::ErrorKind;

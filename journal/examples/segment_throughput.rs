@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_env::files::Mode;
-use redoubt_journal::segment::{LogId, LogRecord, MapMetadata, Options, RecordKind, Storage};
+use redoubt_journal::storage::{LogId, LogRecord, MapMetadata, Options, RecordKind, Storage};
 use redoubt_types::BootTime;
 use std::error::Error;
 use std::io::IoSlice;

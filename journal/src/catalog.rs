@@ -13,7 +13,7 @@ mod wire;
 
 pub(crate) use wire::{member_from, member_to, seed_from};
 
-use crate::segment::ClusterMembershipSeed;
+use crate::storage::ClusterMembershipSeed;
 use redoubt_types::limits::JOURNALS_MAX;
 use redoubt_types::{JournalName, Quota};
 use std::collections::BTreeMap;

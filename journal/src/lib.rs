@@ -1,6 +1,6 @@
 //! One node of the journal.
 //!
-//! An append arrives at [`server`]. [`raft`] replicates it, and [`segment`] stores it on a majority of the disks. [`append`] admits it in
+//! An append arrives at [`server`]. [`raft`] replicates it, and [`storage`] stores it on a majority of the disks. [`append`] admits it in
 //! log order, and [`tail`] streams it to readers.
 
 pub mod append;
@@ -14,7 +14,7 @@ pub mod server;
 pub mod tail;
 pub mod verify;
 
-pub use redoubt_journal_storage as segment;
+pub use redoubt_journal_storage as storage;
 pub use redoubt_journal_storage::workers;
 
 /// Whether decoders accept any checksum. Only a fuzz target does so, to reach the code behind the checksum.

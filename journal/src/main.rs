@@ -6,8 +6,8 @@ use redoubt_config::{Program, Service, bytes, duration_shown, seconds, size_show
 use redoubt_env::{Env, raise_open_files};
 use redoubt_journal::base::{FoldAfter, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
-use redoubt_journal::segment::Options;
 use redoubt_journal::server::{ConnectionLimits, run_with, with_causes};
+use redoubt_journal::storage::Options;
 use redoubt_metrics::Place;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};

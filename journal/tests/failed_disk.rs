@@ -5,7 +5,7 @@ use crate::cluster::writer::{Written, acquire, bootstrap, journal, load, within}
 use redoubt_env::ports::free_address;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
 use redoubt_journal::raft::NodeError;
-use redoubt_journal::segment::Options;
+use redoubt_journal::storage::Options;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

@@ -6,7 +6,7 @@ use redoubt_env::Env;
 use redoubt_env::ports::free_address;
 use redoubt_journal::base::{FoldAfter, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, Node, NodeConfig};
-use redoubt_journal::segment::{ClusterMembershipSeed, Options, SeedMember};
+use redoubt_journal::storage::{ClusterMembershipSeed, Options, SeedMember};
 use redoubt_proto::v1;
 use redoubt_types::Chain;
 

@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output;
 use redoubt_env::Env;
 use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
-use redoubt_journal::segment::OpenError;
+use redoubt_journal::storage::OpenError;
 use redoubt_journal::verify::NamedCopy;
 use redoubt_types::JournalName;
 use serde::Serialize;

@@ -4,7 +4,7 @@ use super::{advance, as_named_copy, bar, json};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use redoubt_env::Env;
-use redoubt_journal::segment::OpenError;
+use redoubt_journal::storage::OpenError;
 use redoubt_journal::verify::{NamedCopy, Progress, Report, directory, is_damage};
 use serde::Serialize;
 use std::io::ErrorKind;

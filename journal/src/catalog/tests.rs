@@ -1,6 +1,6 @@
 use super::*;
 use crate::append::Command;
-use crate::segment::SeedMember;
+use crate::storage::SeedMember;
 use redoubt_types::{ClusterId, NodeId, ReplId};
 
 const QUOTA: Quota = Quota {

@@ -2,7 +2,7 @@
 
 use super::{Catalog, CatalogChange, CatalogEntry};
 use crate::raft::MEMBERS_MAX;
-use crate::segment::{ClusterMembershipSeed, SeedMember};
+use crate::storage::{ClusterMembershipSeed, SeedMember};
 use redoubt_proto::v1::catalog_change::Change;
 use redoubt_proto::{InvalidField, cluster_id, node_id, quota, quota_from, replid, v1};
 use redoubt_types::JournalName;

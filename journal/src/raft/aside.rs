@@ -11,7 +11,7 @@ use super::calls::Transport;
 use super::consensus::Consensus;
 use super::steward::LeaderTransfer;
 use super::types::{Peer, carried};
-use crate::segment::{Rot, Storage};
+use crate::storage::{Rot, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;

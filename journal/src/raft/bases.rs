@@ -11,7 +11,7 @@ use super::proposal::Proposer;
 use super::types::carried;
 use crate::append::{Adopt, Command, NewBase, Seek, Verdict};
 use crate::base::{BaseStore, Offer, Turns};
-use crate::segment::{ReadError, Storage};
+use crate::storage::{ReadError, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::{Env, planted};

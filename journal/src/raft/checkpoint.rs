@@ -17,7 +17,7 @@ use super::types::{
 };
 use crate::append::{Admission, Command, Event, Happened, Seek, Standing, WriterState};
 use crate::catalog::Catalog;
-use crate::segment::{Metadata, RecordKind, Storage};
+use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
 use redoubt_env::planted;
 use redoubt_proto::v1;

@@ -10,7 +10,7 @@
 
 use super::outlook::Outlook;
 use super::types::carried;
-use crate::segment::{Room, Storage};
+use crate::storage::{Room, Storage};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
 use redoubt_types::limits::HEARTBEAT_INTERVAL;

@@ -2,8 +2,8 @@
 
 use super::checkpoint::CheckpointEvery;
 use crate::base::{FoldAfter, Retention};
-use crate::segment::{MapMetadata, Metadata, OpenError, Options, SledMetadata};
 use crate::server::ConnectionLimits;
+use crate::storage::{MapMetadata, Metadata, OpenError, Options, SledMetadata};
 use openraft::{Config, SnapshotPolicy};
 use redoubt_archive::Archive;
 use redoubt_env::files::is_no_room;

@@ -5,7 +5,7 @@ use super::config::ProposeError;
 use super::envelope::meant_for;
 use super::machine::{JournalState, Machine, Progress};
 use super::types::{Peer, TypeConfig, membership_to_wire};
-use crate::segment::{Identity, SeedMember};
+use crate::storage::{Identity, SeedMember};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::ForwardToLeader;

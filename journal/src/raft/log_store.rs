@@ -6,7 +6,7 @@ use super::types::{
     Entry, LogId, TypeConfig, Vote, entry_from_disk, entry_to_disk, log_id_from_disk, log_id_to_disk,
     vote_of, vote_to_disk,
 };
-use crate::segment::{ReadError, Recovered, Storage};
+use crate::storage::{ReadError, Recovered, Storage};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
@@ -47,7 +47,7 @@ impl LogStore {
     }
 
     /// Waits until the storage has completed the operation that `submit` starts.
-    async fn completed(submit: impl FnOnce(crate::segment::Done)) -> io::Result<()> {
+    async fn completed(submit: impl FnOnce(crate::storage::Done)) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         submit(Box::new(move |result| {
             // The receiver is gone only if the whole node was dropped.

@@ -4,7 +4,7 @@ use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
 use crate::append::{Admission, Command, EntryIndex, IndexEntry, LeaseKeeper, Verdict};
 use crate::catalog::{Catalog, CatalogChange};
-use crate::segment::Storage;
+use crate::storage::Storage;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};

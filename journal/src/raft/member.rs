@@ -30,7 +30,7 @@ use super::consensus::{Consensus, Raft};
 use super::proposal::Proposer;
 use super::steward::LeaderTransfer;
 use super::types::{Peer, StoredMembership, carried};
-use crate::segment::SeedMember;
+use crate::storage::SeedMember;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;

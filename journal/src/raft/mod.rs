@@ -1,6 +1,6 @@
 //! Runs consensus. It connects openraft to the editlogs below and to the journal's state machine above.
 //!
-//! openraft decides the log, [`crate::append`] decides admission, and [`crate::segment`] owns the disk. This module guarantees that a
+//! openraft decides the log, [`crate::append`] decides admission, and [`crate::storage`] owns the disk. This module guarantees that a
 //! proposal is applied on this node before its result is returned. It also reports a position as confirmed only after a quorum has
 //! responded. Raft's terms and indexes do not leave this module.
 

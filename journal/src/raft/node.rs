@@ -29,7 +29,7 @@ use super::usage::Usage;
 use crate::append::{Command, Genesis, IndexEntry, Refused, Seek, Verdict};
 use crate::base::{BaseStore, Offer, ReadBaseError, Turns};
 use crate::catalog::Catalog;
-use crate::segment::{
+use crate::storage::{
     Checked, ClusterMembershipSeed, DiskTally, Identity, LogRecord, ReadError, Recovered, Rot, Storage,
 };
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use super::config::{NodeConfig, NodeError, open_metadata};
 use super::outlook::DiskNeeds;
 use super::peers::Peers;
 use crate::base::BaseStore;
-use crate::segment::{Metadata, Recovered, Storage};
+use crate::storage::{Metadata, Recovered, Storage};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::sync::Arc;

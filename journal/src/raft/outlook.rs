@@ -19,7 +19,7 @@ use super::usage::QuotaMeter;
 use crate::append::Command;
 use crate::base::BaseStore;
 use crate::catalog::CatalogChange;
-use crate::segment::{NextBase, Storage};
+use crate::storage::{NextBase, Storage};
 use openraft::async_runtime::WatchReceiver;
 use redoubt_env::Env;
 use redoubt_types::{Base, BaseName, Offset};

@@ -8,7 +8,7 @@ use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::machine::{JournalState, Machine};
 use super::types::entry_from_disk;
 use crate::append::{EntryIndex, IndexEntry, Seek};
-use crate::segment::{ReadError, Storage};
+use crate::storage::{ReadError, Storage};
 use crate::workers::{Duty, TimeSlice};
 use redoubt_env::Env;
 use redoubt_types::ClusterId;

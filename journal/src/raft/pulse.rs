@@ -20,7 +20,7 @@ use super::condition::Condition;
 use super::consensus::{Consensus, Raft};
 use super::outlook::DiskSpace;
 use super::types::{LogId, TypeConfig, carried, log_id_from_disk, log_id_to_wire, vote_to_wire};
-use crate::segment::Storage;
+use crate::storage::Storage;
 use election::{ElectionTimer, PATIENCE};
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;

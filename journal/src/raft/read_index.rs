@@ -17,7 +17,7 @@ use super::config::ProposeError;
 use super::consensus::{Consensus, Raft};
 use super::types::{LogId, Membership, TypeConfig, Vote, carried, log_id_from_wire};
 use crate::append::Refused;
-use crate::segment::Storage;
+use crate::storage::Storage;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::RaftState;
 use openraft::async_runtime::WatchReceiver;

@@ -40,7 +40,7 @@ use super::types::{
     Membership, entry_from_disk, entry_from_wire, entry_to_disk, entry_to_wire, log_id_from_disk,
     log_id_to_wire,
 };
-use crate::segment::{
+use crate::storage::{
     ClusterMembershipSeed, Gap, LogId, LogRecord, Metadata, NOBODY, PAYLOAD_BYTES_MAX, RecordKind,
     SEGMENT_BYTES_MAX, Salvage,
 };

@@ -45,7 +45,7 @@ use super::types::{Membership, Peer, entry_from_disk, entry_to_disk, log_id};
 use crate::append::{Admission, Command, Position, Verdict};
 use crate::base::BaseStore;
 use crate::catalog::Catalog;
-use crate::segment::{
+use crate::storage::{
     ClusterMembershipSeed, Done, Execution, LogRecord, MapMetadata, Metadata, OpenError, Options, ReadError,
     Salvage, SeedMember, SledMetadata, Storage, Vote,
 };

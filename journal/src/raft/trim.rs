@@ -15,7 +15,7 @@ use super::consensus::Consensus;
 use super::pages::Pages;
 use crate::append::Seek;
 use crate::base::{BaseStore, Retention};
-use crate::segment::Storage;
+use crate::storage::Storage;
 use redoubt_env::{Env, planted};
 use redoubt_types::{Base, BaseName, Offset};
 use std::sync::Arc;

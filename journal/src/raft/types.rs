@@ -1,7 +1,7 @@
 //! Defines this journal's openraft types, and converts them to and from their disk and wire forms.
 
 use crate::append::Verdict;
-use crate::segment;
+use crate::storage;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::impls::leader_id_std;
@@ -73,12 +73,12 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
     }
 }
 
-pub(super) fn log_id_from_disk(id: &segment::LogId) -> LogId {
+pub(super) fn log_id_from_disk(id: &storage::LogId) -> LogId {
     log_id(id.term, id.index)
 }
 
-pub(super) fn log_id_to_disk(id: &LogId) -> segment::LogId {
-    segment::LogId {
+pub(super) fn log_id_to_disk(id: &LogId) -> storage::LogId {
+    storage::LogId {
         term: id.leader_id.term,
         leader: 0,
         index: id.index,
@@ -103,8 +103,8 @@ pub(super) fn vote_of(term: u64, node: u64, committed: bool) -> Vote {
     }
 }
 
-pub(super) fn vote_to_disk(vote: &Vote) -> segment::Vote {
-    segment::Vote {
+pub(super) fn vote_to_disk(vote: &Vote) -> storage::Vote {
+    storage::Vote {
         term: vote.leader_id.term,
         node: vote.leader_id.voted_for,
         committed: vote.committed,
@@ -165,22 +165,22 @@ pub(super) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Me
 }
 
 /// Returns an entry's kind and payload in their disk and wire form.
-fn parts(entry: &Entry) -> (segment::RecordKind, Bytes) {
+fn parts(entry: &Entry) -> (storage::RecordKind, Bytes) {
     match &entry.payload {
-        EntryPayload::Blank => (segment::RecordKind::Blank, Bytes::new()),
-        EntryPayload::Normal(data) => (segment::RecordKind::Normal, data.0.clone()),
+        EntryPayload::Blank => (storage::RecordKind::Blank, Bytes::new()),
+        EntryPayload::Normal(data) => (storage::RecordKind::Normal, data.0.clone()),
         EntryPayload::Membership(m) => (
-            segment::RecordKind::Membership,
+            storage::RecordKind::Membership,
             membership_to_wire(m).encode_to_vec().into(),
         ),
     }
 }
 
-fn entry_of(id: LogId, kind: segment::RecordKind, payload: Bytes) -> io::Result<Entry> {
+fn entry_of(id: LogId, kind: storage::RecordKind, payload: Bytes) -> io::Result<Entry> {
     let payload = match kind {
-        segment::RecordKind::Blank => EntryPayload::Blank,
-        segment::RecordKind::Normal => EntryPayload::Normal(Data(payload)),
-        segment::RecordKind::Membership => {
+        storage::RecordKind::Blank => EntryPayload::Blank,
+        storage::RecordKind::Normal => EntryPayload::Normal(Data(payload)),
+        storage::RecordKind::Membership => {
             let message = v1::RaftMembership::decode(payload).map_err(io::Error::other)?;
             EntryPayload::Membership(membership_from_wire(message)?)
         }
@@ -188,16 +188,16 @@ fn entry_of(id: LogId, kind: segment::RecordKind, payload: Bytes) -> io::Result<
     Ok(Entry { log_id: id, payload })
 }
 
-pub(super) fn entry_to_disk(entry: &Entry) -> segment::LogRecord {
+pub(super) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
     let (kind, payload) = parts(entry);
-    segment::LogRecord {
+    storage::LogRecord {
         id: log_id_to_disk(&entry.log_id),
         kind,
         payload,
     }
 }
 
-pub(super) fn entry_from_disk(record: segment::LogRecord) -> io::Result<Entry> {
+pub(super) fn entry_from_disk(record: storage::LogRecord) -> io::Result<Entry> {
     entry_of(log_id_from_disk(&record.id), record.kind, record.payload)
 }
 
@@ -217,9 +217,9 @@ pub(super) fn blank(index: u64) -> Entry {
 pub(super) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
     let (kind, payload) = parts(entry);
     let kind = match kind {
-        segment::RecordKind::Blank => WIRE_BLANK,
-        segment::RecordKind::Normal => WIRE_NORMAL,
-        segment::RecordKind::Membership => WIRE_MEMBERSHIP,
+        storage::RecordKind::Blank => WIRE_BLANK,
+        storage::RecordKind::Normal => WIRE_NORMAL,
+        storage::RecordKind::Membership => WIRE_MEMBERSHIP,
     };
     v1::RaftEntry {
         id: Some(log_id_to_wire(&entry.log_id)),
@@ -234,9 +234,9 @@ pub(super) fn entry_from_wire(entry: v1::RaftEntry) -> io::Result<Entry> {
         .as_ref()
         .ok_or_else(|| io::Error::other("a Raft entry has no id"))?;
     let kind = match entry.kind {
-        WIRE_BLANK => segment::RecordKind::Blank,
-        WIRE_NORMAL => segment::RecordKind::Normal,
-        WIRE_MEMBERSHIP => segment::RecordKind::Membership,
+        WIRE_BLANK => storage::RecordKind::Blank,
+        WIRE_NORMAL => storage::RecordKind::Normal,
+        WIRE_MEMBERSHIP => storage::RecordKind::Membership,
         other => {
             return Err(io::Error::other(format!(
                 "a Raft entry is of unknown kind {other}"

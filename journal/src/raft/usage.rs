@@ -4,7 +4,7 @@
 use super::config::ProposeError;
 use super::machine::Machine;
 use crate::base::BaseStore;
-use crate::segment::Storage;
+use crate::storage::Storage;
 use crate::workers;
 use redoubt_env::Env;
 use redoubt_types::{BootTime, Offset, Quota};

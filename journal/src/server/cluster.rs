@@ -8,7 +8,7 @@ use super::replicas::ReplicaBoard;
 use super::request::{check, meant};
 use crate::catalog::{member_to, seed_from};
 use crate::raft::{Node, Standing};
-use crate::segment::DiskTally;
+use crate::storage::DiskTally;
 use crate::verify::{Found, live};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{cluster_id, node_id, replid, v1};

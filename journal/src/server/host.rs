@@ -20,7 +20,7 @@ use super::audit::AuditLog;
 use crate::budget::Budget;
 use crate::catalog::{Catalog, DEFAULT_NUMBER};
 use crate::raft::{DiskNeeds, NodeConfig, Peers};
-use crate::segment::Options;
+use crate::storage::Options;
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, JournalName};
 use std::collections::BTreeMap;

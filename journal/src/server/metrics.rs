@@ -6,7 +6,7 @@ use super::gate::is_open_to_all;
 use super::host::{CopyState, Host, Slot};
 use super::replicas::ReplicaBoard;
 use crate::raft::Node;
-use crate::segment::DiskTally;
+use crate::storage::DiskTally;
 use redoubt_metrics::{Page, Value};
 use redoubt_proto::ADOPTING;
 use redoubt_types::{Base, Offset};

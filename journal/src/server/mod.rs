@@ -27,7 +27,7 @@ mod writer;
 pub use quota::ConnectionLimits;
 
 use crate::raft::{CopyConfig, NodeConfig, NodeError};
-use crate::segment::Options;
+use crate::storage::Options;
 use futures_util::future::maybe_done;
 use gate::is_open_to_all;
 use host::roster::Roster;

@@ -9,7 +9,7 @@
 use crate::append::{AppendEntry, Command, IndexEntry, Seek};
 use crate::budget::{Account, Hold};
 use crate::raft::{Node, ProposeError};
-use crate::segment::{ReadError, RecordKind};
+use crate::storage::{ReadError, RecordKind};
 use redoubt_types::limits::TAIL_MARK_EVERY;
 use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};
 use std::collections::VecDeque;

@@ -3,7 +3,7 @@
 //! A running node locks `DIR/journals` as a whole, and not each copy. A copy must therefore be opened only with [`NamedCopy::env`].
 
 use crate::catalog::{JOURNALS, parse_copy_dir};
-use crate::segment::{Metadata, OpenError, SharedDisk};
+use crate::storage::{Metadata, OpenError, SharedDisk};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
 use std::io::ErrorKind;

@@ -10,7 +10,7 @@ pub use copies::NamedCopy;
 pub use live::{Found, live};
 
 use crate::append::{Admission, Command, Position};
-use crate::segment::{MapMetadata, OpenError, ReadError, RecordKind, Salvage};
+use crate::storage::{MapMetadata, OpenError, ReadError, RecordKind, Salvage};
 use redoubt_env::Env;
 use redoubt_types::{ClusterId, NodeId};
 use std::path::Path;

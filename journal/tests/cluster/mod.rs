@@ -14,7 +14,7 @@ use redoubt_env::ports::free_address;
 use redoubt_env::{Env, Task};
 use redoubt_journal::base::{FoldAfter, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig, NodeError};
-use redoubt_journal::segment::Options;
+use redoubt_journal::storage::Options;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;

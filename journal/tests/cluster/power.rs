@@ -4,7 +4,7 @@ use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
 use redoubt_journal::base::{FoldAfter, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig, NodeError};
-use redoubt_journal::segment::Options;
+use redoubt_journal::storage::Options;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;

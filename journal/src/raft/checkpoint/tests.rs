@@ -5,7 +5,7 @@ use crate::append::{Acquire, AppendEntry, EntryIndex, Genesis, IndexEntry, Sessi
 use crate::raft::machine::{JournalState, Machine};
 use crate::raft::pages::Pages;
 use crate::raft::types::{Data, Entry, Membership, entry_to_disk, log_id};
-use crate::segment::{Execution, MapMetadata, Metadata, Options};
+use crate::storage::{Execution, MapMetadata, Metadata, Options};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use openraft::EntryPayload;
@@ -226,7 +226,7 @@ impl World {
         machine
     }
 
-    fn records(&self, from: u64) -> Vec<crate::segment::LogRecord> {
+    fn records(&self, from: u64) -> Vec<crate::storage::LogRecord> {
         let (mut all, mut next) = (Vec::new(), from);
         while next < self.whole.next() {
             let read = self.storage.read(next, u64::MAX, 2000).now_or_never().unwrap();

@@ -14,7 +14,7 @@
 
 use super::plan::{Change, Roll, Step, next_step};
 use crate::raft::types::{Peer, carried};
-use crate::segment::SeedMember;
+use crate::storage::SeedMember;
 use redoubt_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -13,7 +13,7 @@
 //! | 1 2 3 4 | `Done` |
 
 use super::super::types::Peer;
-use crate::segment::SeedMember;
+use crate::storage::SeedMember;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of members. A larger Raft group only gets slower.

@@ -3,7 +3,7 @@
 use super::{Others, fetch_refused, fetched, lock};
 use crate::raft::addresses::Caller;
 use crate::raft::envelope::meant_for;
-use crate::segment::Salvage;
+use crate::storage::Salvage;
 use futures_util::stream::BoxStream;
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;

@@ -1,8 +1,8 @@
 //! Tests which of a peer's records are accepted as the missing ones.
 
 use super::*;
-use crate::segment::{Execution, OpenError};
-use crate::segment::{MapMetadata, Options, RecordKind, Storage};
+use crate::storage::{Execution, OpenError};
+use crate::storage::{MapMetadata, Options, RecordKind, Storage};
 use bytes::Bytes;
 use redoubt_env::sim_files::SimFiles;
 use std::path::Path;

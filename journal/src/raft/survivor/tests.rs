@@ -3,7 +3,7 @@
 use super::*;
 use crate::append::{Acquire, AppendEntry, Genesis};
 use crate::raft::types::{Data, Entry};
-use crate::segment::{Identity, Recovered};
+use crate::storage::{Identity, Recovered};
 use bytes::Bytes;
 use redoubt_env::sim_files::{Fault, SimFiles};
 use redoubt_types::{Chain, Epoch, HolderId, Offset, ReplId, payload_crc};

@@ -2,7 +2,7 @@
 
 use super::{CopyState, Host, OpenCopy, Slot};
 use crate::raft::{CopyConfig, Node, NodeError, Repair};
-use crate::segment::{DiskTally, Gap, OpenError};
+use crate::storage::{DiskTally, Gap, OpenError};
 use crate::workers;
 use std::sync::Arc;
 use std::time::Duration;

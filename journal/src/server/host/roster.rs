@@ -5,8 +5,8 @@
 use super::{CopyState, Host, Slot, life};
 use crate::catalog::{JOURNALS, copy_dir, parse_copy_dir};
 use crate::raft::{CopyConfig, MetadataStore, Named, NodeConfig};
-use crate::segment::{MapMetadata, SharedDisk};
 use crate::server::with_causes;
+use crate::storage::{MapMetadata, SharedDisk};
 use crate::workers;
 use futures_util::future::join_all;
 use redoubt_env::Task;

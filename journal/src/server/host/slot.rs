@@ -1,11 +1,11 @@
 //! Holds the state through which requests reach one journal.
 
 use crate::raft::{Node, RaftService, RepairService};
-use crate::segment::{ClusterMembershipSeed, DiskTally};
 use crate::server::cells::Cells;
 use crate::server::cluster::ClusterService;
 use crate::server::journal::JournalService;
 use crate::server::replicas::ReplicaBoard;
+use crate::storage::{ClusterMembershipSeed, DiskTally};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_types::JournalName;
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 use super::{Answer, Answers, Router};
 use crate::catalog::member_from;
 use crate::raft::{Change, Changing};
-use crate::segment::SeedMember;
 use crate::server::audit;
+use crate::storage::SeedMember;
 use redoubt_proto::v1::cluster_server::Cluster;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::JournalName;

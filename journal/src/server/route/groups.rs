@@ -3,8 +3,8 @@
 use super::{Answer, Router};
 use crate::catalog::member_from;
 use crate::raft::Changing;
-use crate::segment::ClusterMembershipSeed;
 use crate::server::host::beats;
+use crate::storage::ClusterMembershipSeed;
 use redoubt_proto::v1::groups_server::Groups;
 use redoubt_proto::{cluster_id, replid, v1};
 use tonic::{Request, Response, Status};

@@ -2,8 +2,8 @@
 
 use super::Router;
 use crate::raft::{Change, Changing, Node};
-use crate::segment::SeedMember;
 use crate::server::answer::{invalid, not_proposed, refusal};
+use crate::storage::SeedMember;
 use redoubt_proto::InvalidField;
 use redoubt_proto::v1::{Reason, Refusal};
 

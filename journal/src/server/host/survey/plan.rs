@@ -7,7 +7,7 @@
 mod tests;
 
 use crate::catalog::{Catalog, member_to};
-use crate::segment::SeedMember;
+use crate::storage::SeedMember;
 use redoubt_proto::v1::{JoinRequest, JournalCopy, ListedJournal, Member};
 use redoubt_types::{JournalName, NodeId};
 use std::collections::BTreeMap;

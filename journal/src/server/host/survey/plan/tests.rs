@@ -1,6 +1,6 @@
 use super::*;
 use crate::catalog::CatalogChange;
-use crate::segment::ClusterMembershipSeed;
+use crate::storage::ClusterMembershipSeed;
 use redoubt_proto::v1::{RaftMembership, raft_membership};
 use redoubt_types::{ClusterId, Quota, ReplId};
 

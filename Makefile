@@ -175,12 +175,12 @@ hunt: servers release
 # The output ends with a table of the outages.
 outages: servers release
 	OUTAGE_ROUNDS=$(OUTAGE_ROUNDS) $(LONG_RUN) --test promises -- --exact --nocapture \
-		outages::another_cell_takes_over_whatever_dies_and_nothing_is_lost
+		outages::service_resumes_after_each_fault_and_no_write_is_lost
 
 # Creates network namespaces, so it needs root.
 hosts: servers networks release
 	HOSTS_ROUNDS=$(HOSTS_ROUNDS) $(LONG_RUN) --test promises -- --exact --nocapture \
-		hosts::whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past
+		hosts::host_faults_cause_no_lost_write_and_no_stale_read
 
 client-mode: servers release
 	CLIENT_MODE_KILLS=$(CLIENT_MODE_KILLS) $(LONG_RUN) --test promises -- --exact --nocapture \
@@ -189,12 +189,12 @@ client-mode: servers release
 # The first test takes three minutes, and the second a quarter of an hour.
 folds: servers release
 	FOLDS=$(FOLDS) FOLD_KILLS=$(FOLD_KILLS) $(LONG_RUN) --test promises -- --exact --nocapture --test-threads=1 \
-		fold::a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_from_the_first_byte \
-		fold::whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left
+		fold::a_compacted_journal_stays_bounded_and_equals_a_full_replay \
+		fold::kills_during_compaction_lose_nothing_and_leave_no_files_behind
 
 adoption: servers release
 	ADOPT_KEYS=$(ADOPT_KEYS) $(LONG_RUN) --test promises -- --exact --nocapture \
-		adopt::h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_promised_before
+		adopt::h22_a_server_is_adopted_under_writes_and_is_not_durable_before
 
 # The test holds several connections for each journal.
 journals: servers release

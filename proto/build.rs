@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(out.join("redoubt.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .bytes(".")
-        .codec_path("crate::RoomyCodec")
+        .codec_path("crate::PreallocatingCodec")
         .compile_fds(descriptors)?;
     println!("cargo:rerun-if-changed=redoubt");
     Ok(())

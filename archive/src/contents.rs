@@ -1,8 +1,8 @@
 //! Lists the contents of an archive and keeps the list up to date.
 
-use crate::limits::LOOK_EVERY;
+use crate::limits::LIST_EVERY;
 use crate::span::{Place, Span};
-use crate::store::{ArchiveError, Shelf};
+use crate::store::{ArchiveError, JournalArchive};
 use redoubt_env::{Env, Task};
 use redoubt_types::{Base, Offset};
 use std::collections::BTreeSet;
@@ -28,14 +28,14 @@ impl Contents {
     ///
     /// # Errors
     /// When the archive is empty or can't be read.
-    pub async fn look(shelf: &Shelf) -> Result<Self, ArchiveError> {
-        let spans = shelf.spans(None).await?;
+    pub async fn list(journal_archive: &JournalArchive) -> Result<Self, ArchiveError> {
+        let spans = journal_archive.spans(None).await?;
         let (Some(first), Some(last)) = (spans.first(), spans.last()) else {
-            return Err(shelf.nothing());
+            return Err(journal_archive.empty_error());
         };
-        let beginning = shelf.span(*first).await?.start;
-        let last = shelf.span(*last).await?;
-        let bases = bases(shelf, &beginning, &last, &[]).await?;
+        let beginning = journal_archive.span(*first).await?.start;
+        let last = journal_archive.span(*last).await?;
+        let bases = bases(journal_archive, &beginning, &last, &[]).await?;
         Ok(Contents {
             spans,
             beginning,
@@ -47,34 +47,34 @@ impl Contents {
     /// Lists the archive now, and returns a task that keeps the list up to date until it is dropped.
     pub(crate) async fn follow(
         env: &Env,
-        shelf: &Shelf,
+        journal_archive: &JournalArchive,
     ) -> Result<(watch::Receiver<Arc<Contents>>, Task<()>), ArchiveError> {
-        let first = Contents::look(shelf).await?;
-        let (sender, known) = watch::channel(Arc::new(first));
-        let (inner, shelf) = (env.clone(), shelf.clone());
-        let looking = env.spawn(async move {
+        let first = Contents::list(journal_archive).await?;
+        let (sender, contents) = watch::channel(Arc::new(first));
+        let (inner, journal_archive) = (env.clone(), journal_archive.clone());
+        let refresh_task = env.spawn(async move {
             loop {
-                inner.sleep(LOOK_EVERY).await;
-                let now = sender.borrow().clone();
-                match now.more(&shelf).await {
+                inner.sleep(LIST_EVERY).await;
+                let current = sender.borrow().clone();
+                match current.with_new_objects(&journal_archive).await {
                     Ok(None) => {}
-                    Ok(Some(more)) => drop(sender.send_replace(Arc::new(more))),
+                    Ok(Some(with_new_objects)) => drop(sender.send_replace(Arc::new(with_new_objects))),
                     // The previous list is still valid for the objects that it names.
                     Err(e) => tracing::warn!("can't look for what was archived meanwhile: {e}"),
                 }
             }
         });
-        Ok((known, looking))
+        Ok((contents, refresh_task))
     }
 
     /// Returns the contents with the objects archived since the last listing, or `None` if there are no new objects.
-    async fn more(&self, shelf: &Shelf) -> Result<Option<Self>, ArchiveError> {
-        let newer = shelf.spans(self.spans.last().copied()).await?;
+    async fn with_new_objects(&self, journal_archive: &JournalArchive) -> Result<Option<Self>, ArchiveError> {
+        let newer = journal_archive.spans(self.spans.last().copied()).await?;
         let Some(last) = newer.last() else {
             return Ok(None);
         };
-        let last = shelf.span(*last).await?;
-        let bases = bases(shelf, &self.beginning, &last, &self.bases).await?;
+        let last = journal_archive.span(*last).await?;
+        let bases = bases(journal_archive, &self.beginning, &last, &self.bases).await?;
         Ok(Some(Contents {
             spans: self.spans.union(&newer).copied().collect(),
             beginning: self.beginning,
@@ -84,27 +84,27 @@ impl Contents {
     }
 
     /// Returns the name of the object that should hold the byte after `at`, if any.
-    pub(crate) fn holder(&self, at: Offset) -> Option<Offset> {
+    pub(crate) fn span_containing(&self, at: Offset) -> Option<Offset> {
         self.spans.range(..=at).next_back().copied()
     }
 }
 
-/// Returns the bases from which the archived stream continues. `had` holds manifests that were read earlier, and are not read again.
+/// Returns the bases from which the archived stream continues. `cached` holds manifests that were read earlier, and are not read again.
 async fn bases(
-    shelf: &Shelf,
+    journal_archive: &JournalArchive,
     beginning: &Place,
     last: &Span,
-    had: &[Base],
+    cached: &[Base],
 ) -> Result<Vec<Base>, ArchiveError> {
     let mut bases = Vec::new();
-    for name in shelf.base_names().await?.0 {
-        let goes_on = !last.gaps.iter().any(|gap| gap.holds(name.at));
-        if name.at < beginning.at || name.at > last.end.at || !goes_on {
+    for name in journal_archive.base_names().await?.0 {
+        let is_outside_gaps = !last.gaps.iter().any(|gap| gap.holds(name.at));
+        if name.at < beginning.at || name.at > last.end.at || !is_outside_gaps {
             continue;
         }
-        match had.iter().find(|base| base.name == name) {
+        match cached.iter().find(|base| base.name == name) {
             Some(base) => bases.push(base.clone()),
-            None => bases.push(shelf.base(&name).await?),
+            None => bases.push(journal_archive.base(&name).await?),
         }
     }
     Ok(bases)

@@ -22,13 +22,13 @@ const FIXED_BYTES: usize = 16;
 /// The size of the checksum that follows the header's message.
 const CRC_BYTES: usize = 4;
 /// The size of the checksum that ends an object.
-const SUM_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 8;
 /// The largest header message. A header grows by about 60 bytes for each failover in the journal's history.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// What an object holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum ObjectKind {
     /// A part of the stream.
     Span,
     /// Entries of a span that is too large for one object.
@@ -37,20 +37,20 @@ enum Kind {
     Base,
 }
 
-impl Kind {
+impl ObjectKind {
     fn magic(self) -> &'static [u8; 8] {
         match self {
-            Kind::Span => b"redoubtS",
-            Kind::Piece => b"redoubtP",
-            Kind::Base => b"redoubtB",
+            ObjectKind::Span => b"redoubtS",
+            ObjectKind::Piece => b"redoubtP",
+            ObjectKind::Base => b"redoubtB",
         }
     }
 
     /// The newest version that this program knows.
-    fn newest(self) -> u32 {
+    fn newest_version(self) -> u32 {
         match self {
-            Kind::Span => VERSION_IN_PIECES,
-            Kind::Piece | Kind::Base => VERSION,
+            ObjectKind::Span => VERSION_IN_PIECES,
+            ObjectKind::Piece | ObjectKind::Base => VERSION,
         }
     }
 }
@@ -94,13 +94,13 @@ impl From<prost::DecodeError> for FormatError {
 
 /// A decoded object of the stream.
 #[derive(Clone, Debug)]
-pub(crate) struct Stretch {
+pub(crate) struct StreamChunk {
     pub(crate) span: Span,
     /// The entries in order. If the span is in pieces, these are the entries of one piece, and the list is empty until a piece is read.
     pub(crate) entries: Vec<v1::TailEntry>,
 }
 
-impl Stretch {
+impl StreamChunk {
     /// Returns the end of the loaded entries.
     pub(crate) fn end(&self) -> Offset {
         let last = self.entries.last().and_then(|tailed| tailed.entry.as_ref());
@@ -115,7 +115,7 @@ pub(crate) fn put_entry(entry: &v1::TailEntry, entries: &mut BytesMut) {
     let len = entry.encoded_len();
     entries.reserve(prost::length_delimiter_len(len) + len);
     // Encoding fails only for lack of space, and the space is reserved.
-    let _room = entry.encode_length_delimited(entries);
+    let _cannot_fail = entry.encode_length_delimited(entries);
 }
 
 /// Encodes an object with the header `span`, and returns it in parts. `entries` is empty if the span is in pieces.
@@ -125,20 +125,25 @@ pub(crate) fn seal_span(span: &Span, entries: Bytes) -> [Bytes; 3] {
     } else {
         VERSION_IN_PIECES
     };
-    seal(Kind::Span, version, &convert::span(span), entries)
+    seal(ObjectKind::Span, version, &convert::span(span), entries)
 }
 
 /// Encodes the object that holds a piece of a span.
 pub(crate) fn seal_piece(piece: &Piece, entries: Bytes) -> [Bytes; 3] {
-    seal(Kind::Piece, VERSION, &convert::piece(piece), entries)
+    seal(ObjectKind::Piece, VERSION, &convert::piece(piece), entries)
 }
 
 /// Encodes the object that holds a base's manifest.
 pub(crate) fn seal_base(base: &Base) -> [Bytes; 3] {
-    seal(Kind::Base, VERSION, &redoubt_proto::base(base), Bytes::new())
+    seal(
+        ObjectKind::Base,
+        VERSION,
+        &redoubt_proto::base(base),
+        Bytes::new(),
+    )
 }
 
-fn seal(kind: Kind, version: u32, header: &impl Message, entries: Bytes) -> [Bytes; 3] {
+fn seal(kind: ObjectKind, version: u32, header: &impl Message, entries: Bytes) -> [Bytes; 3] {
     let message = header.encode_to_vec();
     let mut head = BytesMut::with_capacity(FIXED_BYTES + message.len() + CRC_BYTES);
     head.put_slice(kind.magic());
@@ -155,8 +160,8 @@ fn seal(kind: Kind, version: u32, header: &impl Message, entries: Bytes) -> [Byt
 ///
 /// # Errors
 /// [`FormatError::Short`] when more bytes are needed. Other errors when the header is damaged or invalid.
-pub(crate) fn span_of(bytes: &[u8]) -> Result<Span, FormatError> {
-    let (message, _) = head(Kind::Span, bytes)?;
+pub(crate) fn decode_span_header(bytes: &[u8]) -> Result<Span, FormatError> {
+    let (message, _) = head(ObjectKind::Span, bytes)?;
     Ok(convert::span_from(&v1::ArchivedSpan::decode(message)?)?)
 }
 
@@ -164,15 +169,15 @@ pub(crate) fn span_of(bytes: &[u8]) -> Result<Span, FormatError> {
 ///
 /// # Errors
 /// When the object is invalid or damaged, even in a single bit.
-pub(crate) fn open_span(object: &Bytes) -> Result<Stretch, FormatError> {
-    let (message, rest) = open(Kind::Span, object)?;
+pub(crate) fn open_span(object: &Bytes) -> Result<StreamChunk, FormatError> {
+    let (message, rest) = open(ObjectKind::Span, object)?;
     let span = convert::span_from(&v1::ArchivedSpan::decode(message)?)?;
     let entries = entries(rest)?;
     if entries.is_empty() == span.pieces.is_empty() {
-        let what = "it holds no entry, or names pieces as well";
-        return Err(FormatError::Invalid(what.to_owned()));
+        let reason = "it holds no entry, or names pieces as well";
+        return Err(FormatError::Invalid(reason.to_owned()));
     }
-    Ok(Stretch { span, entries })
+    Ok(StreamChunk { span, entries })
 }
 
 /// Decodes the whole object that holds `piece` of a span.
@@ -180,13 +185,14 @@ pub(crate) fn open_span(object: &Bytes) -> Result<Stretch, FormatError> {
 /// # Errors
 /// When the object is invalid or damaged, or holds another piece.
 pub(crate) fn open_piece(object: &Bytes, piece: &Piece) -> Result<Vec<v1::TailEntry>, FormatError> {
-    let (message, rest) = open(Kind::Piece, object)?;
+    let (message, rest) = open(ObjectKind::Piece, object)?;
     let entries = entries(rest)?;
-    let begins = entries
+    let first_start = entries
         .first()
         .and_then(|first| first.entry.as_ref())
         .map(|e| e.start);
-    if v1::ArchivedPiece::decode(message)? != convert::piece(piece) || begins != Some(piece.start.get()) {
+    if v1::ArchivedPiece::decode(message)? != convert::piece(piece) || first_start != Some(piece.start.get())
+    {
         return Err(FormatError::Invalid("it is another piece".to_owned()));
     }
     Ok(entries)
@@ -205,7 +211,7 @@ fn entries(mut rest: Bytes) -> Result<Vec<v1::TailEntry>, FormatError> {
 /// # Errors
 /// When the object is invalid or damaged.
 pub(crate) fn open_base(object: &Bytes) -> Result<Base, FormatError> {
-    let (message, rest) = open(Kind::Base, object)?;
+    let (message, rest) = open(ObjectKind::Base, object)?;
     if !rest.is_empty() {
         return Err(FormatError::Invalid("there is more behind it".to_owned()));
     }
@@ -213,7 +219,7 @@ pub(crate) fn open_base(object: &Bytes) -> Result<Base, FormatError> {
 }
 
 /// Returns the header's message and the position of the first byte after the header.
-fn head(kind: Kind, bytes: &[u8]) -> Result<(&[u8], usize), FormatError> {
+fn head(kind: ObjectKind, bytes: &[u8]) -> Result<(&[u8], usize), FormatError> {
     let short = |wanted| FormatError::Short {
         len: bytes.len(),
         wanted,
@@ -229,29 +235,29 @@ fn head(kind: Kind, bytes: &[u8]) -> Result<(&[u8], usize), FormatError> {
         return Err(FormatError::Foreign);
     }
     let version = number(8)?;
-    if version == 0 || version > kind.newest() {
+    if version == 0 || version > kind.newest_version() {
         return Err(FormatError::Version(version));
     }
     let len = number(12)? as usize;
     if len > MESSAGE_BYTES_MAX {
         return Err(FormatError::Damaged("the length of its header"));
     }
-    let behind = FIXED_BYTES + len;
-    if number(behind)? != payload_crc(&bytes[..behind]) {
+    let header_end = FIXED_BYTES + len;
+    if number(header_end)? != payload_crc(&bytes[..header_end]) {
         return Err(FormatError::Damaged("its header"));
     }
-    Ok((&bytes[FIXED_BYTES..behind], behind + CRC_BYTES))
+    Ok((&bytes[FIXED_BYTES..header_end], header_end + CRC_BYTES))
 }
 
 /// Verifies the object's checksum. Returns the header's message and the bytes after the header.
-fn open(kind: Kind, object: &Bytes) -> Result<(&[u8], Bytes), FormatError> {
-    let (message, behind) = head(kind, object)?;
-    let end = object.len().saturating_sub(SUM_BYTES).max(behind);
+fn open(kind: ObjectKind, object: &Bytes) -> Result<(&[u8], Bytes), FormatError> {
+    let (message, header_end) = head(kind, object)?;
+    let end = object.len().saturating_sub(CHECKSUM_BYTES).max(header_end);
     let sum = BaseChecksum::default().extend(&object[..end]).get();
     if object[end..] != sum.to_le_bytes() {
         return Err(FormatError::Damaged("its checksum is another one"));
     }
-    Ok((message, object.slice(behind..end)))
+    Ok((message, object.slice(header_end..end)))
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use redoubt_types::{Chain, Offset, WallTime, payload_crc};
 pub(crate) enum GatherError {
     /// The entry does not start where the previous entry ended.
     #[error("an entry at {found} came where {expected} is next")]
-    Elsewhere {
+    NotContiguous {
         /// The start of this entry.
         found: Offset,
         /// The end of the previous entry.
@@ -44,10 +44,10 @@ pub(crate) enum GatherError {
 
 /// The entries gathered so far for the next object.
 #[derive(Debug)]
-pub(crate) struct Gathering {
+pub(crate) struct SpanBuilder {
     start: Place,
-    /// The end of the last entry. It is a transaction boundary only if [`Gathering::is_whole`].
-    here: Place,
+    /// The end of the last entry. It is a transaction boundary only if [`SpanBuilder::ends_at_boundary`].
+    end: Place,
     scanner: StreamScanner,
     captured: WallTime,
     entries: BytesMut,
@@ -58,7 +58,7 @@ pub(crate) struct Gathering {
 
 /// The content of one finished object.
 #[derive(Debug)]
-pub(crate) struct Gathered {
+pub(crate) struct FinishedSpan {
     pub(crate) start: Place,
     pub(crate) end: Place,
     /// The latest capture time of any entry.
@@ -67,12 +67,12 @@ pub(crate) struct Gathered {
     pub(crate) entries: Bytes,
 }
 
-impl Gathering {
+impl SpanBuilder {
     /// Starts an empty object at `start`. `captured` is the latest capture time of all earlier entries.
     pub(crate) fn new(start: Place, captured: WallTime) -> Self {
-        Gathering {
+        SpanBuilder {
             start,
-            here: start,
+            end: start,
             scanner: StreamScanner::with_db(start.db),
             captured,
             entries: BytesMut::new(),
@@ -88,12 +88,12 @@ impl Gathering {
 
     /// Returns the end of the last entry.
     #[cfg(test)]
-    pub(crate) fn here(&self) -> Place {
-        self.here
+    pub(crate) fn end(&self) -> Place {
+        self.end
     }
 
     /// Whether some bytes are gathered and they end at a transaction boundary.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn ends_at_boundary(&self) -> bool {
         self.bytes > 0 && self.scanner.at_boundary()
     }
 
@@ -104,8 +104,8 @@ impl Gathering {
     }
 
     /// Removes the held entries, and returns their start and their encoding for [`format::seal_piece`]. Gathering continues after them.
-    pub(crate) fn take(&mut self) -> (Offset, Bytes) {
-        let from = std::mem::replace(&mut self.held_from, self.here.at);
+    pub(crate) fn take_piece(&mut self) -> (Offset, Bytes) {
+        let from = std::mem::replace(&mut self.held_from, self.end.at);
         (from, std::mem::take(&mut self.entries).freeze())
     }
 
@@ -114,9 +114,9 @@ impl Gathering {
     /// # Errors
     /// When the entry does not continue the stream or can't be parsed. Everything gathered must then be discarded.
     pub(crate) fn push(&mut self, entry: &TailedEntry) -> Result<(), GatherError> {
-        let before = self.here;
+        let before = self.end;
         if entry.start != before.at {
-            return Err(GatherError::Elsewhere {
+            return Err(GatherError::NotContiguous {
                 found: entry.start,
                 expected: before.at,
             });
@@ -130,13 +130,13 @@ impl Gathering {
                 archive: chain,
             });
         }
-        let (db, at_group_start) = (self.scanner.db(), self.scanner.at_boundary());
-        let mut groups = 0;
-        self.scanner.scan(&entry.bytes, |_| groups += 1)?;
-        self.here = Place {
+        let (db, at_transaction_start) = (self.scanner.db(), self.scanner.at_boundary());
+        let mut transactions = 0;
+        self.scanner.scan(&entry.bytes, |_| transactions += 1)?;
+        self.end = Place {
             at,
             chain,
-            groups: before.groups + u64::from(groups),
+            groups: before.groups + u64::from(transactions),
             db: self.scanner.db(),
         };
         self.captured = self.captured.max(entry.captured);
@@ -152,20 +152,20 @@ impl Gathering {
                 captured_wall_ms: entry.captured.ms(),
             }),
             first_txid: before.groups + 1,
-            groups,
+            groups: transactions,
             db: db.get(),
-            at_group_start,
+            at_group_start: at_transaction_start,
         };
         format::put_entry(&entry, &mut self.entries);
         Ok(())
     }
 
     /// Finishes the object, which must end at a transaction boundary. The result omits the entries that were already taken.
-    pub(crate) fn finish(self) -> Gathered {
-        debug_assert!(self.is_whole(), "an object ends between two groups");
-        Gathered {
+    pub(crate) fn finish(self) -> FinishedSpan {
+        debug_assert!(self.ends_at_boundary(), "an object ends between two groups");
+        FinishedSpan {
             start: self.start,
-            end: self.here,
+            end: self.end,
             captured: self.captured,
             entries: self.entries.freeze(),
         }

@@ -21,7 +21,7 @@ mod tests {
     use crate::tests::base;
 
     #[test]
-    fn what_a_kept_moment_needs_is_kept() {
+    fn retention_keeps_the_newest_base_before_the_period() {
         // Each base's capture time in milliseconds equals its offset.
         let bases = [base(100), base(200), base(300)];
         let from = |now| needed_from(bases.iter(), Duration::from_millis(50), WallTime::from_ms(now)).get();

@@ -21,11 +21,11 @@ pub(crate) const PARTS_MAX: u64 = 9_000;
 /// The number of parts that are uploaded at the same time.
 pub(crate) const PARTS_AT_ONCE: usize = 2;
 /// How long a store may stay silent before a request is retried.
-pub(crate) const ANSWER_SILENCE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const RESPONSE_SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long a store may take to accept an upload, in addition to the transfer time.
-pub(crate) const SENDING_MAX: Duration = Duration::from_secs(60);
+pub(crate) const UPLOAD_GRACE: Duration = Duration::from_secs(60);
 /// The slowest supported connection, in bytes per second. One part takes about ten minutes at this rate.
-pub(crate) const LINE_BYTES_MIN: usize = 32 * 1024;
+pub(crate) const BYTES_PER_SECOND_MIN: usize = 32 * 1024;
 /// How long a failed request is retried. It is signed only once, and the signature is valid for 15 minutes.
 pub(crate) const RETRY_MAX: Duration = Duration::from_secs(600);
 /// The interval between checks for another replay, on a store that allows only one writer at a time. It is longer than the time for which
@@ -37,11 +37,11 @@ pub(crate) const BASE_CHUNK_DEADLINE: Duration = Duration::from_secs(40);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// How long to wait for silent nodes when all other nodes have trimmed the next bytes. After that, the archive gets a gap. The wait is
 /// short compared with a journal's retention (a day), because trimming continues meanwhile.
-pub(crate) const GAP_PATIENCE: Duration = Duration::from_secs(600);
+pub(crate) const GAP_WAIT_MAX: Duration = Duration::from_secs(600);
 /// How long a quorum may take to confirm the journal's position.
 pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(10);
 /// How often a reader checks for new objects.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub(crate) const LIST_EVERY: Duration = Duration::from_secs(5);
 /// How often the writer archives new bases and removes expired objects.
 pub(crate) const BASES_EVERY: Duration = Duration::from_secs(10);
 /// How often the writer reports the archive's progress.

@@ -1,7 +1,7 @@
 //! Turns an archive's URL or path into an object store.
 
-use crate::limits::{ANSWER_SILENCE_MAX, LINE_BYTES_MIN, RETRY_MAX, SENDING_MAX};
-use crate::patient::Patient;
+use crate::limits::{BYTES_PER_SECOND_MIN, RESPONSE_SILENCE_MAX, RETRY_MAX, UPLOAD_GRACE};
+use crate::patient::TimeoutConnector;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use url::Url;
 
 /// The prefixes of the environment variables that configure stores.
-const VARIABLES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
+const VARIABLE_PREFIXES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 
 /// Builds a cloud store for a URL, configured by the same variables as the vendor's tools. A request has no overall timeout unless a
 /// variable sets one.
@@ -40,12 +40,12 @@ macro_rules! store {
 }
 
 /// A store and a path in it.
-pub(crate) struct Located {
+pub(crate) struct StoreLocation {
     pub(crate) store: Arc<dyn ObjectStore>,
     pub(crate) root: Path,
 }
 
-impl Located {
+impl StoreLocation {
     /// Parses `text`, which is a URL or the path of a directory.
     ///
     /// # Errors
@@ -61,20 +61,20 @@ impl Located {
         if scheme == ObjectStoreScheme::Local {
             // A write that is reported as done must survive a power cut.
             let store = Arc::new(LocalFileSystem::new().with_fsync(true));
-            return Ok(Located { store, root });
+            return Ok(StoreLocation { store, root });
         }
         let variables = std::env::vars_os().filter_map(|(name, value)| {
             let (name, value) = (name.into_string().ok()?, value.into_string().ok()?);
-            let known = VARIABLES.iter().any(|prefix| name.starts_with(prefix));
+            let known = VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
             known.then_some((name, value))
         });
-        let patient = Patient {
-            answer_max: ANSWER_SILENCE_MAX,
-            sending_max: SENDING_MAX,
-            line_min: LINE_BYTES_MIN,
+        let connector = TimeoutConnector {
+            silence_max: RESPONSE_SILENCE_MAX,
+            upload_grace: UPLOAD_GRACE,
+            bytes_per_second_min: BYTES_PER_SECOND_MIN,
         };
-        let store = store_at(&url, &scheme, variables.collect(), patient)?;
-        Ok(Located { store, root })
+        let store = store_at(&url, &scheme, variables.collect(), connector)?;
+        Ok(StoreLocation { store, root })
     }
 }
 
@@ -86,14 +86,14 @@ pub(crate) fn store_at(
     url: &Url,
     scheme: &ObjectStoreScheme,
     variables: Vec<(String, String)>,
-    patient: Patient,
+    connector: TimeoutConnector,
 ) -> Result<Arc<dyn ObjectStore>, String> {
     // Installing fails if the process already has a TLS crypto provider. That provider is then used.
-    let _had = rustls::crypto::ring::default_provider().install_default();
+    let _already_installed = rustls::crypto::ring::default_provider().install_default();
     let store = match scheme {
-        ObjectStoreScheme::AmazonS3 => store!(AmazonS3Builder, url, variables, patient),
-        ObjectStoreScheme::GoogleCloudStorage => store!(GoogleCloudStorageBuilder, url, variables, patient),
-        ObjectStoreScheme::MicrosoftAzure => store!(MicrosoftAzureBuilder, url, variables, patient),
+        ObjectStoreScheme::AmazonS3 => store!(AmazonS3Builder, url, variables, connector),
+        ObjectStoreScheme::GoogleCloudStorage => store!(GoogleCloudStorageBuilder, url, variables, connector),
+        ObjectStoreScheme::MicrosoftAzure => store!(MicrosoftAzureBuilder, url, variables, connector),
         _ => parse_url_opts(url, variables).map(|(store, _)| store.into()),
     };
     store.map_err(|e| e.to_string())
@@ -104,8 +104,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_a_directory_and_a_url_what_it_says() {
-        let root = |text: &str| Located::parse(text).map(|located| located.root.to_string());
+    fn paths_and_urls_are_parsed_into_store_locations() {
+        let root = |text: &str| StoreLocation::parse(text).map(|located| located.root.to_string());
         assert_eq!(root("/backup/redis"), Ok("backup/redis".to_owned()));
         assert_eq!(root("file:///backup/redis"), Ok("backup/redis".to_owned()));
         assert!(root("backup").unwrap().ends_with("/backup"), "from where we are");

@@ -13,56 +13,59 @@ use std::io;
 use std::time::Duration;
 
 /// The largest request body that does not count as an upload.
-const ASKING_BYTES_MAX: usize = 32 * 1024;
+const SMALL_BODY_BYTES_MAX: usize = 32 * 1024;
 
 /// An HTTP connector whose timeouts allow for slow connections.
 #[derive(Clone, Debug)]
-pub(crate) struct Patient {
+pub(crate) struct TimeoutConnector {
     /// How long the store may stay silent.
-    pub(crate) answer_max: Duration,
+    pub(crate) silence_max: Duration,
     /// How long the store may take to accept an upload, in addition to the transfer time.
-    pub(crate) sending_max: Duration,
+    pub(crate) upload_grace: Duration,
     /// The slowest supported connection, in bytes per second.
-    pub(crate) line_min: usize,
+    pub(crate) bytes_per_second_min: usize,
 }
 
-impl HttpConnector for Patient {
+impl HttpConnector for TimeoutConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let connector = ReqwestConnector::default();
         // The HTTP client's read timeout also runs while a request is being sent, so it would abort a long upload. Use it only for requests
         // with a small body.
-        let mut asking = options.clone();
-        if asking.get_config_value(&ClientConfigKey::ReadTimeout).is_none() {
-            asking = asking.with_read_timeout(self.answer_max);
+        let mut small_request_options = options.clone();
+        if small_request_options
+            .get_config_value(&ClientConfigKey::ReadTimeout)
+            .is_none()
+        {
+            small_request_options = small_request_options.with_read_timeout(self.silence_max);
         }
-        Ok(HttpClient::new(Timed {
-            asking: connector.connect(&asking)?,
-            sending: connector.connect(options)?,
-            patient: self.clone(),
+        Ok(HttpClient::new(TimeoutService {
+            small_requests: connector.connect(&small_request_options)?,
+            uploads: connector.connect(options)?,
+            timeouts: self.clone(),
         }))
     }
 }
 
 #[derive(Debug)]
-struct Timed {
-    asking: HttpClient,
-    sending: HttpClient,
-    patient: Patient,
+struct TimeoutService {
+    small_requests: HttpClient,
+    uploads: HttpClient,
+    timeouts: TimeoutConnector,
 }
 
 #[tonic::async_trait]
-impl HttpService for Timed {
+impl HttpService for TimeoutService {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let bytes = request.body().content_length();
-        if bytes <= ASKING_BYTES_MAX {
-            return self.asking.execute(request).await;
+        if bytes <= SMALL_BODY_BYTES_MAX {
+            return self.small_requests.execute(request).await;
         }
-        let line_needs = Duration::from_secs_f64(bytes as f64 / self.patient.line_min as f64);
-        let sent_within = self.patient.sending_max + line_needs;
+        let transfer_time = Duration::from_secs_f64(bytes as f64 / self.timeouts.bytes_per_second_min as f64);
+        let upload_timeout = self.timeouts.upload_grace + transfer_time;
         let env = Env::real();
-        let sent = env.timeout(sent_within, self.sending.execute(request));
+        let sent = env.timeout(upload_timeout, self.uploads.execute(request));
         sent.await.unwrap_or_else(|_| {
-            let why = format!("{bytes} bytes were not taken within {sent_within:?}");
+            let why = format!("{bytes} bytes were not taken within {upload_timeout:?}");
             let error = io::Error::new(io::ErrorKind::TimedOut, why);
             Err(HttpError::new(HttpErrorKind::Timeout, error))
         })

@@ -26,7 +26,7 @@ impl Place {
     };
 
     /// Returns the place of `base`.
-    pub fn of(base: &Base) -> Self {
+    pub fn at_base(base: &Base) -> Self {
         Place {
             at: base.at(),
             chain: base.chain,

@@ -9,9 +9,9 @@
 
 mod find;
 
-use crate::format::{self, FormatError, Stretch};
+use crate::format::{self, FormatError, StreamChunk};
 use crate::limits::{HEADER_BYTES, PART_BYTES, PARTS_AT_ONCE, PARTS_MAX, READ_BYTES};
-use crate::locate::Located;
+use crate::locate::StoreLocation;
 use crate::span::{Piece, Span};
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
@@ -70,7 +70,7 @@ impl ArchiveError {
     }
 }
 
-fn failed(doing: String) -> impl FnOnce(object_store::Error) -> ArchiveError {
+fn store_error(doing: String) -> impl FnOnce(object_store::Error) -> ArchiveError {
     |source| ArchiveError::Store {
         doing,
         source: Arc::new(source),
@@ -92,7 +92,7 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Url`] when the URL or the store's configuration is invalid.
     pub fn at(url: &str) -> Result<Self, ArchiveError> {
-        let Located { store, root } = Located::parse(url).map_err(|why| ArchiveError::Url {
+        let StoreLocation { store, root } = StoreLocation::parse(url).map_err(|why| ArchiveError::Url {
             url: redact(url),
             why: redact(&why),
         })?;
@@ -109,7 +109,7 @@ impl Archive {
 
     /// Returns the archives in a store that a test has set up.
     #[cfg(test)]
-    pub(crate) fn within(store: Arc<dyn ObjectStore>) -> Self {
+    pub(crate) fn in_store(store: Arc<dyn ObjectStore>) -> Self {
         Archive {
             url: "test".to_owned(),
             store,
@@ -123,45 +123,45 @@ impl Archive {
     }
 
     /// Returns the archive of one journal, which may still be empty.
-    pub fn of(&self, cluster: ClusterId, journal: &JournalName) -> Shelf {
-        let of = self.root.clone().join(cluster.to_string()).join(journal.as_str());
-        Shelf {
+    pub fn journal_archive(&self, cluster: ClusterId, journal: &JournalName) -> JournalArchive {
+        let directory = self.root.clone().join(cluster.to_string()).join(journal.as_str());
+        JournalArchive {
             store: self.store.clone(),
-            spans: of.clone().join("stream"),
-            pieces: of.clone().join("pieces"),
-            bases: of.clone().join("bases"),
-            once: of.join("once"),
+            spans: directory.clone().join("stream"),
+            pieces: directory.clone().join("pieces"),
+            bases: directory.clone().join("bases"),
+            probe: directory.join("once"),
         }
     }
 }
 
 /// The archive of one journal. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Shelf {
+pub struct JournalArchive {
     store: Arc<dyn ObjectStore>,
     spans: Path,
     pieces: Path,
     bases: Path,
     /// The object that tests whether the store refuses to create an object twice.
-    once: Path,
+    probe: Path,
 }
 
 /// Whether a write may replace an existing object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Put {
+pub(crate) enum PutPolicy {
     /// Creates the object only if it does not exist.
-    Once,
+    CreateOnly,
     /// Replaces an existing object. Only for a single writer, on a store that has no conditional writes.
-    Over,
+    Overwrite,
 }
 
 /// The name suffixes of a base's manifest and of its RDB.
 const MANIFEST: &str = ".base";
 const RDB: &str = ".rdb";
 
-impl Shelf {
+impl JournalArchive {
     /// Returns the error for an empty archive.
-    pub(crate) fn nothing(&self) -> ArchiveError {
+    pub(crate) fn empty_error(&self) -> ArchiveError {
         ArchiveError::Nothing(self.spans.to_string())
     }
 
@@ -169,8 +169,8 @@ impl Shelf {
         self.spans.clone().join(format!("{:020}", name.get()))
     }
 
-    fn base_path(&self, name: &BaseName, what: &str) -> Path {
-        let name = format!("{:020}-{:016x}{what}", name.at.get(), name.checksum);
+    fn base_path(&self, name: &BaseName, suffix: &str) -> Path {
+        let name = format!("{:020}-{:016x}{suffix}", name.at.get(), name.checksum);
         self.bases.clone().join(name)
     }
 
@@ -187,7 +187,7 @@ impl Shelf {
         names
             .try_collect()
             .await
-            .map_err(failed(format!("list {}", self.spans)))
+            .map_err(store_error(format!("list {}", self.spans)))
     }
 
     /// Reads the header of an object.
@@ -196,35 +196,36 @@ impl Shelf {
         let mut wanted = HEADER_BYTES;
         loop {
             let bytes = self.store.get_range(&path, 0..wanted).await;
-            let bytes = bytes.map_err(failed(format!("read {path}")))?;
-            match format::span_of(&bytes) {
+            let bytes = bytes.map_err(store_error(format!("read {path}")))?;
+            match format::decode_span_header(&bytes) {
                 // Read again only if the object may be longer than the bytes received.
                 Err(FormatError::Short { wanted: more, .. }) if bytes.len() as u64 == wanted => {
                     wanted = more as u64;
                 }
-                read => return read.map_err(|source| self.bad(&path, source)),
+                read => return read.map_err(|source| self.format_error(&path, source)),
             }
         }
     }
 
     /// Reads a whole object. If it is in pieces, reads its header and the piece that holds the byte after `at`.
-    pub(crate) async fn stretch(&self, name: Offset, at: Offset) -> Result<Stretch, ArchiveError> {
+    pub(crate) async fn read_chunk(&self, name: Offset, at: Offset) -> Result<StreamChunk, ArchiveError> {
         let path = self.span_path(name);
-        let stretch = format::open_span(&self.all(&path).await?).map_err(|source| self.bad(&path, source))?;
-        let Some(piece) = stretch.span.piece(at) else {
-            return Ok(stretch);
+        let chunk = format::open_span(&self.read_object(&path).await?)
+            .map_err(|source| self.format_error(&path, source))?;
+        let Some(piece) = chunk.span.piece(at) else {
+            return Ok(chunk);
         };
         let path = self.pieces.clone().join(piece.name.as_str());
-        let entries =
-            format::open_piece(&self.all(&path).await?, piece).map_err(|source| self.bad(&path, source))?;
-        Ok(Stretch {
-            span: stretch.span,
+        let entries = format::open_piece(&self.read_object(&path).await?, piece)
+            .map_err(|source| self.format_error(&path, source))?;
+        Ok(StreamChunk {
+            span: chunk.span,
             entries,
         })
     }
 
-    async fn all(&self, path: &Path) -> Result<Bytes, ArchiveError> {
-        let mut chunks = self.chunks(path.clone(), 0);
+    async fn read_object(&self, path: &Path) -> Result<Bytes, ArchiveError> {
+        let mut chunks = self.stream_bytes(path.clone(), 0);
         let mut all = BytesMut::new();
         while let Some(chunk) = chunks.try_next().await? {
             all.extend_from_slice(&chunk);
@@ -234,7 +235,7 @@ impl Shelf {
 
     /// Streams an object from byte `from`, in chunks as they arrive. Each request reads at most [`READ_BYTES`], so that none takes long
     /// enough to be abandoned.
-    fn chunks(&self, path: Path, from: u64) -> BoxStream<'static, Result<Bytes, ArchiveError>> {
+    fn stream_bytes(&self, path: Path, from: u64) -> BoxStream<'static, Result<Bytes, ArchiveError>> {
         let store = self.store.clone();
         let requests = stream::try_unfold(Some(from), move |from| {
             let (store, path) = (store.clone(), path.clone());
@@ -249,61 +250,68 @@ impl Shelf {
                 let read = match store.get_opts(&path, options).await {
                     Ok(read) => read,
                     // A store refuses a range request on an empty object. Return no bytes, so that the caller reports damage.
-                    Err(_) if from == 0 && store.head(&path).await.is_ok_and(|of| of.size == 0) => {
+                    Err(_) if from == 0 && store.head(&path).await.is_ok_and(|meta| meta.size == 0) => {
                         return Ok(None);
                     }
-                    Err(e) => return Err(failed(format!("read {path}"))(e)),
+                    Err(e) => return Err(store_error(format!("read {path}"))(e)),
                 };
                 let (end, size) = (read.range.end, read.meta.size);
                 let chunks = read
                     .into_stream()
-                    .map_err(move |e| failed(format!("read {path}"))(e));
+                    .map_err(move |e| store_error(format!("read {path}"))(e));
                 Ok(Some((chunks, (end < size).then_some(end))))
             }
         });
         requests.try_flatten().boxed()
     }
 
-    fn bad(&self, path: &Path, source: FormatError) -> ArchiveError {
+    fn format_error(&self, path: &Path, source: FormatError) -> ArchiveError {
         ArchiveError::Object {
             object: path.to_string(),
             source,
         }
     }
 
-    /// Writes an object. With [`Put::Once`], it returns `false` and changes nothing if the object exists.
+    /// Writes an object. With [`PutPolicy::CreateOnly`], it returns `false` and changes nothing if the object exists.
     pub(crate) async fn put_span(
         &self,
         name: Offset,
         object: &[Bytes],
-        put: Put,
+        put: PutPolicy,
     ) -> Result<bool, ArchiveError> {
         self.put(&self.span_path(name), object, put).await
     }
 
-    async fn put(&self, path: &Path, object: &[Bytes], put: Put) -> Result<bool, ArchiveError> {
+    async fn put(&self, path: &Path, object: &[Bytes], put: PutPolicy) -> Result<bool, ArchiveError> {
         let payload: PutPayload = object.iter().cloned().collect();
         let mode = match put {
-            Put::Once => PutMode::Create,
-            Put::Over => PutMode::Overwrite,
+            PutPolicy::CreateOnly => PutMode::Create,
+            PutPolicy::Overwrite => PutMode::Overwrite,
         };
         match self.store.put_opts(path, payload, mode.into()).await {
             Ok(_) => Ok(true),
             Err(object_store::Error::AlreadyExists { .. }) => Ok(false),
-            Err(e) => Err(failed(format!("write {path}"))(e)),
+            Err(e) => Err(store_error(format!("write {path}"))(e)),
         }
     }
 
-    /// Whether the store honours [`Put::Once`]. Finds out by trying to create an object that already exists.
+    /// Whether the store honours [`PutPolicy::CreateOnly`]. Finds out by trying to create an object that already exists.
     pub(crate) async fn can_put_once(&self) -> Result<bool, ArchiveError> {
         let object = [Bytes::from_static(
             b"Whoever archives here makes sure that this can't be written twice.\n",
         )];
-        if self.put(&self.once, &object, Put::Once).await.is_err() {
+        if self
+            .put(&self.probe, &object, PutPolicy::CreateOnly)
+            .await
+            .is_err()
+        {
             // Some stores refuse conditional writes but accept all others.
-            return self.put(&self.once, &object, Put::Over).await.map(|_| false);
+            return self
+                .put(&self.probe, &object, PutPolicy::Overwrite)
+                .await
+                .map(|_| false);
         }
-        Ok(!self.put(&self.once, &object, Put::Once).await?)
+        Ok(!self.put(&self.probe, &object, PutPolicy::CreateOnly).await?)
     }
 
     /// Writes a piece of the span `name`, whose first entry begins at `start`. `writer` is unique to this attempt to write the span.
@@ -318,7 +326,7 @@ impl Shelf {
             start,
         };
         let path = self.pieces.clone().join(piece.name.as_str());
-        self.put(&path, &format::seal_piece(&piece, entries), Put::Over)
+        self.put(&path, &format::seal_piece(&piece, entries), PutPolicy::Overwrite)
             .await?;
         Ok(piece)
     }
@@ -335,11 +343,18 @@ impl Shelf {
             .list_with_offset(Some(&self.pieces), &before)
             .try_collect()
             .await
-            .map_err(failed(format!("list {}", self.pieces)))?;
+            .map_err(store_error(format!("list {}", self.pieces)))?;
         let mut pieces = BTreeMap::<_, BTreeSet<_>>::new();
         for name in listed.iter().filter_map(|object| object.location.filename()) {
-            if let Some(of) = name.split('-').next().and_then(|of| of.parse().ok()) {
-                pieces.entry(Offset::new(of)).or_default().insert(name.to_owned());
+            if let Some(span_name) = name
+                .split('-')
+                .next()
+                .and_then(|span_name| span_name.parse().ok())
+            {
+                pieces
+                    .entry(Offset::new(span_name))
+                    .or_default()
+                    .insert(name.to_owned());
             }
         }
         Ok(pieces)
@@ -359,7 +374,7 @@ impl Shelf {
         match self.store.delete(&path).await {
             // Another writer may have removed it.
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(e) => Err(failed(format!("remove {path}"))(e)),
+            Err(e) => Err(store_error(format!("remove {path}"))(e)),
         }
     }
 
@@ -370,25 +385,26 @@ impl Shelf {
             .list(Some(&self.bases))
             .try_collect()
             .await
-            .map_err(failed(format!("list {}", self.bases)))?;
-        let names = |what: &str| -> BTreeSet<BaseName> {
+            .map_err(store_error(format!("list {}", self.bases)))?;
+        let names = |suffix: &str| -> BTreeSet<BaseName> {
             let names = listed.iter().filter_map(|object| object.location.filename());
             names
-                .filter_map(|name| base_name(name.strip_suffix(what)?))
+                .filter_map(|name| base_name(name.strip_suffix(suffix)?))
                 .collect()
         };
-        let whole = names(MANIFEST);
-        let alone = names(RDB).difference(&whole).copied().collect();
-        Ok((whole, alone))
+        let complete = names(MANIFEST);
+        let without_manifest = names(RDB).difference(&complete).copied().collect();
+        Ok((complete, without_manifest))
     }
 
     /// Reads a base's manifest.
     pub(crate) async fn base(&self, name: &BaseName) -> Result<Base, ArchiveError> {
         let path = self.base_path(name, MANIFEST);
-        let base = format::open_base(&self.all(&path).await?).map_err(|source| self.bad(&path, source))?;
+        let base = format::open_base(&self.read_object(&path).await?)
+            .map_err(|source| self.format_error(&path, source))?;
         if base.name != *name {
-            let what = FormatError::Invalid(format!("it is the manifest of {}", base.name));
-            return Err(self.bad(&path, what));
+            let error = FormatError::Invalid(format!("it is the manifest of {}", base.name));
+            return Err(self.format_error(&path, error));
         }
         Ok(base)
     }
@@ -402,7 +418,7 @@ impl Shelf {
         name: &BaseName,
         from: u64,
     ) -> Result<BoxStream<'static, Result<Bytes, ArchiveError>>, ArchiveError> {
-        let mut chunks = self.chunks(self.base_path(name, RDB), from);
+        let mut chunks = self.stream_bytes(self.base_path(name, RDB), from);
         // Read the first chunk now, to find out whether the RDB exists.
         let first = chunks.try_next().await?;
         Ok(stream::iter(first.map(Ok)).chain(chunks).boxed())
@@ -418,7 +434,7 @@ impl Shelf {
         rdb: impl Stream<Item = Result<Bytes, E>> + Send,
     ) -> Result<(), Result<E, ArchiveError>> {
         let path = self.base_path(&base.name, RDB);
-        let store = |e| Err(failed(format!("write {path}"))(e));
+        let store = |e| Err(store_error(format!("write {path}"))(e));
         let upload = self.store.put_multipart(&path).await.map_err(store)?;
         let part = usize::try_from(base.bytes / PARTS_MAX).unwrap_or(usize::MAX);
         let mut upload = WriteMultipart::new_with_chunk_size(upload, part.max(PART_BYTES));
@@ -431,7 +447,7 @@ impl Shelf {
                 }
                 Err(e) => {
                     // If the abort fails too, the store's lifecycle rules must remove the uploaded parts.
-                    let _left = upload.abort().await;
+                    let _abort_result = upload.abort().await;
                     return Err(Ok(e));
                 }
             }
@@ -440,7 +456,8 @@ impl Shelf {
         let path = self.base_path(&base.name, MANIFEST);
         let manifest: PutPayload = format::seal_base(base).into_iter().collect();
         let put = self.store.put(&path, manifest).await;
-        put.map(drop).map_err(|e| Err(failed(format!("write {path}"))(e)))
+        put.map(drop)
+            .map_err(|e| Err(store_error(format!("write {path}"))(e)))
     }
 
     /// Removes a base. The manifest goes first, so that no reader starts on an RDB that is being removed.

@@ -7,10 +7,11 @@
 
 mod stand_in;
 
-use crate::gather::Gathering;
-use crate::store::Put;
+use crate::gather::SpanBuilder;
+use crate::store::PutPolicy;
 use crate::{
-    Archive, ArchiveConfig, ENDPOINT, Gap, Place, Shelf, Span, Verified, format, serve, verify, write,
+    Archive, ArchiveConfig, ENDPOINT, Gap, JournalArchive, Place, Span, Verified, format, serve, verify,
+    write,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, Stream};
@@ -24,7 +25,7 @@ use redoubt_types::{
 use std::convert::Infallible;
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(20);
 
 fn cluster() -> ClusterId {
     ClusterId::new([7; 16])
@@ -91,20 +92,22 @@ pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
     let mut payloads: Vec<Vec<u8>> = Vec::new();
     for (i, (kind, len)) in seed.iter().enumerate() {
         let value = vec![*kind; usize::from(*len)];
-        let mut group = command(&[b"SET", format!("key:{i}").as_bytes(), &value]);
+        let mut transaction = command(&[b"SET", format!("key:{i}").as_bytes(), &value]);
         if kind % 3 == 0 {
-            group = [
+            transaction = [
                 command(&[b"MULTI"]),
                 command(&[b"SELECT", format!("{}", kind % 16).as_bytes()]),
-                group,
+                transaction,
                 command(&[b"EXEC"]),
             ]
             .concat();
         }
         match kind % 5 {
-            0 => payloads.extend(group.chunks(100).map(<[u8]>::to_vec)),
-            1 if i > 0 && !seed[i - 1].0.is_multiple_of(5) => payloads.last_mut().unwrap().extend(group),
-            _ => payloads.push(group),
+            0 => payloads.extend(transaction.chunks(100).map(<[u8]>::to_vec)),
+            1 if i > 0 && !seed[i - 1].0.is_multiple_of(5) => {
+                payloads.last_mut().unwrap().extend(transaction)
+            }
+            _ => payloads.push(transaction),
         }
     }
     let (mut at, mut chain) = (Offset::ZERO, Chain::EMPTY);
@@ -132,11 +135,11 @@ pub(crate) fn entries(seed: &[(u8, u16)]) -> Vec<TailedEntry> {
 
 /// Returns the header and the encoded entries of an object that holds `entries`.
 pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
-    let mut gathering = Gathering::new(Place::BEGINNING, WallTime::default());
+    let mut builder = SpanBuilder::new(Place::BEGINNING, WallTime::default());
     for entry in entries {
-        gathering.push(entry).unwrap();
+        builder.push(entry).unwrap();
     }
-    let gathered = gathering.finish();
+    let gathered = builder.finish();
     let span = Span {
         start: gathered.start,
         end: gathered.end,
@@ -147,22 +150,26 @@ pub(crate) fn gathered(entries: &[TailedEntry]) -> (Span, Bytes) {
 }
 
 /// Creates an archive in a temporary directory, with the stream of `seed` in one object.
-async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, Shelf) {
-    let (dir, shelf) = empty();
+async fn source(seed: &[(u8, u16)]) -> (tempfile::TempDir, JournalArchive) {
+    let (dir, journal_archive) = empty();
     let (span, entries) = gathered(&entries(seed));
     assert!(
-        shelf
-            .put_span(Offset::ZERO, &format::seal_span(&span, entries), Put::Once)
+        journal_archive
+            .put_span(
+                Offset::ZERO,
+                &format::seal_span(&span, entries),
+                PutPolicy::CreateOnly
+            )
             .await
             .unwrap()
     );
-    (dir, shelf)
+    (dir, journal_archive)
 }
 
-fn empty() -> (tempfile::TempDir, Shelf) {
+fn empty() -> (tempfile::TempDir, JournalArchive) {
     let dir = tempfile::tempdir().unwrap();
-    let shelf = archive(&dir).of(cluster(), &JournalName::default());
-    (dir, shelf)
+    let journal_archive = archive(&dir).journal_archive(cluster(), &JournalName::default());
+    (dir, journal_archive)
 }
 
 fn archive(dir: &tempfile::TempDir) -> Archive {
@@ -190,26 +197,26 @@ async fn read(client: &Client, from: Offset) -> Result<Vec<u8>, TailError> {
     }
 }
 
-fn seed(groups: usize) -> Vec<(u8, u16)> {
-    (0..groups)
+fn seed(transactions: usize) -> Vec<(u8, u16)> {
+    (0..transactions)
         .map(|i| ((i * 37 % 251) as u8, (i * 101 % 700) as u16))
         .collect()
 }
 
-async fn whole(shelf: &Shelf) -> Verified {
-    let found = verify(&Env::real(), shelf, None, |_| ()).await.unwrap();
+async fn verify_intact(journal_archive: &JournalArchive) -> Verified {
+    let found = verify(&Env::real(), journal_archive, None, |_| ()).await.unwrap();
     assert!(found.damage.is_empty(), "{found:?}");
     found
 }
 
 #[tokio::test]
-async fn an_archive_is_a_journal_that_can_be_read_from_anywhere() {
+async fn an_archive_can_be_read_as_a_journal_from_any_offset() {
     let seed = seed(200);
-    let (_dir, shelf) = source(&seed).await;
+    let (_dir, journal_archive) = source(&seed).await;
     let stream: Vec<u8> = entries(&seed).iter().flat_map(|e| e.bytes.to_vec()).collect();
-    let env = serve(&Env::real(), shelf).await.unwrap();
+    let env = serve(&Env::real(), journal_archive).await.unwrap();
     let client = client(&env);
-    let journal = client.describe(SOON).await.unwrap();
+    let journal = client.describe(DEADLINE).await.unwrap();
     assert_eq!(
         (journal.position.tail.get(), journal.cluster),
         (stream.len() as u64, cluster())
@@ -217,29 +224,29 @@ async fn an_archive_is_a_journal_that_can_be_read_from_anywhere() {
     assert_eq!(journal.position.groups, 200);
     assert_eq!(client.bases().await.unwrap(), (vec![], Offset::ZERO));
     for from in [0, 1, 5_000, stream.len()] {
-        let bytes = tokio::time::timeout(SOON, read(&client, Offset::new(from as u64)))
+        let bytes = tokio::time::timeout(DEADLINE, read(&client, Offset::new(from as u64)))
             .await
             .unwrap();
         assert!(bytes.unwrap() == stream[from..], "from {from}");
     }
-    let beyond = tokio::time::timeout(SOON, read(&client, Offset::new(99_999_999)))
+    let beyond = tokio::time::timeout(DEADLINE, read(&client, Offset::new(99_999_999)))
         .await
         .unwrap();
     assert!(matches!(beyond, Err(TailError::BeyondEnd { .. })), "{beyond:?}");
     let claim = client
-        .acquire(HolderId::new(1).unwrap(), "x", Duration::from_secs(1), SOON)
+        .acquire(HolderId::new(1).unwrap(), "x", Duration::from_secs(1), DEADLINE)
         .await;
     assert!(claim.unwrap_err().to_string().contains("can only be read"));
 }
 
 #[tokio::test]
-async fn writers_that_race_make_one_line_of_objects() {
+async fn racing_writers_produce_one_sequence_of_objects() {
     let found = race(3000).await;
     assert!(found.spans > 20, "{found:?}");
 }
 
 #[tokio::test]
-async fn a_transaction_that_is_too_large_for_one_object_is_written_in_pieces() {
+async fn an_oversized_transaction_is_written_in_pieces() {
     // Some transactions are several times larger than an object, and come in entries of 100 bytes.
     let found = race(60).await;
     assert!(found.spans > 100, "{found:?}");
@@ -248,13 +255,13 @@ async fn a_transaction_that_is_too_large_for_one_object_is_written_in_pieces() {
 /// Runs three writers on one archive with objects of about `bytes_max`, and compares the archive with their source.
 async fn race(bytes_max: usize) -> Verified {
     let seed = seed(400);
-    let (_dir, shelf) = source(&seed).await;
-    let env = serve(&Env::real(), shelf).await.unwrap();
-    let journal = client(&env).describe(SOON).await.unwrap();
+    let (_dir, journal_archive) = source(&seed).await;
+    let env = serve(&Env::real(), journal_archive).await.unwrap();
+    let journal = client(&env).describe(DEADLINE).await.unwrap();
     let (dir, copy) = empty();
     // A piece left by a writer that was killed.
-    let left = (Offset::ZERO, Bytes::from_static(b"x"));
-    copy.put_piece(Offset::ZERO, 7, left).await.unwrap();
+    let orphan = (Offset::ZERO, Bytes::from_static(b"x"));
+    copy.put_piece(Offset::ZERO, 7, orphan).await.unwrap();
     let config = |name: &str| ArchiveConfig {
         endpoints: vec![ENDPOINT.to_owned()],
         journal: JournalName::default(),
@@ -274,20 +281,20 @@ async fn race(bytes_max: usize) -> Verified {
         }
     };
     // Hundreds of objects take seconds of CPU time, and other tests share the cores.
-    tokio::time::timeout(redoubt_env::planted::patience(SOON), done)
+    tokio::time::timeout(redoubt_env::planted::patience(DEADLINE), done)
         .await
         .unwrap();
     drop(writers);
-    let found = whole(&copy).await;
+    let found = verify_intact(&copy).await;
     assert_eq!(
         (found.beginning, found.end),
         (Offset::ZERO, journal.position.tail)
     );
     // A new writer removes the orphaned pieces.
     let _writer = env.spawn(write(env.clone(), client(&env), archive(&dir), config("d")));
-    let mut named = Vec::new();
+    let mut referenced_pieces = Vec::new();
     for name in copy.spans(None).await.unwrap() {
-        named.extend(
+        referenced_pieces.extend(
             copy.span(name)
                 .await
                 .unwrap()
@@ -296,7 +303,11 @@ async fn race(bytes_max: usize) -> Verified {
                 .map(|piece| piece.name),
         );
     }
-    assert_eq!(named.is_empty(), bytes_max > 1000, "{named:?}");
+    assert_eq!(
+        referenced_pieces.is_empty(),
+        bytes_max > 1000,
+        "{referenced_pieces:?}"
+    );
     let swept = async {
         while copy
             .pieces(Offset::ZERO)
@@ -304,15 +315,15 @@ async fn race(bytes_max: usize) -> Verified {
             .unwrap()
             .into_values()
             .flatten()
-            .ne(named.iter().cloned())
+            .ne(referenced_pieces.iter().cloned())
         {
             env.sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(SOON, swept).await.unwrap();
+    tokio::time::timeout(DEADLINE, swept).await.unwrap();
     // The copy has the same end as the source, and returns the same bytes from any offset.
     let again = serve(&Env::real(), copy).await.unwrap();
-    let position = client(&again).describe(SOON).await.unwrap().position;
+    let position = client(&again).describe(DEADLINE).await.unwrap().position;
     assert_eq!(position, journal.position);
     let all = read(&client(&env), Offset::ZERO).await.unwrap();
     for from in [0, 1, 5_000, 40_000, 40_150, all.len()] {
@@ -323,19 +334,19 @@ async fn race(bytes_max: usize) -> Verified {
 }
 
 /// Returns `rdb` as a stream.
-fn given(rdb: Bytes) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
+fn rdb_stream(rdb: Bytes) -> impl Stream<Item = Result<Bytes, Infallible>> + Send {
     stream::iter([Ok(rdb)])
 }
 
 /// Splits `entries` into objects of about 3,000 bytes each.
 fn objects(entries: &[TailedEntry]) -> Vec<(Span, Bytes)> {
     let mut objects = Vec::new();
-    let mut gathering = Gathering::new(Place::BEGINNING, WallTime::default());
+    let mut builder = SpanBuilder::new(Place::BEGINNING, WallTime::default());
     for entry in entries {
-        gathering.push(entry).unwrap();
-        if gathering.bytes() > 3000 && gathering.is_whole() {
-            let (end, captured) = (gathering.here(), entry.captured);
-            let done = std::mem::replace(&mut gathering, Gathering::new(end, captured)).finish();
+        builder.push(entry).unwrap();
+        if builder.bytes() > 3000 && builder.ends_at_boundary() {
+            let (end, captured) = (builder.end(), entry.captured);
+            let done = std::mem::replace(&mut builder, SpanBuilder::new(end, captured)).finish();
             let span = Span {
                 start: done.start,
                 end: done.end,
@@ -371,7 +382,7 @@ fn base_at(place: &Place) -> (Base, Bytes) {
 }
 
 #[tokio::test]
-async fn what_the_journal_trimmed_meanwhile_is_a_gap_that_is_told() {
+async fn bytes_trimmed_before_archiving_are_reported_as_a_gap() {
     let objects = objects(&entries(&seed(100)));
     let (first, second, third) = (&objects[0], &objects[1], &objects[2]);
     let config = ArchiveConfig {
@@ -387,14 +398,19 @@ async fn what_the_journal_trimmed_meanwhile_is_a_gap_that_is_told() {
     let base = base_at(&third.0.start);
     // The first round archives the journal's first object. In the second round archiving resumes, but the second object has been trimmed.
     for (object, base) in [(first, None), (third, Some(base))] {
-        let (_dir, shelf) = empty();
+        let (_dir, journal_archive) = empty();
         let sealed = format::seal_span(&object.0, object.1.clone());
-        assert!(shelf.put_span(Offset::ZERO, &sealed, Put::Once).await.unwrap());
+        assert!(
+            journal_archive
+                .put_span(Offset::ZERO, &sealed, PutPolicy::CreateOnly)
+                .await
+                .unwrap()
+        );
         if let Some((base, rdb)) = base {
-            shelf.put_base(&base, given(rdb)).await.unwrap();
+            journal_archive.put_base(&base, rdb_stream(rdb)).await.unwrap();
         }
-        let bases = shelf.base_names().await.unwrap().0.len();
-        let env = serve(&Env::real(), shelf).await.unwrap();
+        let bases = journal_archive.base_names().await.unwrap().0.len();
+        let env = serve(&Env::real(), journal_archive).await.unwrap();
         let _writer = env.spawn(write(
             env.clone(),
             client(&env),
@@ -410,18 +426,18 @@ async fn what_the_journal_trimmed_meanwhile_is_a_gap_that_is_told() {
                 env.sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(SOON, done).await.unwrap();
+        tokio::time::timeout(DEADLINE, done).await.unwrap();
     }
     let gap = Gap {
         from: second.0.start.at,
         to: second.0.end.at,
     };
-    assert_eq!(whole(&copy).await.gaps, [gap]);
+    assert_eq!(verify_intact(&copy).await.gaps, [gap]);
     let env = serve(&Env::real(), copy).await.unwrap();
     let client = client(&env);
-    let read = async |from| tokio::time::timeout(SOON, read(&client, from)).await.unwrap();
-    let behind = read(gap.to).await.unwrap();
-    assert_eq!(behind.len() as u64, third.0.end.at.get() - gap.to.get());
+    let read = async |from| tokio::time::timeout(DEADLINE, read(&client, from)).await.unwrap();
+    let after_gap = read(gap.to).await.unwrap();
+    assert_eq!(after_gap.len() as u64, third.0.end.at.get() - gap.to.get());
     let across = read(Offset::ZERO).await.unwrap_err().to_string();
     assert!(
         across.contains(&format!("lacks what lies between {} and {}", gap.from, gap.to)),
@@ -430,47 +446,53 @@ async fn what_the_journal_trimmed_meanwhile_is_a_gap_that_is_told() {
 }
 
 #[tokio::test]
-async fn what_is_damaged_missing_or_lies_is_found() {
+async fn verify_finds_damaged_missing_and_inconsistent_objects() {
     let seed = seed(50);
-    let (dir, shelf) = source(&seed).await;
-    let found = whole(&shelf).await;
+    let (dir, journal_archive) = source(&seed).await;
+    let found = verify_intact(&journal_archive).await;
     assert_eq!((found.spans, found.bases), (1, 0));
     // A base whose RDB is invalid and whose place disagrees with the stream.
-    let lying = Base {
+    let wrong_base = Base {
         name: BaseName {
             at: found.end,
             checksum: 1,
         },
         ..base(0)
     };
-    let rdb = given(Bytes::from_static(b"no RDB"));
-    shelf.put_base(&lying, rdb).await.unwrap();
-    let found = verify(&Env::real(), &shelf, None, |_| ()).await.unwrap();
+    let rdb = rdb_stream(Bytes::from_static(b"no RDB"));
+    journal_archive.put_base(&wrong_base, rdb).await.unwrap();
+    let found = verify(&Env::real(), &journal_archive, None, |_| ())
+        .await
+        .unwrap();
     assert_eq!(found.damage.len(), 2, "{found:?}");
-    shelf.remove_base(&lying.name).await.unwrap();
-    whole(&shelf).await;
+    journal_archive.remove_base(&wrong_base.name).await.unwrap();
+    verify_intact(&journal_archive).await;
     // An object whose predecessor is missing.
     let (span, entries) = gathered(&entries(&seed));
     let far = Offset::new(found.end.get() + 1000);
     assert!(
-        shelf
-            .put_span(far, &format::seal_span(&span, entries), Put::Once)
+        journal_archive
+            .put_span(far, &format::seal_span(&span, entries), PutPolicy::CreateOnly)
             .await
             .unwrap()
     );
-    let found = verify(&Env::real(), &shelf, None, |_| ()).await.unwrap();
+    let found = verify(&Env::real(), &journal_archive, None, |_| ())
+        .await
+        .unwrap();
     assert!(found.damage[0].contains("goes on only at"), "{found:?}");
-    shelf.remove_span(far).await.unwrap();
+    journal_archive.remove_span(far).await.unwrap();
     // A single flipped bit.
     let object = walk(dir.path()).pop().unwrap();
     let mut bytes = std::fs::read(&object).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
     std::fs::write(&object, bytes).unwrap();
-    let found = verify(&Env::real(), &shelf, None, |_| ()).await.unwrap();
+    let found = verify(&Env::real(), &journal_archive, None, |_| ())
+        .await
+        .unwrap();
     assert!(found.damage[0].contains("damaged"), "{found:?}");
-    let env = serve(&Env::real(), shelf).await.unwrap();
-    let read = tokio::time::timeout(SOON, read(&client(&env), Offset::ZERO))
+    let env = serve(&Env::real(), journal_archive).await.unwrap();
+    let read = tokio::time::timeout(DEADLINE, read(&client(&env), Offset::ZERO))
         .await
         .unwrap();
     assert!(matches!(read, Err(TailError::DamagedEverywhere(_))), "{read:?}");

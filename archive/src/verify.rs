@@ -6,9 +6,9 @@
 //! - each base has the same chain, transaction count and database as the stream at that offset;
 //! - each RDB matches its manifest.
 
-use crate::format::Stretch;
+use crate::format::StreamChunk;
 use crate::span::{Gap, Place};
-use crate::store::{ArchiveError, Shelf};
+use crate::store::{ArchiveError, JournalArchive};
 use futures_util::StreamExt;
 use redoubt_env::{Env, RateLimit};
 use redoubt_proto::v1;
@@ -37,43 +37,43 @@ pub struct Verified {
     pub damage: Vec<String>,
 }
 
-/// Verifies the whole archive, reading at most `rate` bytes per second. Calls `told` with the number of bytes read so far.
+/// Verifies the whole archive, reading at most `rate` bytes per second. Calls `on_progress` with the number of bytes read so far.
 ///
 /// # Errors
 /// When the store fails. It is then unknown whether the archive is intact.
 pub async fn verify(
     env: &Env,
-    shelf: &Shelf,
+    journal_archive: &JournalArchive,
     rate: Option<NonZeroU64>,
-    told: impl FnMut(u64) + Send,
+    on_progress: impl FnMut(u64) + Send,
 ) -> Result<Verified, ArchiveError> {
-    let mut check = Check {
-        pace: Pace {
+    let mut verifier = Verifier {
+        throttle: Throttle {
             env: env.clone(),
             limit: RateLimit::new(rate, env.now()),
-            told,
+            on_progress,
         },
-        shelf: shelf.clone(),
+        journal_archive: journal_archive.clone(),
         found: Verified::default(),
         bases: BTreeMap::new(),
     };
-    check.manifests().await?;
-    check.stream().await?;
-    check.rdbs().await?;
-    Ok(check.found)
+    verifier.load_manifests().await?;
+    verifier.check_stream().await?;
+    verifier.check_rdbs().await?;
+    Ok(verifier.found)
 }
 
-struct Check<F> {
-    pace: Pace<F>,
-    shelf: Shelf,
+struct Verifier<F> {
+    throttle: Throttle<F>,
+    journal_archive: JournalArchive,
     found: Verified,
     /// The bases with readable manifests, by offset.
     bases: BTreeMap<Offset, Vec<Base>>,
 }
 
-impl<F: FnMut(u64) + Send> Check<F> {
+impl<F: FnMut(u64) + Send> Verifier<F> {
     /// Records `error` if it means damage. Otherwise the store has failed, and the error is returned.
-    fn damaged(&mut self, error: ArchiveError) -> Result<(), ArchiveError> {
+    fn record_damage(&mut self, error: ArchiveError) -> Result<(), ArchiveError> {
         if !error.is_damage() {
             return Err(error);
         }
@@ -81,54 +81,55 @@ impl<F: FnMut(u64) + Send> Check<F> {
         Ok(())
     }
 
-    async fn manifests(&mut self) -> Result<(), ArchiveError> {
-        for name in self.shelf.base_names().await?.0 {
-            match self.shelf.base(&name).await {
+    async fn load_manifests(&mut self) -> Result<(), ArchiveError> {
+        for name in self.journal_archive.base_names().await?.0 {
+            match self.journal_archive.base(&name).await {
                 Ok(base) => self.bases.entry(base.at()).or_default().push(base),
-                Err(e) => self.damaged(e)?,
+                Err(e) => self.record_damage(e)?,
             }
         }
         Ok(())
     }
 
-    async fn stream(&mut self) -> Result<(), ArchiveError> {
-        let names: Vec<Offset> = self.shelf.spans(None).await?.into_iter().collect();
+    async fn check_stream(&mut self) -> Result<(), ArchiveError> {
+        let names: Vec<Offset> = self.journal_archive.spans(None).await?.into_iter().collect();
         // The end of the previous object, if it could be read.
-        let mut here: Option<Place> = None;
+        let mut position: Option<Place> = None;
         for (i, name) in names.iter().enumerate() {
-            if let Some(here) = here.filter(|here| here.at != *name) {
-                let what = format!("the stream ends at {}, and goes on only at {name}", here.at);
-                self.found.damage.push(what);
+            if let Some(position) = position.filter(|position| position.at != *name) {
+                let problem = format!("the stream ends at {}, and goes on only at {name}", position.at);
+                self.found.damage.push(problem);
             }
-            let stretch = match self.shelf.stretch(*name, *name).await {
-                Ok(stretch) => stretch,
+            let stream_chunk = match self.journal_archive.read_chunk(*name, *name).await {
+                Ok(stream_chunk) => stream_chunk,
                 // A writer may have removed an expired object since the listing.
-                Err(e) if e.is_not_found() && self.is_gone(*name).await? => continue,
+                Err(e) if e.is_not_found() && self.has_expired(*name).await? => continue,
                 Err(e) => {
-                    self.damaged(e)?;
-                    here = None;
+                    self.record_damage(e)?;
+                    position = None;
                     continue;
                 }
             };
             if self.found.spans == 0 {
-                self.found.beginning = stretch.span.start.at;
+                self.found.beginning = stream_chunk.span.start.at;
             }
             self.found.spans += 1;
-            let start = stretch.span.start;
+            let start = stream_chunk.span.start;
             let gap = Gap {
                 from: *name,
                 to: start.at,
             };
-            let joins = here.is_none_or(|here| here == start) && (i == 0 || start.at == *name);
-            if !joins && !stretch.span.gaps.contains(&gap) {
-                let what = format!("the object {name} does not begin where the one before it ends");
-                self.found.damage.push(what);
+            let is_contiguous =
+                position.is_none_or(|position| position == start) && (i == 0 || start.at == *name);
+            if !is_contiguous && !stream_chunk.span.gaps.contains(&gap) {
+                let problem = format!("the object {name} does not begin where the one before it ends");
+                self.found.damage.push(problem);
             }
-            let span = stretch.span.clone();
-            if let Some(what) = self.span(*name, stretch).await? {
-                self.found.damage.push(format!("the object {name}: {what}"));
+            let span = stream_chunk.span.clone();
+            if let Some(problem) = self.check_span(*name, stream_chunk).await? {
+                self.found.damage.push(format!("the object {name}: {problem}"));
             }
-            here = Some(span.end);
+            position = Some(span.end);
             (self.found.end, self.found.gaps) = (span.end.at, span.gaps);
         }
         // A base past the end of the stream is unusable until the stream reaches it.
@@ -137,9 +138,9 @@ impl<F: FnMut(u64) + Send> Check<F> {
     }
 
     /// Whether an object was removed because it expired. In that case no older object remains.
-    async fn is_gone(&self, name: Offset) -> Result<bool, ArchiveError> {
+    async fn has_expired(&self, name: Offset) -> Result<bool, ArchiveError> {
         Ok(self
-            .shelf
+            .journal_archive
             .spans(None)
             .await?
             .first()
@@ -147,89 +148,92 @@ impl<F: FnMut(u64) + Send> Check<F> {
     }
 
     /// Checks an object and its pieces, one piece at a time, and returns the problem if there is one. `first` is the part already read.
-    async fn span(&mut self, name: Offset, first: Stretch) -> Result<Option<String>, ArchiveError> {
+    async fn check_span(&mut self, name: Offset, first: StreamChunk) -> Result<Option<String>, ArchiveError> {
         let (start, end, is_in_pieces) = (first.span.start, first.span.end, !first.span.pieces.is_empty());
-        self.compare(&start);
-        let (mut here, mut scanner, mut stretch) = (start, StreamScanner::with_db(start.db), first);
+        self.compare_bases(&start);
+        let (mut position, mut scanner, mut stream_chunk) = (start, StreamScanner::with_db(start.db), first);
         loop {
-            let from = here.at;
-            if let Err(what) = self.follow(&stretch, &mut here, &mut scanner) {
-                return Ok(Some(what));
+            let from = position.at;
+            if let Err(problem) = self.check_entries(&stream_chunk, &mut position, &mut scanner) {
+                return Ok(Some(problem));
             }
             // Free the memory before waiting.
-            drop(stretch);
-            self.found.bytes += here.at.since(from).unwrap_or(0);
-            self.pace.keep(self.found.bytes).await;
-            if !is_in_pieces || here.at >= end.at {
+            drop(stream_chunk);
+            self.found.bytes += position.at.since(from).unwrap_or(0);
+            self.throttle.report_and_wait(self.found.bytes).await;
+            if !is_in_pieces || position.at >= end.at {
                 break;
             }
-            stretch = match self.shelf.stretch(name, here.at).await {
-                Ok(stretch) => stretch,
-                Err(e) if e.is_not_found() && self.is_gone(name).await? => return Ok(None),
+            stream_chunk = match self.journal_archive.read_chunk(name, position.at).await {
+                Ok(stream_chunk) => stream_chunk,
+                Err(e) if e.is_not_found() && self.has_expired(name).await? => return Ok(None),
                 Err(e) if e.is_damage() => return Ok(Some(e.to_string())),
                 Err(e) => return Err(e),
             };
         }
-        let is_whole = here == end && scanner.at_boundary();
-        Ok((!is_whole).then(|| format!("it ends at {here:?}, and its header says {end:?}")))
+        let is_whole = position == end && scanner.at_boundary();
+        Ok((!is_whole).then(|| format!("it ends at {position:?}, and its header says {end:?}")))
     }
 
-    /// Advances `here` through the entries of an object, and compares each base on the way with the stream.
-    fn follow(
+    /// Advances `position` through the entries of an object, and compares each base on the way with the stream.
+    fn check_entries(
         &mut self,
-        stretch: &Stretch,
-        here: &mut Place,
+        stream_chunk: &StreamChunk,
+        position: &mut Place,
         scanner: &mut StreamScanner,
     ) -> Result<(), String> {
-        for entry in &stretch.entries {
-            let bytes = &continues(entry, here, scanner)?.payload;
-            let (at, mut chain, mut from, mut groups) = (here.at, here.chain, 0, here.groups);
-            let scanned = scanner.scan(bytes, |group| {
-                let end = at.advance(group.end as u64);
-                groups += 1;
+        for entry in &stream_chunk.entries {
+            let bytes = &check_continuity(entry, position, scanner)?.payload;
+            let (at, mut chain, mut from, mut transactions) =
+                (position.at, position.chain, 0, position.groups);
+            let scanned = scanner.scan(bytes, |transaction| {
+                let end = at.advance(transaction.end as u64);
+                transactions += 1;
                 if self.bases.contains_key(&end) {
-                    chain = chain.extend(&bytes[from..group.end]);
-                    from = group.end;
+                    chain = chain.extend(&bytes[from..transaction.end]);
+                    from = transaction.end;
                     let place = Place {
                         at: end,
                         chain,
-                        groups,
-                        db: group.db,
+                        groups: transactions,
+                        db: transaction.db,
                     };
-                    compare(&self.bases, &mut self.found.damage, &place);
+                    compare_bases(&self.bases, &mut self.found.damage, &place);
                 }
             });
             scanned.map_err(|e| e.to_string())?;
-            *here = Place {
+            *position = Place {
                 at: at.advance(bytes.len() as u64),
                 chain: chain.extend(&bytes[from..]),
-                groups,
+                groups: transactions,
                 db: scanner.db(),
             };
         }
         Ok(())
     }
 
-    fn compare(&mut self, place: &Place) {
-        compare(&self.bases, &mut self.found.damage, place);
+    fn compare_bases(&mut self, place: &Place) {
+        compare_bases(&self.bases, &mut self.found.damage, place);
     }
 
-    async fn rdbs(&mut self) -> Result<(), ArchiveError> {
+    async fn check_rdbs(&mut self) -> Result<(), ArchiveError> {
         for base in std::mem::take(&mut self.bases).into_values().flatten() {
             self.found.bases += 1;
-            match self.rdb(&base).await {
+            match self.check_rdb(&base).await {
                 Ok(None) => {}
-                Ok(Some(what)) => self.found.damage.push(format!("base {}: {what}", base.name)),
-                Err(e) if e.is_not_found() && !self.shelf.base_names().await?.0.contains(&base.name) => {}
-                Err(e) => self.damaged(e)?,
+                Ok(Some(problem)) => self.found.damage.push(format!("base {}: {problem}", base.name)),
+                Err(e)
+                    if e.is_not_found()
+                        && !self.journal_archive.base_names().await?.0.contains(&base.name) => {}
+                Err(e) => self.record_damage(e)?,
             }
         }
         Ok(())
     }
 
     /// Checks a base's RDB, and returns the problem if there is one.
-    async fn rdb(&mut self, base: &Base) -> Result<Option<String>, ArchiveError> {
-        let mut chunks = self.shelf.rdb(&base.name, 0).await?;
+    async fn check_rdb(&mut self, base: &Base) -> Result<Option<String>, ArchiveError> {
+        let mut chunks = self.journal_archive.rdb(&base.name, 0).await?;
         let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
@@ -238,7 +242,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
             if let Err(e) = reader.feed(&chunk) {
                 return Ok(Some(format!("its RDB can't be read: {e}")));
             }
-            self.pace.keep(self.found.bytes).await;
+            self.throttle.report_and_wait(self.found.bytes).await;
         }
         if checksum.get() != base.name.checksum {
             return Ok(Some(format!("its RDB has checksum {:016x}", checksum.get())));
@@ -247,7 +251,7 @@ impl<F: FnMut(u64) + Send> Check<F> {
             Ok(summary) => summary,
             Err(e) => return Ok(Some(format!("its RDB can't be read: {e}"))),
         };
-        let (has, says) = (
+        let (actual, claimed) = (
             (
                 summary.bytes,
                 summary.keys,
@@ -255,69 +259,70 @@ impl<F: FnMut(u64) + Send> Check<F> {
             ),
             (base.bytes, base.keys, base.digest),
         );
-        Ok((has != says).then(|| format!("its RDB has {has:?} (bytes, keys, digest), and it says {says:?}")))
+        Ok((actual != claimed)
+            .then(|| format!("its RDB has {actual:?} (bytes, keys, digest), and it says {claimed:?}")))
     }
 }
 
 /// Records damage for each base at this offset that disagrees with the stream's `place`.
-fn compare(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, place: &Place) {
+fn compare_bases(bases: &BTreeMap<Offset, Vec<Base>>, damage: &mut Vec<String>, place: &Place) {
     for base in bases.get(&place.at).into_iter().flatten() {
-        let says = Place::of(base);
-        if says != *place {
+        let claimed = Place::at_base(base);
+        if claimed != *place {
             damage.push(format!(
-                "base {} says {says:?} of its place, and the stream {place:?}",
+                "base {} says {claimed:?} of its place, and the stream {place:?}",
                 base.name
             ));
         }
     }
 }
 
-/// Checks that `entry` continues the stream at `here`, and that its metadata and checksum are right.
-fn continues<'a>(
+/// Checks that `entry` continues the stream at `position`, and that its metadata and checksum are right.
+fn check_continuity<'a>(
     entry: &'a v1::TailEntry,
-    here: &Place,
+    position: &Place,
     scanner: &StreamScanner,
 ) -> Result<&'a v1::Entry, String> {
-    let has = entry.entry.as_ref().ok_or("an entry is empty")?;
-    let said = (
-        has.start,
-        Chain::from_u64(has.chain),
+    let actual = entry.entry.as_ref().ok_or("an entry is empty")?;
+    let claimed = (
+        actual.start,
+        Chain::from_u64(actual.chain),
         entry.first_txid,
         entry.db,
         entry.at_group_start,
     );
-    let is = (
-        here.at.get(),
-        here.chain,
-        here.groups + 1,
+    let expected = (
+        position.at.get(),
+        position.chain,
+        position.groups + 1,
         scanner.db().get(),
         scanner.at_boundary(),
     );
-    if said != is {
+    if claimed != expected {
         return Err(format!(
-            "an entry says {said:?} (offset, chain, txid, database, whole), and it is {is:?}"
+            "an entry says {claimed:?} (offset, chain, txid, database, whole), and it is {expected:?}"
         ));
     }
-    if payload_crc(&has.payload) != has.payload_crc {
-        return Err(format!("the entry at {} has a wrong checksum", has.start));
+    if payload_crc(&actual.payload) != actual.payload_crc {
+        return Err(format!("the entry at {} has a wrong checksum", actual.start));
     }
-    Ok(has)
+    Ok(actual)
 }
 
 /// Limits the read rate and reports progress.
-struct Pace<F> {
+struct Throttle<F> {
     env: Env,
     limit: RateLimit,
-    told: F,
+    on_progress: F,
 }
 
-impl<F: FnMut(u64)> Pace<F> {
+impl<F: FnMut(u64)> Throttle<F> {
     /// Reports `bytes` as the total read, and waits until the rate allows that total.
-    async fn keep(&mut self, bytes: u64) {
-        (self.told)(bytes);
-        let early = self.limit.delay_for_total(bytes, self.env.now());
-        if !early.is_zero() {
-            self.env.sleep(early).await;
+    async fn report_and_wait(&mut self, bytes: u64) {
+        (self.on_progress)(bytes);
+        let delay = self.limit.delay_for_total(bytes, self.env.now());
+        if !delay.is_zero() {
+            self.env.sleep(delay).await;
         }
     }
 }

@@ -4,7 +4,7 @@
 //! - The sync of a new replica and of a returning replica, compared with Redis' own replication.
 //! - The outage after the master is killed.
 
-use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
+use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, local, ms};
 use crate::open::mib;
 use crate::targets::markdown;
 use redoubt_tests::{
@@ -19,12 +19,12 @@ const BYTES: usize = 1000;
 const AWAY_KEYS: u64 = 200_000;
 /// Operations per second during the compaction. At this rate a machine with two cores has CPU time left to compact.
 const RATE: u32 = 1_000;
-const BEFORE: Spell = Spell {
+const BASELINE_TIMING: Timing = Timing {
     warm_up: Duration::from_secs(2),
     measured: Duration::from_secs(10),
 };
 /// The timeout of every wait.
-const LONGEST: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(20);
 
 /// Runs the benchmark and prints the table.
@@ -45,7 +45,7 @@ pub(crate) async fn run() -> Result<(), String> {
     fill(target(proxy, KEYS), BYTES).await;
     let mut table = markdown(["what", "with Redoubt", "Redis by itself"]);
 
-    let (quiet, folding, took, replay) = folds(&cluster, target(proxy, KEYS)).await?;
+    let (quiet, compacting, took, replay) = measure_compaction(&cluster, target(proxy, KEYS)).await?;
     let all = |run: &Run| {
         let mut all = run.sets.clone();
         all.add(&run.gets).map_err(|e| e.to_string())?;
@@ -69,7 +69,7 @@ pub(crate) async fn run() -> Result<(), String> {
     ]);
     table.add_row([
         format!("{RATE} operations/s during it, ms"),
-        all(&folding)?,
+        all(&compacting)?,
         String::new(),
     ]);
 
@@ -87,12 +87,12 @@ pub(crate) async fn run() -> Result<(), String> {
         shown(&ours),
         shown(&theirs),
     ]);
-    let ours = catches_up(&ours.0, feeder, target(proxy, AWAY_KEYS), || {
+    let ours = measure_catch_up(&ours.0, feeder, target(proxy, AWAY_KEYS), || {
         Box::pin(async { tail(&cluster).await })
     })
     .await?;
-    let end = || Box::pin(async { offset(stock.port, "master_repl_offset").await }) as Ahead<'_>;
-    let theirs = catches_up(&theirs.0, stock.port, target(stock.port, AWAY_KEYS), end).await?;
+    let end = || Box::pin(async { offset(stock.port, "master_repl_offset").await }) as OffsetFuture<'_>;
+    let theirs = measure_catch_up(&theirs.0, stock.port, target(stock.port, AWAY_KEYS), end).await?;
     let shown =
         |(bytes, seconds): (u64, f64)| format!("{:.0} MiB/s ({:.0} MiB)", mib(bytes) / seconds, mib(bytes));
     table.add_row([
@@ -103,7 +103,7 @@ pub(crate) async fn run() -> Result<(), String> {
 
     let killed = Instant::now();
     cluster.kill("master-1");
-    until("served again", || async {
+    poll_until("served again", || async {
         let mut conn = try_connect(proxy).await.ok()?;
         try_exec(&mut conn, ("SET", "after", 1)).await.ok()
     })
@@ -119,10 +119,10 @@ pub(crate) async fn run() -> Result<(), String> {
 }
 
 /// A future that returns the offset that a replica must reach.
-type Ahead<'a> = std::pin::Pin<Box<dyn Future<Output = u64> + 'a>>;
+type OffsetFuture<'a> = std::pin::Pin<Box<dyn Future<Output = u64> + 'a>>;
 
 /// Runs the same load before and during a compaction. Returns both runs, the compaction's seconds and the replay's peak memory.
-async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u64), String> {
+async fn measure_compaction(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u64), String> {
     let load = Load {
         test: Test::Mix,
         clients: 16,
@@ -130,8 +130,10 @@ async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u
         bytes: BYTES,
         rate: Some(RATE),
     };
-    let crowd = Crowd::connect(target.address, load.clients).await;
-    let (quiet, ()) = crowd.work(load, target, BEFORE, &[], || ()).await;
+    let client_set = ClientSet::connect(target.address, load.clients).await;
+    let (quiet, ()) = client_set
+        .run_load(load, target, BASELINE_TIMING, &[], || ())
+        .await;
     let endpoints = cluster.endpoints().join(",");
     let begun = Instant::now();
     let compact = async {
@@ -144,18 +146,19 @@ async fn folds(cluster: &DevCluster, target: Target) -> Result<(Run, Run, f64, u
         }
     };
     // A compaction of this size is known to take at least this long.
-    let during = Spell {
+    let during = Timing {
         warm_up: Duration::ZERO,
         measured: Duration::from_secs(15),
     };
-    let crowd = Crowd::connect(target.address, load.clients).await;
-    let (took, (folding, ())) = tokio::join!(compact, crowd.work(load, target, during, &[], || ()));
+    let client_set = ClientSet::connect(target.address, load.clients).await;
+    let (took, (compacting, ())) =
+        tokio::join!(compact, client_set.run_load(load, target, during, &[], || ()));
     let replay = cluster.component("replay-1").pid.ok_or("replay is dead")?;
-    Ok((quiet, folding, took?, memory(replay, "VmHWM")))
+    Ok((quiet, compacting, took?, memory(replay, "VmHWM")))
 }
 
 pub(crate) async fn tail(cluster: &DevCluster) -> u64 {
-    let described = cluster.journal().describe(LONGEST).await;
+    let described = cluster.journal().describe(TIMEOUT).await;
     described.map_or(u64::MAX, |d| d.position.tail.get())
 }
 
@@ -169,8 +172,8 @@ pub(crate) async fn offset(port: u16, field: &str) -> u64 {
         .unwrap_or(0)
 }
 
-async fn until<T, F: Future<Output = Option<T>>>(
-    what: &str,
+async fn poll_until<T, F: Future<Output = Option<T>>>(
+    description: &str,
     mut check: impl FnMut() -> F,
 ) -> Result<T, String> {
     let begun = Instant::now();
@@ -178,17 +181,17 @@ async fn until<T, F: Future<Output = Option<T>>>(
         if let Some(found) = check().await {
             return Ok(found);
         }
-        if begun.elapsed() > LONGEST {
-            return Err(format!("{what}: not within {LONGEST:?}"));
+        if begun.elapsed() > TIMEOUT {
+            return Err(format!("{description}: not within {TIMEOUT:?}"));
         }
         tokio::time::sleep(POLL).await;
     }
 }
 
 /// Waits until the replica at `port` has reached the current end of the stream.
-async fn arrived<'a>(port: u16, end: impl Fn() -> Ahead<'a>) -> Result<(), String> {
+async fn wait_for_replica<'a>(port: u16, end: impl Fn() -> OffsetFuture<'a>) -> Result<(), String> {
     let end = end().await;
-    until("a replica", || async move {
+    poll_until("a replica", || async move {
         // During a full sync, a replica already reports the offset that it will have afterwards.
         let mut conn = try_connect(port).await.ok()?;
         let up = info_field(&mut conn, "replication", "master_link_status").await == "up";
@@ -198,11 +201,14 @@ async fn arrived<'a>(port: u16, end: impl Fn() -> Ahead<'a>) -> Result<(), Strin
 }
 
 /// Starts a new replica of the server at the port `master`. Returns the replica, the seconds of its full sync and its peak memory.
-async fn full_sync<'a>(master: u16, end: impl Fn() -> Ahead<'a>) -> Result<(Server, f64, u64), String> {
+async fn full_sync<'a>(
+    master: u16,
+    end: impl Fn() -> OffsetFuture<'a>,
+) -> Result<(Server, f64, u64), String> {
     let replica = Server::start(&[]).await;
     let begun = Instant::now();
     follow(&replica, master).await;
-    arrived(replica.port, end).await?;
+    wait_for_replica(replica.port, end).await?;
     let seconds = begun.elapsed().as_secs_f64();
     let bytes = memory(replica.pid(), "VmHWM");
     Ok((replica, seconds, bytes))
@@ -216,11 +222,11 @@ pub(crate) async fn follow(replica: &Server, master: u16) {
 }
 
 /// Disconnects the replica, writes, and reconnects it. Returns the bytes that it missed and the seconds that it took to catch up.
-async fn catches_up<'a>(
+async fn measure_catch_up<'a>(
     replica: &Server,
     master: u16,
     written: Target,
-    end: impl Fn() -> Ahead<'a>,
+    end: impl Fn() -> OffsetFuture<'a>,
 ) -> Result<(u64, f64), String> {
     // Nothing listens on this port, so the replica stays disconnected.
     follow(replica, free_port()).await;
@@ -229,6 +235,6 @@ async fn catches_up<'a>(
     let bytes = end().await - before;
     let begun = Instant::now();
     follow(replica, master).await;
-    arrived(replica.port, &end).await?;
+    wait_for_replica(replica.port, &end).await?;
     Ok((bytes, begun.elapsed().as_secs_f64()))
 }

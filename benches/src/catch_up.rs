@@ -1,21 +1,21 @@
 //! Measures how fast a returning replica catches up, from the journal and from a stock master's backlog.
 
 use crate::bases::{follow, offset, tail};
-use crate::load::{Crowd, Load, Spell, Target, Test, fill, local};
+use crate::load::{ClientSet, Load, Target, Test, Timing, fill, local};
 use crate::open::mib;
 use crate::targets::markdown;
 use crate::targets::median;
-use crate::threads::{ThreadUse, Threads, shown};
+use crate::threads::{ThreadUse, Threads, format_threads};
 use redoubt_tests::{DevCluster, Options, Server, free_port, info_field};
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 const KEYS: u64 = 10_000;
 const POLL: Duration = Duration::from_millis(5);
-const LONGEST: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args)]
-pub(crate) struct Wanted {
+pub(crate) struct CatchUpArgs {
     /// MiB that the replica misses in each round, at least.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=900))]
     mib: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Wanted {
 ///
 /// # Errors
 /// When a reply is wrong, or a replica does not catch up.
-pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
+pub(crate) async fn run(args: CatchUpArgs) -> Result<(), String> {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let stock = Server::start(&["--repl-backlog-size", "1gb", "--repl-diskless-sync-delay", "0"]).await;
     let components = cluster.components().ok_or("the cluster is down")?;
@@ -54,18 +54,18 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
         replica: Server::start(&[]).await,
     };
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for _ in 0..wanted.rounds.get() {
-        ours.push(redoubt.round(&wanted, async || tail(&cluster).await).await?);
+    for _ in 0..args.rounds.get() {
+        ours.push(redoubt.round(&args, async || tail(&cluster).await).await?);
         theirs.push(
             redis
-                .round(&wanted, async || offset(stock.port, "master_repl_offset").await)
+                .round(&args, async || offset(stock.port, "master_repl_offset").await)
                 .await?,
         );
     }
     let mut table = markdown(["source", "MiB/s", "CPU µs per MiB"]);
     for (name, rounds) in [("Redoubt", ours), ("a stock master", theirs)] {
         let (rate, threads) = median(rounds, |(rate, _)| *rate);
-        table.add_row([name.to_owned(), format!("{rate:.0}"), shown(&threads)]);
+        table.add_row([name.to_owned(), format!("{rate:.0}"), format_threads(&threads)]);
     }
     println!("{table}");
     Ok(())
@@ -83,7 +83,7 @@ impl Source {
     /// Returns MiB per second, and each thread's usage per MiB. `end` returns the offset of the stream's end.
     async fn round(
         &self,
-        wanted: &Wanted,
+        args: &CatchUpArgs,
         end: impl AsyncFn() -> u64,
     ) -> Result<(f64, Vec<ThreadUse>), String> {
         let target = Target {
@@ -94,11 +94,11 @@ impl Source {
         let load = Load {
             test: Test::Set,
             clients: 1,
-            pipeline: wanted.pipeline.into(),
-            bytes: wanted.bytes.into(),
+            pipeline: args.pipeline.into(),
+            bytes: args.bytes.into(),
             rate: None,
         };
-        let spell = Spell {
+        let timing = Timing {
             warm_up: Duration::ZERO,
             measured: Duration::from_millis(10),
         };
@@ -107,20 +107,20 @@ impl Source {
         self.replicate_to(from).await?;
         // Nothing listens on this port, so the replica stays disconnected.
         follow(&self.replica, free_port()).await;
-        while end().await - from < wanted.mib << 20 {
-            let writer = Crowd::connect(target.address, 1).await;
-            let (run, ()) = writer.work(load, target, spell, &[], || ()).await;
+        while end().await - from < args.mib << 20 {
+            let writer = ClientSet::connect(target.address, 1).await;
+            let (run, ()) = writer.run_load(load, target, timing, &[], || ()).await;
             run.first_wrong.map_or(Ok(()), Err)?;
         }
 
         let to = end().await;
         let processes = [&self.processes[..], &[("replica".to_owned(), self.replica.pid())]].concat();
-        let (before, began) = (Threads::of(&processes), Instant::now());
+        let (before, began) = (Threads::sample(&processes), Instant::now());
         self.replicate_to(to).await?;
         let rate = mib(to - from) / began.elapsed().as_secs_f64();
         Ok((
             rate,
-            Threads::of(&processes).per_operation(&before, (to - from) >> 20),
+            Threads::sample(&processes).per_operation(&before, (to - from) >> 20),
         ))
     }
 
@@ -136,7 +136,7 @@ impl Source {
                 tokio::time::sleep(POLL).await;
             }
         };
-        let arrived = tokio::time::timeout(LONGEST, arrives).await;
-        arrived.map_err(|_| format!("the replica did not catch up within {LONGEST:?}"))
+        let arrived = tokio::time::timeout(TIMEOUT, arrives).await;
+        arrived.map_err(|_| format!("the replica did not catch up within {TIMEOUT:?}"))
     }
 }

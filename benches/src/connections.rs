@@ -1,6 +1,6 @@
 //! Measures latency, and the memory of the proxy and its server, with many clients. Half are idle, and half send occasional requests.
 
-use crate::load::{Crowd, Load, Run, Spell, Target, Test, fill, local, ms};
+use crate::load::{ClientSet, Load, Run, Target, Test, Timing, fill, local, ms};
 use crate::open::mib;
 use crate::targets::markdown;
 use redoubt_tests::{DevCluster, Options, ensure, memory};
@@ -12,7 +12,7 @@ pub(crate) const CLIENTS: usize = 10_000;
 /// Operations per second of the active half. With 5,000 active clients, each sends one per second.
 const RATE: u32 = 5_000;
 /// How long the active clients run.
-const SPELL: Spell = Spell {
+const TIMING: Timing = Timing {
     warm_up: Duration::from_secs(3),
     measured: Duration::from_secs(20),
 };
@@ -26,7 +26,7 @@ const OTHER_FILES: usize = 200;
 /// # Errors
 /// When a reply is wrong.
 pub(crate) async fn run(clients: usize) -> Result<(), String> {
-    let files = open_files();
+    let files = raise_open_file_limit();
     let mut table = markdown([
         "clients",
         "MiB of the proxy: before",
@@ -45,8 +45,8 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
     let mut wrong = Vec::new();
     for shared in [true, false] {
         // A client with a dedicated connection costs the proxy a second socket.
-        let fit = files.saturating_sub(OTHER_FILES) / if shared { 1 } else { 2 };
-        let clients = clients.min(fit);
+        let clients_max = files.saturating_sub(OTHER_FILES) / if shared { 1 } else { 2 };
+        let clients = clients.min(clients_max);
         let name = format!("{clients}, {}", if shared { "shared" } else { "dedicated" });
         let (memory, run) = measure(clients, shared).await;
         let [before, idle, busy] = memory.map(|both| both.map(|bytes| format!("{:.0}", mib(bytes))));
@@ -58,7 +58,7 @@ pub(crate) async fn run(clients: usize) -> Result<(), String> {
         }
         row.push(format!("{:.0}", run.per_second()));
         row.extend([0.5, 0.99, 0.999, 1.0].map(|quantile| format!("{:.2}", ms(&all, quantile))));
-        row.push(crate::cpu::shown(&run.cpu));
+        row.push(crate::cpu::format_times(&run.cpu));
         table.add_row(row);
         eprintln!("{table}");
         wrong.extend(
@@ -93,7 +93,7 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
     };
     fill(target, BYTES).await;
     let before = now();
-    let mut idle = Crowd::connect(target.address, clients).await;
+    let mut idle = ClientSet::connect(target.address, clients).await;
     let connected = now();
     let working = idle.split_off(clients - clients / 2);
     let load = Load {
@@ -103,14 +103,14 @@ async fn measure(clients: usize, shared: bool) -> ([[u64; 2]; 3], Run) {
         bytes: BYTES,
         rate: Some(RATE),
     };
-    let (run, busy) = working.work(load, target, SPELL, &processes, now).await;
+    let (run, busy) = working.run_load(load, target, TIMING, &processes, now).await;
     drop(idle);
     cluster.down().await;
     ([before, connected, busy], run)
 }
 
 /// Raises the open-file limit of this process and its children to the maximum. Returns the new limit.
-pub(crate) fn open_files() -> usize {
+pub(crate) fn raise_open_file_limit() -> usize {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     let limit = Rlimit {
         current: maximum,

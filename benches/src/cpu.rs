@@ -14,7 +14,7 @@ pub(crate) fn times(processes: &[(String, u32)]) -> Times {
 }
 
 /// Returns the CPU seconds of this process' children that have exited.
-pub(crate) fn of_ended_children() -> f64 {
+pub(crate) fn exited_children_seconds() -> f64 {
     time(std::process::id(), 16).expect("this process runs")
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn per_operation(before: &Times, after: &Times, operations: u64) -> T
 }
 
 /// Formats the times for a table cell.
-pub(crate) fn shown(times: &Times) -> String {
+pub(crate) fn format_times(times: &Times) -> String {
     let each: Vec<String> = times.iter().map(|(name, us)| format!("{name} {us:.1}")).collect();
     each.join(", ")
 }

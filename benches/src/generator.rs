@@ -1,7 +1,7 @@
 //! Compares the load generator with `redis-benchmark` on one stock server, to check that the generator is not the bottleneck.
 
 use crate::cpu;
-use crate::load::{Crowd, Load, Spell, Target, Test, fill, local, redis_benchmark};
+use crate::load::{ClientSet, Load, Target, Test, Timing, fill, local, redis_benchmark};
 use crate::targets::markdown;
 use redoubt_tests::Server;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 const ROUNDS: usize = 5;
 const KEYS: u64 = 100_000;
 const BYTES: usize = 100;
-const SPELL: Spell = Spell {
+const TIMING: Timing = Timing {
     warm_up: Duration::from_millis(200),
     measured: Duration::from_secs(2),
 };
@@ -49,21 +49,21 @@ pub(crate) async fn run() {
                 };
                 let (mut ours, mut theirs) = (Vec::new(), Vec::new());
                 for _ in 0..ROUNDS {
-                    ours.push(own(load, target, &server).await);
-                    let enough = ours.last().map_or(0.0, |r| r.per_second) * SPELL.measured.as_secs_f64();
-                    theirs.push(stock(load, target, enough as u64, &server).await);
+                    ours.push(run_built_in(load, target, &server).await);
+                    let enough = ours.last().map_or(0.0, |r| r.per_second) * TIMING.measured.as_secs_f64();
+                    theirs.push(run_redis_benchmark(load, target, enough as u64, &server).await);
                 }
                 let mut name = load.name();
                 for (generator, rounds) in [("own", &mut ours), ("redis-benchmark", &mut theirs)] {
                     rounds.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
                     let Round { per_second, cpu } = rounds[ROUNDS / 2];
-                    let [of_server, of_generator] = cpu.map(|us| format!("{us:.1}"));
+                    let [server_cpu, generator_cpu] = cpu.map(|us| format!("{us:.1}"));
                     table.add_row([
                         std::mem::take(&mut name),
                         generator.to_owned(),
                         format!("{per_second:.0}"),
-                        of_server,
-                        of_generator,
+                        server_cpu,
+                        generator_cpu,
                     ]);
                 }
                 eprintln!("{table}");
@@ -74,13 +74,13 @@ pub(crate) async fn run() {
 }
 
 /// Runs one round of the built-in generator.
-async fn own(load: Load, target: Target, server: &Server) -> Round {
+async fn run_built_in(load: Load, target: Target, server: &Server) -> Round {
     let processes = [
         ("server".to_owned(), server.pid()),
         ("load".to_owned(), std::process::id()),
     ];
-    let crowd = Crowd::connect(target.address, load.clients).await;
-    let (run, ()) = crowd.work(load, target, SPELL, &processes, || ()).await;
+    let client_set = ClientSet::connect(target.address, load.clients).await;
+    let (run, ()) = client_set.run_load(load, target, TIMING, &processes, || ()).await;
     assert_eq!(run.first_wrong, None);
     Round {
         per_second: run.per_second(),
@@ -89,14 +89,17 @@ async fn own(load: Load, target: Target, server: &Server) -> Round {
 }
 
 /// Runs one round of `redis-benchmark` with `operations` operations.
-async fn stock(load: Load, target: Target, operations: u64, server: &Server) -> Round {
+async fn run_redis_benchmark(load: Load, target: Target, operations: u64, server: &Server) -> Round {
     let processes = [("server".to_owned(), server.pid())];
-    let (before, children) = (cpu::times(&processes), cpu::of_ended_children());
+    let (before, children) = (cpu::times(&processes), cpu::exited_children_seconds());
     let per_second = redis_benchmark::per_second(load, target, operations).await;
-    let of_server = cpu::per_operation(&before, &cpu::times(&processes), operations);
-    let of_generator = (cpu::of_ended_children() - children) * 1e6 / operations as f64;
+    let server_cpu = cpu::per_operation(&before, &cpu::times(&processes), operations);
+    let generator_cpu = (cpu::exited_children_seconds() - children) * 1e6 / operations as f64;
     Round {
         per_second,
-        cpu: [of_server.get("server").copied().unwrap_or_default(), of_generator],
+        cpu: [
+            server_cpu.get("server").copied().unwrap_or_default(),
+            generator_cpu,
+        ],
     }
 }

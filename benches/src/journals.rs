@@ -5,7 +5,7 @@
 mod machine;
 mod rig;
 
-use crate::load::{Crowd, Load, Run, Spell, Target, Test, local, ms};
+use crate::load::{ClientSet, Load, Run, Target, Test, Timing, local, ms};
 use crate::open::mib;
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, join_all};
@@ -28,7 +28,7 @@ const FLOOD: Load = Load {
 const FLOOD_QUOTA_MIB: u64 = 4;
 
 #[derive(clap::Args)]
-pub(crate) struct Wanted {
+pub(crate) struct JournalsArgs {
     /// Numbers of journals.
     #[arg(long, value_delimiter = ',', default_value = "1,10,100", value_parser = clap::value_parser!(u16).range(1..=120))]
     journals: Vec<u16>,
@@ -50,9 +50,9 @@ pub(crate) struct Wanted {
 ///
 /// # Errors
 /// When a part could not be measured. The error lists those parts.
-pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
-    crate::connections::open_files();
-    let budget = Duration::from_secs(wanted.seconds_max);
+pub(crate) async fn run(args: JournalsArgs) -> Result<(), String> {
+    crate::connections::raise_open_file_limit();
+    let budget = Duration::from_secs(args.seconds_max);
     let end = Instant::now() + budget;
     let mut bench = Bench {
         steady: Load {
@@ -60,13 +60,13 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
             clients: 4,
             pipeline: 1,
             bytes: 100,
-            rate: Some(wanted.rate),
+            rate: Some(args.rate),
         },
-        spell: Spell {
+        timing: Timing {
             warm_up: WARM_UP,
-            measured: Duration::from_secs(wanted.seconds),
+            measured: Duration::from_secs(args.seconds),
         },
-        busy: wanted.busy.into(),
+        busy: args.busy.into(),
         details: Vec::new(),
     };
     let mut failures = Vec::new();
@@ -83,7 +83,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
         attempt(
             "neighbours",
             Instant::now() + budget / 5,
-            bench.neighbours(&mut rig),
+            bench.measure_neighbours(&mut rig),
         )
         .await,
     );
@@ -94,7 +94,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
         "nodes | journals | cells | busy | CPU % of a core | PSS MiB | threads | open files | switches/s | machine busy % \
          | device flushes/s | SETs/s | p50 ms | p99 ms | worst journal's p50 | worst journal's p99",
     );
-    for count in wanted.journals {
+    for count in args.journals {
         for layout in [Layout::Shared, Layout::Separate] {
             // The rig is created outside `attempt`, so a panic does not drop it. Otherwise all its programs would print their logs.
             let mut rig = Rig::new(layout);
@@ -102,7 +102,7 @@ pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
                 format!("{count} journals, {layout}"),
                 end.min(Instant::now() + budget / 3),
             );
-            failures.extend(attempt(&part, until, bench.states(&mut rig, count.into())).await);
+            failures.extend(attempt(&part, until, bench.measure_states(&mut rig, count.into())).await);
             bench
                 .details
                 .extend(rig.limits.iter().map(|limit| format!("{part}: {limit}")));
@@ -132,29 +132,29 @@ fn header(columns: &str) {
 struct Bench {
     /// The load of a busy journal.
     steady: Load,
-    spell: Spell,
+    timing: Timing,
     busy: usize,
     /// Lines that follow the tables.
     details: Vec<String>,
 }
 
 impl Bench {
-    async fn states(&mut self, rig: &mut Rig, journals: usize) {
+    async fn measure_states(&mut self, rig: &mut Rig, journals: usize) {
         rig.add_journals(journals).await;
         rig.settle().await;
-        self.row(rig, 0).await;
+        self.measure_row(rig, 0).await;
 
         let busy = self.busy.min(rig.journals());
         rig.add_cells(busy).await;
-        self.row(rig, busy).await;
+        self.measure_row(rig, busy).await;
         rig.fill_with_cells().await;
-        self.row(rig, 0).await;
+        self.measure_row(rig, 0).await;
         if rig.cells.len() > busy {
-            self.row(rig, busy).await;
+            self.measure_row(rig, busy).await;
         }
     }
 
-    async fn row(&mut self, rig: &Rig, busy: usize) {
+    async fn measure_row(&mut self, rig: &Rig, busy: usize) {
         let pids = rig.pids();
         // The journals' clients start one after the other. Otherwise they would all send at the same moments.
         let step = Duration::from_secs(1) / self.steady.rate.unwrap_or(1) / busy.max(1) as u32;
@@ -164,8 +164,8 @@ impl Bench {
             .map(|(cell, n)| self.drive(cell, self.steady, step * n));
         let (runs, (activity, usage)) = tokio::join!(join_all(loads), async {
             tokio::time::sleep(WARM_UP).await;
-            let measured = self.spell.measured / if busy == 0 { 2 } else { 1 };
-            (watch(&pids, measured).await, Usage::of(&pids))
+            let measured = self.timing.measured / if busy == 0 { 2 } else { 1 };
+            (watch(&pids, measured).await, Usage::of_processes(&pids))
         });
         let (layout, journals, cells) = (rig.layout, rig.journals(), rig.cells.len());
         println!(
@@ -188,23 +188,24 @@ impl Bench {
         }
     }
 
-    async fn neighbours(&self, rig: &mut Rig) {
+    async fn measure_neighbours(&self, rig: &mut Rig) {
         rig.add_journals(2).await;
         rig.add_cells(2).await;
-        self.beside(rig, "idle", None).await;
+        self.measure_beside_neighbour(rig, "idle", None).await;
         // The unlimited flood comes last, because the nodes are still merging its editlogs when it has ended.
         rig.limit_rate(1, Some(FLOOD_QUOTA_MIB << 20)).await;
-        self.beside(
+        self.measure_beside_neighbour(
             rig,
             &format!("64 KiB values, quota of {FLOOD_QUOTA_MIB} MiB/s"),
             Some(FLOOD),
         )
         .await;
         rig.limit_rate(1, None).await;
-        self.beside(rig, "64 KiB values, no quota", Some(FLOOD)).await;
+        self.measure_beside_neighbour(rig, "64 KiB values, no quota", Some(FLOOD))
+            .await;
     }
 
-    async fn beside(&self, rig: &Rig, name: &str, neighbour: Option<Load>) {
+    async fn measure_beside_neighbour(&self, rig: &Rig, name: &str, neighbour: Option<Load>) {
         let neighbour =
             OptionFuture::from(neighbour.map(|load| self.drive(&rig.cells[1], load, Duration::ZERO)));
         let (run, flood, activity) = tokio::join!(
@@ -212,7 +213,7 @@ impl Bench {
             neighbour,
             async {
                 tokio::time::sleep(WARM_UP).await;
-                watch(&rig.pids(), self.spell.measured).await
+                watch(&rig.pids(), self.timing.measured).await
             }
         );
         println!(
@@ -232,9 +233,9 @@ impl Bench {
             waits: false,
             keys: 1000,
         };
-        let crowd = Crowd::connect(target.address, load.clients).await;
+        let client_set = ClientSet::connect(target.address, load.clients).await;
         tokio::time::sleep(delay).await;
-        let (run, ()) = crowd.work(load, target, self.spell, &[], || ()).await;
+        let (run, ()) = client_set.run_load(load, target, self.timing, &[], || ()).await;
         assert_eq!(run.first_wrong, None, "a client failed");
         assert!(run.operations > 0, "no SET was answered");
         run

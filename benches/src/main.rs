@@ -28,15 +28,15 @@ use tokio::signal::unix::{SignalKind, signal};
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
-    what: What,
+    what: Benchmark,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Benchmark {
     /// The main figures, and whether each reaches its goal.
-    Targets(targets::Wanted),
+    Targets(targets::TargetsArgs),
     /// A whole cluster beside stock servers, and beside a proxy that keeps nothing.
-    Stock(targets::stock::Wanted),
+    Stock(targets::stock::StockArgs),
     /// The load generator of `stock` beside redis-benchmark.
     Generator,
     /// The journal's appends beside a bare quorum append.
@@ -64,9 +64,9 @@ enum What {
     /// A fold, full syncs, catching up and a killed master, with a gigabyte.
     Bases,
     /// Only a replica that catches up, beside the replication of a stock master.
-    CatchUp(catch_up::Wanted),
+    CatchUp(catch_up::CatchUpArgs),
     /// Many journals on three nodes, beside separate nodes for each.
-    Journals(journals::Wanted),
+    Journals(journals::JournalsArgs),
     /// One node of the bare quorum append: used by `append`.
     #[command(hide = true)]
     BareNode {
@@ -80,17 +80,17 @@ enum What {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let done = match Args::parse().what {
-        What::Targets(wanted) => until_interrupted(targets::run(wanted)).await,
-        What::CatchUp(wanted) => until_interrupted(catch_up::run(wanted)).await,
-        What::Stock(wanted) => targets::stock::run(wanted).await,
-        What::Connections { clients } => connections::run(clients).await,
-        What::Bases => bases::run().await,
-        What::Journals(wanted) => until_interrupted(journals::run(wanted)).await,
-        What::Generator => {
+        Benchmark::Targets(args) => until_interrupted(targets::run(args)).await,
+        Benchmark::CatchUp(args) => until_interrupted(catch_up::run(args)).await,
+        Benchmark::Stock(args) => targets::stock::run(args).await,
+        Benchmark::Connections { clients } => connections::run(clients).await,
+        Benchmark::Bases => bases::run().await,
+        Benchmark::Journals(args) => until_interrupted(journals::run(args)).await,
+        Benchmark::Generator => {
             generator::run().await;
             Ok(())
         }
-        What::Append {
+        Benchmark::Append {
             rounds,
             payload,
             depth,
@@ -100,11 +100,11 @@ async fn main() -> ExitCode {
             append::run(rounds, &payloads, &depths).await;
             Ok(())
         }
-        What::Open { gib } => {
+        Benchmark::Open { gib } => {
             open::run(gib).await;
             Ok(())
         }
-        What::BareNode {
+        Benchmark::BareNode {
             port,
             file,
             followers,
@@ -115,8 +115,8 @@ async fn main() -> ExitCode {
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
-        Err(what) => {
-            eprintln!("{what}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::FAILURE
         }
     }

@@ -60,7 +60,7 @@ impl Nodes {
     }
 
     /// Drops the nodes' files from the page cache, as a restart of the machine would.
-    pub(crate) fn chill(&self) {
+    pub(crate) fn drop_page_cache(&self) {
         for port in &self.ports {
             let dir = self.dir.path().join(port.to_string());
             for entry in std::fs::read_dir(dir).expect("the node's directory").flatten() {
@@ -102,7 +102,7 @@ impl Nodes {
         let stream = futures_util::stream::unfold(stream, |mut rx: mpsc::Receiver<_>| async move {
             Some((rx.recv().await?, rx))
         });
-        let answers = journal.expect("the leader listens").append(stream).await;
+        let responses = journal.expect("the leader listens").append(stream).await;
         Writer {
             leader: leader.rsplit_once(':').expect("host:port").1.to_owned(),
             epoch: grant.epoch.get(),
@@ -110,7 +110,7 @@ impl Nodes {
             start: grant.position.tail.get(),
             chain: grant.position.tail_chain,
             requests,
-            answers: answers.expect("an append stream").into_inner(),
+            responses: responses.expect("an append stream").into_inner(),
         }
     }
 }
@@ -124,7 +124,7 @@ pub(crate) struct Writer {
     start: u64,
     chain: Chain,
     requests: mpsc::Sender<v1::AppendRequest>,
-    answers: Streaming<v1::AppendResponse>,
+    responses: Streaming<v1::AppendResponse>,
 }
 
 /// A system that takes entries and acknowledges them in order.
@@ -132,7 +132,7 @@ pub(crate) trait Target {
     /// Sends one entry.
     async fn send(&mut self, payload: &bytes::Bytes);
     /// Waits for a response. Returns the number of entries that it acknowledges.
-    async fn answered(&mut self) -> u64;
+    async fn acknowledged(&mut self) -> u64;
 }
 
 impl Target for Writer {
@@ -156,9 +156,9 @@ impl Target for Writer {
         self.requests.send(request).await.expect("the stream goes on");
     }
 
-    async fn answered(&mut self) -> u64 {
-        let answer = self.answers.message().await.expect("the stream goes on");
-        match answer.and_then(|a| a.outcome) {
+    async fn acknowledged(&mut self) -> u64 {
+        let response = self.responses.message().await.expect("the stream goes on");
+        match response.and_then(|a| a.outcome) {
             Some(v1::append_response::Outcome::Admitted(_)) => 1,
             other => panic!("an append was answered with {other:?}"),
         }
@@ -167,18 +167,18 @@ impl Target for Writer {
 
 /// Returns a SET command of `bytes` bytes.
 pub(crate) fn entry(bytes: usize) -> bytes::Bytes {
-    let with = |value: usize| {
+    let set_command = |value: usize| {
         let head = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${value}\r\n");
         [head.as_bytes(), &vec![b'x'; value], b"\r\n"].concat()
     };
     // The digits of the value's length count towards the size.
-    let value = (0..bytes).rev().find(|value| with(*value).len() <= bytes);
-    with(value.expect("an entry has room for a command")).into()
+    let value = (0..bytes).rev().find(|value| set_command(*value).len() <= bytes);
+    set_command(value.expect("an entry has room for a command")).into()
 }
 
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ran {
+pub(crate) struct AppendStats {
     /// The number of acknowledged entries.
     pub(crate) entries: u64,
     pub(crate) seconds: f64,
@@ -187,36 +187,37 @@ pub(crate) struct Ran {
     pub(crate) p99_ms: f64,
 }
 
-/// Keeps `depth` entries in flight until `enough` returns true. `enough` gets the number of entries sent and the elapsed time.
+/// Keeps `depth` entries in flight until `should_stop` returns true. `should_stop` gets the number of entries sent and the elapsed time.
 pub(crate) async fn drive(
     target: &mut impl Target,
     payload: &bytes::Bytes,
     depth: usize,
-    enough: impl Fn(u64, Duration) -> bool,
-) -> Ran {
+    should_stop: impl Fn(u64, Duration) -> bool,
+) -> AppendStats {
     let began = Instant::now();
-    let (mut sent, mut on_the_way, mut took) = (0, VecDeque::new(), Vec::new());
+    let (mut sent, mut in_flight, mut latencies_ms) = (0, VecDeque::new(), Vec::new());
     loop {
-        while on_the_way.len() < depth && !enough(sent, began.elapsed()) {
-            on_the_way.push_back(Instant::now());
+        while in_flight.len() < depth && !should_stop(sent, began.elapsed()) {
+            in_flight.push_back(Instant::now());
             target.send(payload).await;
             sent += 1;
         }
-        if on_the_way.is_empty() {
+        if in_flight.is_empty() {
             break;
         }
-        for _ in 0..target.answered().await {
-            let at = on_the_way.pop_front().expect("an answer to an entry");
-            took.push(at.elapsed().as_secs_f64() * 1e3);
+        for _ in 0..target.acknowledged().await {
+            let at = in_flight.pop_front().expect("an answer to an entry");
+            latencies_ms.push(at.elapsed().as_secs_f64() * 1e3);
         }
     }
-    took.sort_by(f64::total_cmp);
+    latencies_ms.sort_by(f64::total_cmp);
     let quantile = |q: f64| {
-        took.get((took.len() as f64 * q) as usize)
+        latencies_ms
+            .get((latencies_ms.len() as f64 * q) as usize)
             .copied()
             .unwrap_or_default()
     };
-    Ran {
+    AppendStats {
         entries: sent,
         seconds: began.elapsed().as_secs_f64(),
         p50_ms: quantile(0.5),

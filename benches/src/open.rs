@@ -9,16 +9,16 @@ use redoubt_types::Offset;
 use std::time::{Duration, Instant};
 
 /// The default size of the largest journal, in GiB.
-const GIB: u64 = 10;
+const DEFAULT_GIB: u64 = 10;
 /// The number of entries in the journal of small entries.
-const SMALL: u64 = 5_000_000;
+const SMALL_ENTRIES: u64 = 5_000_000;
 const SMALL_BYTES: usize = 128;
 const LARGE_BYTES: usize = 64 << 10;
 const DEPTH: usize = 64;
 
 /// Runs the benchmark and prints the table.
 pub(crate) async fn run(gib: Option<u64>) {
-    let gib = gib.unwrap_or(GIB);
+    let gib = gib.unwrap_or(DEFAULT_GIB);
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
     table.set_header([
@@ -36,36 +36,36 @@ pub(crate) async fn run(gib: Option<u64>) {
         (
             "entries of 128 B",
             SMALL_BYTES,
-            vec![SMALL / 5, SMALL - SMALL / 5],
+            vec![SMALL_ENTRIES / 5, SMALL_ENTRIES - SMALL_ENTRIES / 5],
         ),
     ] {
         let mut nodes = Nodes::start(1, free_base()).await;
         let mut total = 0;
         for count in counts {
             let mut writer = nodes.writer().await;
-            let ran = drive(&mut writer, &entry(bytes), DEPTH, |sent, _| sent >= count).await;
+            let stats = drive(&mut writer, &entry(bytes), DEPTH, |sent, _| sent >= count).await;
             total += count;
             eprintln!(
                 "{count} {name} more, {:.0} a second",
-                ran.entries as f64 / ran.seconds
+                stats.entries as f64 / stats.seconds
             );
             drop(writer);
             nodes.stop().await;
-            nodes.chill();
+            nodes.drop_page_cache();
             let began = Instant::now();
             nodes.boot();
             let client = nodes.client();
-            let want = total * entry(bytes).len() as u64;
-            let opened = opened(&client, &nodes.endpoints()[0], want, began).await;
+            let expected_tail = total * entry(bytes).len() as u64;
+            let open_seconds = seconds_to_open(&client, &nodes.endpoints()[0], expected_tail, began).await;
             let pid = nodes.processes()[0].1;
             let fresh = mib(memory(pid, "VmRSS"));
             let files = std::fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
             let reading = Instant::now();
-            read_all(&client, want).await;
-            let rate = want as f64 / reading.elapsed().as_secs_f64() / 1e6;
+            read_all(&client, expected_tail).await;
+            let rate = expected_tail as f64 / reading.elapsed().as_secs_f64() / 1e6;
             table.add_row([
-                format!("{total} {name}, {:.2} GB", want as f64 / 1e9),
-                format!("{opened:.2}"),
+                format!("{total} {name}, {:.2} GB", expected_tail as f64 / 1e9),
+                format!("{open_seconds:.2}"),
                 format!("{fresh:.0}"),
                 files.to_string(),
                 format!("{rate:.0}"),
@@ -80,7 +80,7 @@ pub(crate) async fn run(gib: Option<u64>) {
 }
 
 /// Returns the seconds from `began` until the node reports its whole journal.
-async fn opened(client: &Client, endpoint: &str, tail: u64, began: Instant) -> f64 {
+async fn seconds_to_open(client: &Client, endpoint: &str, tail: u64, began: Instant) -> f64 {
     loop {
         if let Ok(found) = client.describe_node(endpoint, false).await
             && found.position.tail.get() >= tail

@@ -13,7 +13,7 @@ mod systems;
 mod throughput;
 mod twemproxy;
 
-use crate::load::{Load, Spell, Test};
+use crate::load::{Load, Test, Timing};
 use clap::ValueEnum;
 use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
@@ -48,7 +48,7 @@ enum Part {
 }
 
 #[derive(clap::Args)]
-pub(crate) struct Wanted {
+pub(crate) struct TargetsArgs {
     /// Only these parts.
     #[arg(value_enum, value_delimiter = ',')]
     parts: Vec<Part>,
@@ -84,9 +84,9 @@ struct Rows {
 
 impl Rows {
     fn selects(&self, load: &Load) -> bool {
-        among(&self.test, &load.test)
-            && among(&self.clients, &load.clients)
-            && among(&self.pipeline, &load.pipeline)
+        is_selected(&self.test, &load.test)
+            && is_selected(&self.clients, &load.clients)
+            && is_selected(&self.pipeline, &load.pipeline)
     }
 }
 
@@ -113,19 +113,19 @@ fn combinations(
     loads
 }
 
-impl Wanted {
-    fn spell(&self, load: Load) -> Spell {
+impl TargetsArgs {
+    fn timing(&self, load: Load) -> Timing {
         // With 16,000 requests in flight, replies come in bursts that can be a second apart. A round must span several bursts.
-        let stretch = match (load.clients * load.pipeline, load.bytes) {
+        let factor = match (load.clients * load.pipeline, load.bytes) {
             // A round at a fixed rate is longer, so that one pause of a few milliseconds does not decide the p99.
             _ if load.rate.is_some() => 5,
             (..=1000, _) => 1,
             (_, SMALL_BYTES) => 2,
             _ => 5,
         };
-        Spell {
-            warm_up: WARM_UP * stretch,
-            measured: self.seconds * stretch,
+        Timing {
+            warm_up: WARM_UP * factor,
+            measured: self.seconds * factor,
         }
     }
 
@@ -150,27 +150,27 @@ impl Wanted {
 ///
 /// # Errors
 /// When a reply is wrong, a proxy is unreachable, or the options select nothing.
-pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
-    crate::connections::open_files();
-    for (name, address) in &wanted.proxy {
+pub(crate) async fn run(args: TargetsArgs) -> Result<(), String> {
+    crate::connections::raise_open_file_limit();
+    for (name, address) in &args.proxy {
         let reached = tokio::net::TcpStream::connect(address).await;
         reached.map_err(|e| format!("can't connect to {name}: {e}"))?;
     }
     let mut parts = Part::value_variants().to_vec();
-    parts.retain(|part| among(&wanted.parts, part) && !wanted.loads(*part).is_empty());
+    parts.retain(|part| is_selected(&args.parts, part) && !args.loads(*part).is_empty());
     if parts.is_empty() {
         return Err("no row matches --test, --clients and --pipeline".to_owned());
     }
     let mut goals = Goals::new();
     for part in parts {
         match part {
-            Part::Throughput => throughput::small(&wanted, &mut goals).await?,
-            Part::RedisBenchmark => throughput::by_redis_benchmark(&wanted, &mut goals).await?,
-            Part::Large => throughput::large(&wanted, &mut goals).await?,
-            Part::Threads => saturation::run(&wanted, &mut goals).await?,
-            Part::OneClient => latency::one_client(&wanted, &mut goals).await?,
-            Part::Clean => latency::clean_reads(&wanted, &mut goals).await?,
-            Part::Steps => steps::run(&wanted).await?,
+            Part::Throughput => throughput::small(&args, &mut goals).await?,
+            Part::RedisBenchmark => throughput::by_redis_benchmark(&args, &mut goals).await?,
+            Part::Large => throughput::large(&args, &mut goals).await?,
+            Part::Threads => saturation::run(&args, &mut goals).await?,
+            Part::OneClient => latency::one_client(&args, &mut goals).await?,
+            Part::Clean => latency::clean_reads(&args, &mut goals).await?,
+            Part::Steps => steps::run(&args).await?,
         }
     }
     goals.print();
@@ -183,9 +183,9 @@ pub(crate) fn median<T>(mut rounds: Vec<T>, figure: impl Fn(&T) -> f64) -> T {
     rounds.swap_remove(rounds.len() / 2)
 }
 
-/// Whether `wanted` selects `one`. An empty list selects everything.
-fn among<T: PartialEq>(wanted: &[T], one: &T) -> bool {
-    wanted.is_empty() || wanted.contains(one)
+/// Whether `args` selects `item`. An empty list selects everything.
+fn is_selected<T: PartialEq>(args: &[T], item: &T) -> bool {
+    args.is_empty() || args.contains(item)
 }
 
 /// Returns an empty Markdown table.

@@ -18,7 +18,7 @@ pub(crate) struct ThreadUse {
 pub(crate) struct Threads(BTreeMap<u32, ThreadUse>);
 
 impl Threads {
-    pub(crate) fn of(processes: &[(String, u32)]) -> Threads {
+    pub(crate) fn sample(processes: &[(String, u32)]) -> Threads {
         let all = processes.iter().flat_map(|(process, pid)| {
             let tasks = read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
             tasks.filter_map(|task| read_thread(process, *pid, &task.ok()?))
@@ -52,7 +52,7 @@ pub(crate) fn sum(threads: &[ThreadUse], prefix: &str, figure: fn(&ThreadUse) ->
 }
 
 /// Lists the threads that used at least 2% as much CPU time as the busiest thread.
-pub(crate) fn shown(threads: &[ThreadUse]) -> String {
+pub(crate) fn format_threads(threads: &[ThreadUse]) -> String {
     let busy = threads.iter().filter(|t| t.cpu_us >= threads[0].cpu_us / 50.0);
     let each: Vec<_> = busy
         .map(|t| format!("{} {} {:.1}", t.process, t.thread, t.cpu_us))

@@ -30,8 +30,8 @@ pub(crate) async fn run(
         dir,
         bytes_per_second_max,
     };
-    let notes = output::PacedNotes::new(env);
-    let progress = |text: String| notes.say(&text);
+    let notes = output::ProgressPrinter::new(env);
+    let progress = |text: String| notes.print(&text);
     let adopted = tokio::select! {
         biased;
         adopted = adopt(env, client, &adoption, &progress) => adopted,
@@ -41,7 +41,9 @@ pub(crate) async fn run(
         }
     };
     let adopted = adopted.map_err(|e| match &e {
-        AdoptError::Journal(e @ ClientError::Refused { .. }) => Failure::unanswered("nothing was adopted", e),
+        AdoptError::Journal(e @ ClientError::Refused { .. }) => {
+            Failure::from_client_error("nothing was adopted", e)
+        }
         AdoptError::Journal(_) | AdoptError::Server(_) | AdoptError::NoMajority(_) => {
             Failure::unavailable(e.to_string())
         }

@@ -4,7 +4,7 @@ use crate::args::{Archived, Journal};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::{verify as checks, wall};
-use redoubt_archive::{Archive, ArchiveError, Contents, ENDPOINT, Gap, Shelf, serve};
+use redoubt_archive::{Archive, ArchiveError, Contents, ENDPOINT, Gap, JournalArchive, serve};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_types::{Base, ClusterId, JournalName};
@@ -15,19 +15,23 @@ use serde::Serialize;
 /// # Errors
 /// When the archive doesn't exist or can't be read.
 pub(crate) async fn client(env: &Env, url: &str, journal: Journal) -> Result<Client, Failure> {
-    let shelf = find(url, journal.cluster, &journal.journal).await?;
-    let served = serve(env, shelf).await.map_err(|e| failure(&e))?;
+    let journal_archive = open_journal_archive(url, journal.cluster, &journal.journal).await?;
+    let served = serve(env, journal_archive).await.map_err(|e| to_failure(&e))?;
     let endpoints = vec![ENDPOINT.to_owned()];
     Ok(crate::client(&served, Journal { endpoints, ..journal }))
 }
 
-async fn find(url: &str, cluster: Option<ClusterId>, journal: &JournalName) -> Result<Shelf, Failure> {
+async fn open_journal_archive(
+    url: &str,
+    cluster: Option<ClusterId>,
+    journal: &JournalName,
+) -> Result<JournalArchive, Failure> {
     let found = async { Archive::at(url)?.find(cluster, journal).await };
-    found.await.map_err(|e| failure(&e))
+    found.await.map_err(|e| to_failure(&e))
 }
 
 /// Classifies an error. A store that failed may answer later; all other errors are final.
-fn failure(error: &ArchiveError) -> Failure {
+fn to_failure(error: &ArchiveError) -> Failure {
     match error {
         ArchiveError::Store { .. } => Failure::unavailable(error.to_string()),
         _ => Failure::failed(error.to_string()),
@@ -36,7 +40,7 @@ fn failure(error: &ArchiveError) -> Failure {
 
 /// The range that can be restored. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
-struct Listed {
+struct ArchiveListing {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
@@ -52,20 +56,20 @@ struct Listed {
     /// The server product and version that wrote the stream.
     server: Option<String>,
     /// The ranges between `from` and `to` that can't be restored.
-    gaps: Vec<Missing>,
-    bases: Vec<Start>,
+    gaps: Vec<GapView>,
+    bases: Vec<BaseView>,
 }
 
 /// A range of offsets that was never archived.
 #[derive(Debug, Serialize)]
-struct Missing {
+struct GapView {
     from: u64,
     to: u64,
 }
 
-impl From<&Gap> for Missing {
+impl From<&Gap> for GapView {
     fn from(gap: &Gap) -> Self {
-        Missing {
+        GapView {
             from: gap.from.get(),
             to: gap.to.get(),
         }
@@ -74,7 +78,7 @@ impl From<&Gap> for Missing {
 
 /// A base from which a restore can start.
 #[derive(Debug, Serialize)]
-struct Start {
+struct BaseView {
     offset: u64,
     txid: u64,
     time: String,
@@ -83,12 +87,12 @@ struct Start {
     server: String,
 }
 
-impl From<&Base> for Start {
+impl From<&Base> for BaseView {
     fn from(base: &Base) -> Self {
-        Start {
+        BaseView {
             offset: base.at().get(),
             txid: base.groups,
-            time: wall::shown(base.captured),
+            time: wall::format(base.captured),
             keys: base.keys,
             bytes: base.bytes,
             server: base.server.clone(),
@@ -100,30 +104,33 @@ impl From<&Base> for Start {
 ///
 /// # Errors
 /// When the archive is empty or can't be read.
-pub(crate) async fn list(of: Archived) -> Result<(), Failure> {
-    let shelf = find(&of.url, of.cluster, &of.journal).await?;
-    let found = Contents::look(&shelf).await.map_err(|e| failure(&e))?;
-    let listed = Listed {
-        journal: output::name_of(&of.journal),
+pub(crate) async fn list(archive_args: Archived) -> Result<(), Failure> {
+    let journal_archive =
+        open_journal_archive(&archive_args.url, archive_args.cluster, &archive_args.journal).await?;
+    let found = Contents::list(&journal_archive)
+        .await
+        .map_err(|e| to_failure(&e))?;
+    let listed = ArchiveListing {
+        journal: output::name_of(&archive_args.journal),
         cluster: found.last.cluster.to_string(),
         from: found.beginning.at.get(),
         to: found.last.end.at.get(),
         txid: found.last.end.groups,
-        time: wall::shown(found.last.captured),
+        time: wall::format(found.last.captured),
         server: found.last.session.as_ref().map(|session| session.server.clone()),
-        gaps: found.last.gaps.iter().map(Missing::from).collect(),
-        bases: found.bases.iter().map(Start::from).collect(),
+        gaps: found.last.gaps.iter().map(GapView::from).collect(),
+        bases: found.bases.iter().map(BaseView::from).collect(),
     };
-    match of.output {
-        Output::Json => checks::json(&listed),
+    match archive_args.output {
+        Output::Json => checks::print_json(&listed),
         Output::Table => {
-            print(&of.journal, &listed);
+            print(&archive_args.journal, &listed);
             Ok(())
         }
     }
 }
 
-fn print(journal: &JournalName, listed: &Listed) {
+fn print(journal: &JournalName, listed: &ArchiveListing) {
     output::line_about(journal, &format!("cluster {}", listed.cluster));
     // Without a base, a restore can start only at the journal's first byte.
     let from = match (listed.from, listed.bases.first()) {
@@ -147,7 +154,7 @@ fn print(journal: &JournalName, listed: &Listed) {
     if listed.bases.is_empty() {
         return;
     }
-    let mut table = output::plain();
+    let mut table = output::borderless_table();
     table.set_header(["BASE AT", "TRANSACTION", "TIME", "KEYS", "BYTES", "SERVER"]);
     for base in &listed.bases {
         table.add_row([
@@ -164,7 +171,7 @@ fn print(journal: &JournalName, listed: &Listed) {
 
 /// The result of a verification. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
-struct Checked {
+struct VerifyReport {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
@@ -174,7 +181,7 @@ struct Checked {
     bases: u64,
     from: u64,
     to: u64,
-    gaps: Vec<Missing>,
+    gaps: Vec<GapView>,
     /// One sentence for each problem.
     damage: Vec<String>,
 }
@@ -183,30 +190,36 @@ struct Checked {
 ///
 /// # Errors
 /// When the archive is damaged, or a part of it can't be read.
-pub(crate) async fn verify(env: &Env, of: Archived) -> Result<(), Failure> {
+pub(crate) async fn verify(env: &Env, archive_args: Archived) -> Result<(), Failure> {
     let unchecked = |e: ArchiveError| Failure::unchecked(e.to_string());
-    let archive = Archive::at(&of.url).map_err(unchecked)?;
-    let shelf = archive.find(of.cluster, &of.journal).await.map_err(unchecked)?;
-    let bar = checks::bar(&of.url);
-    let read = redoubt_archive::verify(env, &shelf, None, |bytes| checks::advance(&bar, bytes, bytes)).await;
+    let archive = Archive::at(&archive_args.url).map_err(unchecked)?;
+    let journal_archive = archive
+        .find(archive_args.cluster, &archive_args.journal)
+        .await
+        .map_err(unchecked)?;
+    let bar = checks::progress_bar(&archive_args.url);
+    let read = redoubt_archive::verify(env, &journal_archive, None, |bytes| {
+        checks::set_progress(&bar, bytes, bytes)
+    })
+    .await;
     bar.finish_and_clear();
     let found = read.map_err(unchecked)?;
-    let checked = Checked {
-        journal: output::name_of(&of.journal),
+    let checked = VerifyReport {
+        journal: output::name_of(&archive_args.journal),
         whole: found.damage.is_empty(),
         bytes: found.bytes,
         objects: found.spans,
         bases: found.bases,
         from: found.beginning.get(),
         to: found.end.get(),
-        gaps: found.gaps.iter().map(Missing::from).collect(),
+        gaps: found.gaps.iter().map(GapView::from).collect(),
         damage: found.damage,
     };
-    match of.output {
-        Output::Json => checks::json(&checked)?,
+    match archive_args.output {
+        Output::Json => checks::print_json(&checked)?,
         Output::Table => {
             output::line_about(
-                &of.journal,
+                &archive_args.journal,
                 &format!(
                     "the journal from offset {} to {} in {} objects, and {} bases: {} bytes",
                     checked.from, checked.to, checked.objects, checked.bases, checked.bytes
@@ -215,8 +228,8 @@ pub(crate) async fn verify(env: &Env, of: Archived) -> Result<(), Failure> {
             for gap in &checked.gaps {
                 output::line(&format!("  never archived: offsets {} to {}", gap.from, gap.to));
             }
-            for what in &checked.damage {
-                output::line(&format!("  damage: {what}"));
+            for problem in &checked.damage {
+                output::line(&format!("  damage: {problem}"));
             }
         }
     }

@@ -319,7 +319,7 @@ pub(crate) struct Merge {
 
 impl Merge {
     /// Whether any flag is set that applies only to a server that is in use.
-    pub(crate) fn is_said(&self) -> bool {
+    pub(crate) fn has_any_flag(&self) -> bool {
         let Merge {
             keep,
             replace,
@@ -476,10 +476,10 @@ fn txid(text: &str) -> Result<Txid, String> {
 
 /// Parses a Redis server's address: `host:port` or `unix:PATH`.
 fn server(text: &str) -> Result<String, String> {
-    let of_ipv6 =
+    let is_bare_ipv6 =
         |(host, port): (&str, &str)| host.parse::<Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok();
     // A server's IPv6 address may lack the brackets.
-    if text.starts_with(UNIX) || text.rsplit_once(':').is_some_and(of_ipv6) {
+    if text.starts_with(UNIX) || text.rsplit_once(':').is_some_and(is_bare_ipv6) {
         return Ok(text.to_owned());
     }
     parse_address(text)
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_may_be_at_a_socket_of_the_machine() {
+    fn a_server_address_may_be_a_unix_socket() {
         for good in ["127.0.0.1:6379", "unix:/run/redis.sock", "::1:6379", "[::1]:6379"] {
             assert_eq!(server(good).as_deref(), Ok(good));
         }

@@ -36,7 +36,7 @@ pub(crate) async fn run(client: &Client, deadline: Duration) -> Result<(), Failu
     match bootstrap(client, deadline).await {
         Ok(cluster) => {
             crate::output::line(&format!("the journal nodes are cluster {cluster}"));
-            if let Some(warning) = even(client.nodes()) {
+            if let Some(warning) = even_voters_warning(client.nodes()) {
                 crate::output::note(&format!("warning: {warning}"));
             }
             Ok(())
@@ -46,36 +46,36 @@ pub(crate) async fn run(client: &Client, deadline: Duration) -> Result<(), Failu
 }
 
 /// Returns a warning if the number of voters is even.
-pub(crate) fn even(voters: usize) -> Option<String> {
+pub(crate) fn even_voters_warning(voters: usize) -> Option<String> {
     if voters == 0 || !voters.is_multiple_of(2) {
         return None;
     }
-    let stand = match voters / 2 - 1 {
+    let intolerable_loss = match voters / 2 - 1 {
         0 => "any loss".to_owned(),
         lost => format!("the loss of more than {lost}"),
     };
     Some(format!(
-        "{voters} nodes do not stand {stand}, no more than {} would: have an odd number (`redoubt member add`)",
+        "{voters} nodes do not stand {intolerable_loss}, no more than {} would: have an odd number (`redoubt member add`)",
         voters - 1
     ))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::even;
+    use super::even_voters_warning;
 
     #[test]
-    fn an_even_number_is_warned_of() {
+    fn an_even_number_of_voters_causes_a_warning() {
         for odd in [1, 3, 5] {
-            assert_eq!(even(odd), None);
+            assert_eq!(even_voters_warning(odd), None);
         }
         assert!(
-            even(2)
+            even_voters_warning(2)
                 .unwrap()
                 .contains("2 nodes do not stand any loss, no more than 1 would")
         );
         assert!(
-            even(4)
+            even_voters_warning(4)
                 .unwrap()
                 .contains("the loss of more than 1, no more than 3 would")
         );

@@ -23,19 +23,19 @@ const KEY: &str = "key.pem";
 ///
 /// # Errors
 /// When the existing CA can't be used, or a file can't be written.
-pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
-    if !asked.revoke.is_empty() {
+pub(crate) fn issue_and_revoke(env: &Env, args: &Certs) -> Result<(), Failure> {
+    if !args.revoke.is_empty() {
         // Check that the CA exists, so that a mistyped directory name does not create a new CA.
-        read(env, &asked.dir.join(CA))?;
+        read(env, &args.dir.join(CA))?;
     }
-    let (authority, is_new) = authority(env, &asked.dir)?;
-    revoke(env, asked, &authority)?;
-    let journals: Vec<_> = asked.journals.iter().map(JournalName::as_str).collect();
-    let mut subjects: Vec<_> = subjects(asked).into_iter().map(|s| (s, &journals[..])).collect();
-    if is_new && asked.admin.is_empty() {
-        subjects.push((subject(Role::Admin, "admin", asked.days), &[]));
+    let (authority, is_new) = authority(env, &args.dir)?;
+    revoke(env, args, &authority)?;
+    let journals: Vec<_> = args.journals.iter().map(JournalName::as_str).collect();
+    let mut subjects: Vec<_> = subjects(args).into_iter().map(|s| (s, &journals[..])).collect();
+    if is_new && args.admin.is_empty() {
+        subjects.push((subject(Role::Admin, "admin", args.days), &[]));
     }
-    if subjects.is_empty() && asked.revoke.is_empty() {
+    if subjects.is_empty() && args.revoke.is_empty() {
         return Err(Failure::failed(
             "the authority is there already, and nobody was named: say --node, --cell, --reader or --admin",
         ));
@@ -47,17 +47,17 @@ pub(crate) fn make(env: &Env, asked: &Certs) -> Result<(), Failure> {
             subject.name = format!("{}@{first}", subject.name);
             role = format!("{role} of {}", journals.join(", "));
         }
-        sign(env, &asked.dir, &authority, &subject, journals)?;
-        let made = asked.dir.join(&subject.name);
-        output::line(&format!("{}  {role}", made.display()));
+        sign(env, &args.dir, &authority, &subject, journals)?;
+        let subject_dir = args.dir.join(&subject.name);
+        output::line(&format!("{}  {role}", subject_dir.display()));
     }
     Ok(())
 }
 
 /// Appends a revocation list to the CA file for each certificate of `--revoke`.
-fn revoke(env: &Env, asked: &Certs, authority: &Authority) -> Result<(), Failure> {
-    let ca = asked.dir.join(CA);
-    for file in &asked.revoke {
+fn revoke(env: &Env, args: &Certs, authority: &Authority) -> Result<(), Failure> {
+    let ca = args.dir.join(CA);
+    for file in &args.revoke {
         let list = authority.revoke(read(env, file)?.as_bytes(), now(env));
         let list = list.map_err(|e| Failure::failed(format!("{} can't be revoked: {e}", file.display())))?;
         write(&ca, &format!("{}\n{list}", read(env, &ca)?.trim_end()))?;
@@ -66,7 +66,7 @@ fn revoke(env: &Env, asked: &Certs, authority: &Authority) -> Result<(), Failure
             file.display(),
             ca.display()
         ));
-        copy_ca(env, &asked.dir)?;
+        copy_ca(env, &args.dir)?;
     }
     Ok(())
 }
@@ -76,27 +76,25 @@ fn copy_ca(env: &Env, dir: &Path) -> Result<(), Failure> {
     let ca = read(env, &dir.join(CA))?;
     let names = env.files().list(dir);
     for name in names.map_err(|e| Failure::io(format_args!("list {}", dir.display()), &e))? {
-        let own = dir.join(name);
-        if read(env, &own.join(CERT)).is_ok() {
-            write(&own.join(CA), &ca)?;
+        let subject_dir = dir.join(name);
+        if read(env, &subject_dir.join(CERT)).is_ok() {
+            write(&subject_dir.join(CA), &ca)?;
         }
     }
     Ok(())
 }
 
-fn subjects(asked: &Certs) -> Vec<Subject> {
+fn subjects(args: &Certs) -> Vec<Subject> {
     let all = [
-        (Role::Node, &asked.node),
-        (Role::Writer, &asked.cell),
-        (Role::Reader, &asked.reader),
-        (Role::Admin, &asked.admin),
+        (Role::Node, &args.node),
+        (Role::Writer, &args.cell),
+        (Role::Reader, &args.reader),
+        (Role::Admin, &args.admin),
     ];
     let named = all
         .into_iter()
         .flat_map(|(role, names)| names.iter().map(move |name| (role, name)));
-    named
-        .map(|(role, name)| subject(role, name, asked.days))
-        .collect()
+    named.map(|(role, name)| subject(role, name, args.days)).collect()
 }
 
 /// Builds a subject. For a node or a cell, `name` lists all its host names, separated by commas. Readers and admins have no host.
@@ -117,7 +115,7 @@ fn subject(role: Role, name: &str, days: u32) -> Subject {
 
 /// Opens or creates the CA in `dir`. Also returns whether it is new.
 fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
-    let (own, is_new) = match (read_text(env, &dir.join(CA)), read_text(env, &dir.join(CA_KEY))) {
+    let (ca_pem, is_new) = match (read_text(env, &dir.join(CA)), read_text(env, &dir.join(CA_KEY))) {
         (Ok(cert), Ok(key)) => (Pem { cert, key }, false),
         (Err(a), Err(b)) if [a.kind(), b.kind()] == [io::ErrorKind::NotFound; 2] => {
             // Each CA has a unique name, so a peer can report that a certificate comes from another CA.
@@ -134,7 +132,7 @@ fn authority(env: &Env, dir: &Path) -> Result<(Authority, bool), Failure> {
         (Err(error), _) => return Err(unreadable(&dir.join(CA), &error)),
         (_, Err(error)) => return Err(unreadable(&dir.join(CA_KEY), &error)),
     };
-    let authority = Authority::open(&own).map_err(|e| unusable(dir, &e))?;
+    let authority = Authority::open(&ca_pem).map_err(|e| unusable(dir, &e))?;
     Ok((authority, is_new))
 }
 
@@ -148,13 +146,13 @@ fn sign(
     check_directory(env, dir, subject)?;
     let signed = authority.sign_limited(subject, journals, now(env));
     let signed = signed.map_err(|e| Failure::failed(format!("no certificate for {}: {e}", subject.name)))?;
-    let own = dir.join(&subject.name);
+    let subject_dir = dir.join(&subject.name);
     env.files()
-        .create_dir(&own)
-        .map_err(|e| Failure::io(format_args!("make {}", own.display()), &e))?;
-    write(&own.join(CA), &read(env, &dir.join(CA))?)?;
-    write(&own.join(KEY), &signed.key)?;
-    write(&own.join(CERT), &signed.cert)
+        .create_dir(&subject_dir)
+        .map_err(|e| Failure::io(format_args!("make {}", subject_dir.display()), &e))?;
+    write(&subject_dir.join(CA), &read(env, &dir.join(CA))?)?;
+    write(&subject_dir.join(KEY), &signed.key)?;
+    write(&subject_dir.join(CERT), &signed.cert)
 }
 
 /// Checks that the certificate may be written to the directory that has the subject's name. It may replace only a certificate of the same
@@ -168,10 +166,10 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
         )));
     }
     let path = dir.join(name).join(CERT);
-    let present = plain_files::read(env.files().as_ref(), &path).and_then(|pem| Caller::of_pem(&pem));
-    match present {
-        Ok(present) if present.all_roles().any(|other| other != *role) => Err(Failure::failed(format!(
-            "{} is kept, since {present}: choose another name for the {role}",
+    let existing = plain_files::read(env.files().as_ref(), &path).and_then(|pem| Caller::of_pem(&pem));
+    match existing {
+        Ok(existing) if existing.all_roles().any(|other| other != *role) => Err(Failure::failed(format!(
+            "{} is kept, since {existing}: choose another name for the {role}",
             path.display()
         ))),
         _ => Ok(()),
@@ -209,7 +207,7 @@ fn unusable(dir: &Path, error: &AuthorityError) -> Failure {
 }
 
 /// The certificates of a cluster on one machine. `dev up` issues new ones at each start.
-pub(crate) struct Own {
+pub(crate) struct DevCertificates {
     /// For the journal nodes.
     pub(crate) node: ClusterTls,
     /// For proxies and replays.
@@ -221,8 +219,8 @@ pub(crate) struct Own {
 /// Issues certificates for the loopback address in `dir`.
 ///
 /// # Errors
-/// In the same cases as [`make`].
-pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<Own, Failure> {
+/// In the same cases as [`issue_and_revoke`].
+pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<DevCertificates, Failure> {
     let (authority, _) = authority(env, dir)?;
     let files = |role: Role, name: &str| {
         let subject = Subject {
@@ -232,14 +230,14 @@ pub(crate) fn for_loopback(env: &Env, dir: &Path) -> Result<Own, Failure> {
             days: 3650,
         };
         sign(env, dir, &authority, &subject, &[])?;
-        let own = dir.join(name);
+        let subject_dir = dir.join(name);
         Ok::<_, Failure>(ClusterTls {
-            cluster_ca: Some(own.join(CA)),
-            cluster_cert: Some(own.join(CERT)),
-            cluster_key: Some(own.join(KEY)),
+            cluster_ca: Some(subject_dir.join(CA)),
+            cluster_cert: Some(subject_dir.join(CERT)),
+            cluster_key: Some(subject_dir.join(KEY)),
         })
     };
-    Ok(Own {
+    Ok(DevCertificates {
         node: files(Role::Node, "node")?,
         cell: files(Role::Writer, "cell")?,
         admin: files(Role::Admin, "admin")?,

@@ -2,15 +2,15 @@
 
 use crate::failure::Failure;
 use crate::output;
-use redoubt_client::{Client, FoldStatus, Reason, WriterError};
+use redoubt_client::{Client, CompactionStatus, Reason, WriterError};
 use redoubt_env::Env;
 use redoubt_types::BaseName;
 use std::time::Duration;
 
 /// The time limit for finding the leader.
-const ASK_WAIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the compaction's progress is polled.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Requests a compaction, and waits at most `timeout` for the new base.
 ///
@@ -18,10 +18,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// When there is nothing to compact, no replay compacts in time, or the compaction fails. The base and all editlogs are then unchanged.
 pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result<(), Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing is folded: {e}"));
-    let before = client.describe(ASK_WAIT).await;
-    let before = before.map_err(|e| Failure::unanswered("nothing is folded", &e))?;
+    let before = client.describe(REQUEST_TIMEOUT).await;
+    let before = before.map_err(|e| Failure::from_client_error("nothing is folded", &e))?;
     let old = before.base.as_ref().map(|b| b.name);
-    client.compact(ASK_WAIT).await.map_err(|e| match e {
+    client.compact(REQUEST_TIMEOUT).await.map_err(|e| match e {
         WriterError::Refused {
             reason: Reason::BadBase,
             message,
@@ -34,36 +34,36 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
         return Ok(());
     }
     let until = env.now().plus(timeout);
-    let mut told = String::new();
+    let mut last_progress = String::new();
     let mut has_begun = false;
     while !until.since(env.now()).is_zero() {
-        env.sleep(LOOK_EVERY).await;
+        env.sleep(POLL_INTERVAL).await;
         // Read the status before the base, so that a compaction that has just ended is not requested again.
-        let fold = fold_status(client).await;
-        if done(client, old).await {
+        let compaction = compaction_status(client).await;
+        if report_new_base(client, old).await {
             return Ok(());
         }
-        let Some(fold) = fold else { continue };
-        if fold.state == "idle" {
+        let Some(compaction) = compaction else { continue };
+        if compaction.state == "idle" {
             // The state is idle if a new leader has not seen the request, so send it again. If that fails, the next poll repeats it.
-            drop(client.compact(LOOK_EVERY).await);
+            drop(client.compact(POLL_INTERVAL).await);
         }
-        has_begun |= fold.state == "folding";
+        has_begun |= compaction.state == "folding";
         // If no replay can compact, the compaction fails without having begun.
-        if fold.state == "failed" && (has_begun || fold.failures == 0) {
+        if compaction.state == "failed" && (has_begun || compaction.failures == 0) {
             let text = format!(
                 "the fold by {} failed, all is as it was: {}",
-                fold.replay, fold.message
+                compaction.replay, compaction.message
             );
             return Err(Failure::failed(text));
         }
-        let text = match fold.state.as_str() {
-            "folding" => format!("  {}: {}", fold.replay, fold.message),
+        let text = match compaction.state.as_str() {
+            "folding" => format!("  {}: {}", compaction.replay, compaction.message),
             _ => "  no replay has begun yet".to_owned(),
         };
-        if text != told {
+        if text != last_progress {
             output::note(&text);
-            told = text;
+            last_progress = text;
         }
     }
     let why = match has_begun {
@@ -76,8 +76,8 @@ pub(crate) async fn run(env: &Env, client: &Client, timeout: Duration) -> Result
 }
 
 /// Whether the journal has a base other than `old`. Prints the new base.
-async fn done(client: &Client, old: Option<BaseName>) -> bool {
-    let Ok(journal) = client.describe(ASK_WAIT).await else {
+async fn report_new_base(client: &Client, old: Option<BaseName>) -> bool {
+    let Ok(journal) = client.describe(REQUEST_TIMEOUT).await else {
         return false;
     };
     match journal.base {
@@ -98,7 +98,7 @@ async fn done(client: &Client, old: Option<BaseName>) -> bool {
     }
 }
 
-async fn fold_status(client: &Client) -> Option<FoldStatus> {
+async fn compaction_status(client: &Client) -> Option<CompactionStatus> {
     let all = client.status().await;
     all.into_iter().find_map(|(_, status)| status.ok()?.fold)
 }

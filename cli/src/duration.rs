@@ -4,7 +4,7 @@ pub(crate) use redoubt_config::duration as parse;
 use std::time::Duration;
 
 /// Formats a duration for people: `850 ms`, `1.5 s`.
-pub(crate) fn shown(d: Duration) -> String {
+pub(crate) fn format(d: Duration) -> String {
     if d < Duration::from_secs(1) {
         return format!("{} ms", d.as_millis());
     }
@@ -21,9 +21,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_read_seconds() {
-        assert_eq!(shown(Duration::from_millis(850)), "850 ms");
-        assert_eq!(shown(Duration::from_millis(1000)), "1 s");
-        assert_eq!(shown(Duration::from_millis(61_540)), "61.5 s");
+    fn durations_are_formatted_in_ms_or_seconds() {
+        assert_eq!(format(Duration::from_millis(850)), "850 ms");
+        assert_eq!(format(Duration::from_millis(1000)), "1 s");
+        assert_eq!(format(Duration::from_millis(61_540)), "61.5 s");
     }
 }

@@ -6,18 +6,18 @@ use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::{plain_files, wall};
 use actions::Actions;
-use redoubt_client::{Client, ClientError, Happened, JournalEvent};
+use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
 use redoubt_security::{Caller, ClusterTls, Role};
 use serde::Serialize;
 use std::time::Duration;
 
 /// The pause before another node is asked after a failure.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// An event in the form of `--output json`, which prints one object per line.
 #[derive(Serialize)]
-struct Told {
+struct EventView {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
@@ -31,9 +31,9 @@ struct Told {
 }
 
 /// Returns an event's name, the cell that caused it, and a sentence that describes it.
-fn said(what: &Happened) -> (&'static str, Option<&str>, String) {
-    match what {
-        Happened::Acquired {
+fn describe_event(kind: &EventKind) -> (&'static str, Option<&str>, String) {
+    match kind {
+        EventKind::Acquired {
             cell,
             from,
             given_back,
@@ -46,27 +46,27 @@ fn said(what: &Happened) -> (&'static str, Option<&str>, String) {
             };
             ("acquired", Some(cell), format!("{cell} takes over: {why}"))
         }
-        Happened::Released(cell) => ("released", Some(cell), format!("{cell} gave its lease back")),
-        Happened::Serves {
+        EventKind::Released(cell) => ("released", Some(cell), format!("{cell} gave its lease back")),
+        EventKind::Serves {
             cell,
             server,
             goes_on,
         } => {
-            let how = if *goes_on { "goes on with" } else { "promotes" };
-            ("serves", Some(cell), format!("{cell} {how} {server}"))
+            let verb = if *goes_on { "goes on with" } else { "promotes" };
+            ("serves", Some(cell), format!("{cell} {verb} {server}"))
         }
-        Happened::Base(bytes) => ("base", None, format!("a new base of {bytes} bytes")),
-        Happened::Adopted => (
+        EventKind::Base(bytes) => ("base", None, format!("a new base of {bytes} bytes")),
+        EventKind::Adopted => (
             "adopted",
             None,
             "the journal begins with the dataset of a running server".to_owned(),
         ),
-        Happened::Unknown => ("unknown", None, "what only a later version knows".to_owned()),
+        EventKind::Unknown => ("unknown", None, "what only a later version knows".to_owned()),
     }
 }
 
 fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String {
-    let (name, cell, message) = said(&event.what);
+    let (name, cell, message) = describe_event(&event.what);
     let epoch = event.epoch.map(|e| e.get());
     match output {
         Output::Table => {
@@ -74,14 +74,14 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
             let journal = journal.map_or_else(String::new, |name| format!("  journal {name}"));
             format!(
                 "{}{journal}  epoch {epoch}  offset {}  {message}",
-                wall::shown(event.at),
+                wall::format(event.at),
                 event.offset
             )
         }
-        Output::Json => serde_json::to_string(&Told {
+        Output::Json => serde_json::to_string(&EventView {
             journal,
             number: event.number,
-            time: wall::shown(event.at),
+            time: wall::format(event.at),
             epoch,
             offset: event.offset.get(),
             event: name,
@@ -144,21 +144,21 @@ async fn print_events(
     output: Output,
     actions: &Actions,
 ) -> Result<(), Failure> {
-    let (mut last, mut was_told) = (0, false);
+    let (mut last, mut has_received_event) = (0, false);
     loop {
-        let told = client
+        let result = client
             .events(last, follow, |event| {
                 last = event.number;
-                was_told = true;
+                has_received_event = true;
                 actions.print_until(event.at);
                 output::line(&line(output::name_of(client.journal()), &event, output));
                 true
             })
             .await;
-        match told {
-            Err(ClientError::Unavailable(_)) if follow && was_told => env.sleep(AGAIN).await,
-            Ok(()) if follow => env.sleep(AGAIN).await,
-            told => return told.map_err(|e| Failure::unanswered("no events are known", &e)),
+        match result {
+            Err(ClientError::Unavailable(_)) if follow && has_received_event => env.sleep(RETRY_PAUSE).await,
+            Ok(()) if follow => env.sleep(RETRY_PAUSE).await,
+            result => return result.map_err(|e| Failure::from_client_error("no events are known", &e)),
         }
     }
 }

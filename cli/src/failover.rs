@@ -7,28 +7,28 @@ use redoubt_env::Env;
 use std::time::Duration;
 
 /// The time limit for finding the leader.
-const ASK_WAIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the command waits for the handover. A handover completes or expires well before this limit.
-const DONE_WAIT: Duration = Duration::from_secs(25);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the leader may take to learn of a cell, if the cell has just started or the leader was just elected.
-const KNOWN_WAIT: Duration = Duration::from_secs(2);
+const CELL_DISCOVERY_WAIT: Duration = Duration::from_secs(2);
 /// The pause between attempts.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Hands over to the cell `to`, or to the cell nearest to the tail, and waits until it serves.
 ///
 /// # Errors
 /// When no cell can take over, or the chosen cell does not.
 pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<(), Failure> {
-    let before = client.describe(ASK_WAIT).await;
+    let before = client.describe(REQUEST_TIMEOUT).await;
     let before = before
-        .map_err(|e| Failure::unanswered("nothing is handed over", &e))?
+        .map_err(|e| Failure::from_client_error("nothing is handed over", &e))?
         .writer;
-    let refused_from = env.now().plus(KNOWN_WAIT);
+    let retry_until = env.now().plus(CELL_DISCOVERY_WAIT);
     let next = loop {
-        match client.hand_over(to, ASK_WAIT).await {
+        match client.hand_over(to, REQUEST_TIMEOUT).await {
             Ok(next) => break next,
-            Err(WriterError::Refused { .. }) if env.now() < refused_from => env.sleep(AGAIN).await,
+            Err(WriterError::Refused { .. }) if env.now() < retry_until => env.sleep(RETRY_PAUSE).await,
             Err(WriterError::Refused { message, .. }) => {
                 // The leader refuses a handover to the cell that already serves. In that case there is nothing to do.
                 return match serving_cell(client).await {
@@ -52,9 +52,9 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
             }
         }
     };
-    let writer = env.timeout(DONE_WAIT, served).await.map_err(|_| {
+    let writer = env.timeout(HANDOVER_TIMEOUT, served).await.map_err(|_| {
         Failure::unavailable(format!(
-            "{} has not taken over within {DONE_WAIT:?}: see redoubt events and its log; its server may not have caught up",
+            "{} has not taken over within {HANDOVER_TIMEOUT:?}: see redoubt events and its log; its server may not have caught up",
             next.name
         ))
     })?;
@@ -70,7 +70,7 @@ pub(crate) async fn run(env: &Env, client: &Client, to: Option<&str>) -> Result<
 
 /// Returns the name of the cell that serves with a valid lease.
 async fn serving_cell(client: &Client) -> Option<String> {
-    let writer = client.describe(ASK_WAIT).await.ok()?.writer;
+    let writer = client.describe(REQUEST_TIMEOUT).await.ok()?.writer;
     let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
     (writer.serves() && has_lease).then_some(writer.holder_name)
 }

@@ -25,9 +25,9 @@ pub(crate) struct Failure {
 }
 
 /// Returns only the cause of a failed request, for use after a sentence that already reports the failure.
-pub(crate) fn why(error: &ClientError) -> String {
+pub(crate) fn cause_of(error: &ClientError) -> String {
     match error {
-        ClientError::Unavailable(why) => why.clone(),
+        ClientError::Unavailable(cause_of) => cause_of.clone(),
         ClientError::Refused { message, .. } => message.clone(),
         ClientError::Invalid(_) => error.to_string(),
     }
@@ -66,18 +66,18 @@ impl Failure {
         }
     }
 
-    /// Converts the error of a journal request that was refused or not answered. `nothing` begins the message, and says what was not done.
-    pub(crate) fn unanswered(nothing: impl std::fmt::Display, error: &ClientError) -> Self {
-        let message = format!("{nothing}: {}", why(error));
+    /// Converts the error of a journal request that was refused or not answered. `context` begins the message, and says what was not done.
+    pub(crate) fn from_client_error(context: impl std::fmt::Display, error: &ClientError) -> Self {
+        let message = format!("{context}: {}", cause_of(error));
         match error {
             ClientError::Unavailable(_) => Failure::unavailable(message),
             ClientError::Refused { .. } | ClientError::Invalid(_) => Failure::failed(message),
         }
     }
 
-    /// Converts the error of a file or socket operation. `doing` is a verb and its object.
-    pub(crate) fn io(doing: impl std::fmt::Display, error: &std::io::Error) -> Self {
-        Failure::failed(format!("can't {doing}: {error}"))
+    /// Converts the error of a file or socket operation. `action` is a verb and its object.
+    pub(crate) fn io(action: impl std::fmt::Display, error: &std::io::Error) -> Self {
+        Failure::failed(format!("can't {action}: {error}"))
     }
 
     /// Returns a failure with the same exit code and another message.

@@ -4,7 +4,7 @@ mod delete;
 pub(crate) mod list;
 
 use crate::args::{Journal, JournalCommand, Limits};
-use crate::failure::{Failure, why};
+use crate::failure::{Failure, cause_of};
 use crate::output;
 use futures_util::{StreamExt, stream};
 use redoubt_client::{Client, ClientError, JournalList, ListedJournal, Reason, WriterError};
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The time limit for one request to the nodes.
-const ASK_WAIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of journals that are created at once. Each new journal holds an election, and many elections at once slow down the
 /// journals that already serve.
 pub(crate) const CREATIONS_MAX: usize = 8;
@@ -29,7 +29,7 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
     | JournalCommand::List { nodes, .. }
     | JournalCommand::Quota { nodes, .. }
     | JournalCommand::Delete { nodes, .. }) = &command;
-    let client = crate::client(env, default_of(env, nodes.clone()).await?);
+    let client = crate::client(env, default_journal_of(env, nodes.clone()).await?);
     match command {
         JournalCommand::Create {
             names,
@@ -50,7 +50,7 @@ pub(crate) async fn run(env: &Env, command: JournalCommand) -> Result<(), Failur
 ///
 /// # Errors
 /// When the nodes carry no journal with that cluster id.
-pub(crate) async fn default_of(env: &Env, journal: Journal) -> Result<Journal, Failure> {
+pub(crate) async fn default_journal_of(env: &Env, journal: Journal) -> Result<Journal, Failure> {
     if journal.journal.is_default() {
         return Ok(journal);
     }
@@ -62,7 +62,7 @@ pub(crate) async fn default_of(env: &Env, journal: Journal) -> Result<Journal, F
     if let Some(wanted) = journal.cluster {
         let list = crate::client(env, default.clone()).journals(RPC_DEADLINE).await;
         let list =
-            list.map_err(|e| Failure::unanswered(format_args!("cluster {wanted} was not found"), &e))?;
+            list.map_err(|e| Failure::from_client_error(format_args!("cluster {wanted} was not found"), &e))?;
         if !list
             .journals
             .iter()
@@ -92,14 +92,14 @@ pub(crate) async fn create(
     quota: Quota,
     until: BootTime,
 ) -> Result<(bool, ClusterId), Failure> {
-    let left = || until.since(env.now()).max(RPC_DEADLINE);
+    let time_left = || until.since(env.now()).max(RPC_DEADLINE);
     let existed = name.is_default() || {
-        let created = nodes.create_journal(name, quota, left()).await;
-        created.map_err(|e| unchanged(&format!("create journal {name}"), &e))?
+        let created = nodes.create_journal(name, quota, time_left()).await;
+        created.map_err(|e| catalog_change_failure(&format!("create journal {name}"), &e))?
     };
     let journal = nodes.of_journal(name);
     loop {
-        match journal.describe(left()).await {
+        match journal.describe(time_left()).await {
             Ok(described) => return Ok((existed, described.cluster)),
             // The nodes have not made their copies yet.
             Err(ClientError::Refused {
@@ -109,7 +109,7 @@ pub(crate) async fn create(
             Err(error) => {
                 return Err(Failure::unavailable(format!(
                     "journal {name} exists, but does not serve yet: {}",
-                    why(&error)
+                    cause_of(&error)
                 )));
             }
         }
@@ -123,7 +123,7 @@ async fn create_all(
     limits: Limits,
     timeout: Duration,
 ) -> Result<(), Failure> {
-    let before = &confirmed_list(nodes, timeout.clamp(RPC_DEADLINE, ASK_WAIT)).await?;
+    let before = &confirmed_list(nodes, timeout.clamp(RPC_DEADLINE, REQUEST_TIMEOUT)).await?;
     let mut seen = BTreeSet::new();
     let creations = names
         .iter()
@@ -135,7 +135,7 @@ async fn create_all(
             {
                 return Err(Failure::failed(format!(
                     "journal {name} exists with {}: change that with `redoubt journal quota {name}`",
-                    quota_shown(old.quota)
+                    format_quota(old.quota)
                 )));
             }
             let until = env.now().plus(timeout);
@@ -164,10 +164,10 @@ async fn set_quota(nodes: &Client, name: &JournalName, limits: Limits) -> Result
     let quota = limits.applied_to(journal.quota);
     // Send only a real change, because after the first change of the catalog, older node versions can no longer run.
     if quota != journal.quota {
-        let set = nodes.set_quota(name, quota, ASK_WAIT).await;
-        set.map_err(|e| unchanged(&format!("change the quota of journal {name}"), &e))?;
+        let set = nodes.set_quota(name, quota, REQUEST_TIMEOUT).await;
+        set.map_err(|e| catalog_change_failure(&format!("change the quota of journal {name}"), &e))?;
     }
-    output::line(&format!("journal {name} has {}", quota_shown(quota)));
+    output::line(&format!("journal {name} has {}", format_quota(quota)));
     if let Some((used, allowed)) = list::disk_bytes(&journal).zip(quota.disk_bytes)
         && used >= allowed
     {
@@ -181,7 +181,7 @@ async fn set_quota(nodes: &Client, name: &JournalName, limits: Limits) -> Result
 
 async fn confirmed_list(nodes: &Client, deadline: Duration) -> Result<JournalList, Failure> {
     let list = nodes.journals(deadline).await;
-    match list.map_err(|e| Failure::unanswered("nothing was changed", &e))? {
+    match list.map_err(|e| Failure::from_client_error("nothing was changed", &e))? {
         list if list.confirmed => Ok(list),
         _ => Err(Failure::unavailable(format!(
             "nothing was changed: {}",
@@ -191,22 +191,22 @@ async fn confirmed_list(nodes: &Client, deadline: Duration) -> Result<JournalLis
 }
 
 async fn find(nodes: &Client, name: &JournalName) -> Result<ListedJournal, Failure> {
-    let list = confirmed_list(nodes, ASK_WAIT).await?;
+    let list = confirmed_list(nodes, REQUEST_TIMEOUT).await?;
     let unknown = || Failure::failed(format!("there is no journal {name}: see `redoubt journal list`"));
     list.get(name).cloned().ok_or_else(unknown)
 }
 
-/// Converts the error of a catalog change. `doing` is a verb and its object.
-fn unchanged(doing: &str, error: &WriterError) -> Failure {
+/// Converts the error of a catalog change. `action` is a verb and its object.
+fn catalog_change_failure(action: &str, error: &WriterError) -> Failure {
     match error {
-        WriterError::Refused { message, .. } => Failure::failed(format!("can't {doing}: {message}")),
+        WriterError::Refused { message, .. } => Failure::failed(format!("can't {action}: {message}")),
         error => Failure::unavailable(format!(
-            "the request to {doing} got no answer, and may still take effect: {error}"
+            "the request to {action} got no answer, and may still take effect: {error}"
         )),
     }
 }
 
-fn quota_shown(quota: Quota) -> String {
+fn format_quota(quota: Quota) -> String {
     let disk = quota
         .disk_bytes
         .map(|bytes| format!("a disk quota of {}", output::size(bytes)));

@@ -50,7 +50,7 @@ async fn main() -> ExitCode {
         return report(&operator::execute(&arguments));
     }
     let (args, _) = match redoubt_config::arguments::<Args>(Program::Cli) {
-        Ok(given) => given,
+        Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
     // Each command reports its own errors, so the libraries log only on request.
@@ -132,7 +132,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             into: Some(Destination::Empty(into)),
             merge,
             ..
-        } if merge.is_said() => Err(Failure::failed(format!(
+        } if merge.has_any_flag() => Err(Failure::failed(format!(
             "{into} would become equal to the journal, with nothing kept or left out: to write into a server that is in use, say --into redis://{into}"
         ))),
         Command::Restore {
@@ -150,7 +150,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             ..
         } => {
             let client = reader(env, source).await?;
-            restore::into_use(env, &client, to.moment(), into, merge, scratch).await
+            restore::into_live_server(env, &client, to.moment(), into, merge, scratch).await
         }
         Command::Restore {
             source,
@@ -194,11 +194,15 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             verify::cluster::run(&client(env, journal), &endpoints, output).await
         }
         Command::Bootstrap { journal, timeout } => {
-            bootstrap::run(&client(env, journal::default_of(env, journal).await?), timeout).await
+            bootstrap::run(
+                &client(env, journal::default_journal_of(env, journal).await?),
+                timeout,
+            )
+            .await
         }
         Command::Journal { command } => journal::run(env, command).await,
         Command::Member { command } => member::run(env, command).await,
-        Command::Recover(asked) => recover::run(env, asked).await,
+        Command::Recover(recover_args) => recover::run(env, recover_args).await,
         Command::Compact { journal, timeout } => compact::run(env, &client(env, journal), timeout).await,
         Command::Events {
             journal,
@@ -212,7 +216,7 @@ async fn run(env: &Env, tls: &ClusterTls, command: Command) -> Result<(), Failur
             ArchiveCommand::Verify { of } => archive::verify(env, of).await,
         },
         Command::Operator { arguments } => Err(operator::execute(&arguments)),
-        Command::Certs(certs) => certs::make(env, &certs),
+        Command::Certs(certs) => certs::issue_and_revoke(env, &certs),
         Command::Dev { command } => match command {
             DevCommand::Up(up) => dev::up::up(env, up.into_options()).await,
             DevCommand::Start { name, dir } => dev::start(&dir.dir, &name).await,

@@ -1,7 +1,7 @@
 //! `redoubt member`: lists and changes the members of the cluster.
 
 use crate::args::{Journal, MemberCommand};
-use crate::bootstrap::even;
+use crate::bootstrap::even_voters_warning;
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use crate::{client, duration};
@@ -15,9 +15,9 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// The time limit for one request.
-const ASK_WAIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the leader is asked for the next step.
-const STEP_EVERY: Duration = Duration::from_millis(300);
+const STEP_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Runs the subcommand.
 ///
@@ -26,7 +26,7 @@ const STEP_EVERY: Duration = Duration::from_millis(300);
 pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Failure> {
     // Membership is changed in `default`, and all named journals then adopt the same members.
     let journal = command.journal_mut();
-    *journal = crate::journal::default_of(env, journal.clone()).await?;
+    *journal = crate::journal::default_journal_of(env, journal.clone()).await?;
     match command {
         MemberCommand::List { journal, output } => list(env, journal, output).await,
         MemberCommand::Add {
@@ -36,11 +36,11 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
         } => {
             let member = join(env, &journal, &new).await?;
             let shown = shown(&member);
-            let change = Asked::Change(MemberChange::Add(member));
+            let change = MembershipRequest::Change(MemberChange::Add(member));
             let client = client(env, journal);
-            go_on(env, &client, change, timeout, &format!("{new} is not added")).await?;
+            drive_change(env, &client, change, timeout, &format!("{new} is not added")).await?;
             output::line(&format!("{shown} is a member"));
-            warn_of_even(&client).await;
+            warn_if_voters_are_even(&client).await;
             Ok(())
         }
         MemberCommand::Remove {
@@ -49,10 +49,10 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
             timeout,
         } => {
             let client = client(env, journal);
-            let change = Asked::Change(MemberChange::Remove(name.clone()));
-            go_on(env, &client, change, timeout, &format!("{name} is not removed")).await?;
+            let change = MembershipRequest::Change(MemberChange::Remove(name.clone()));
+            drive_change(env, &client, change, timeout, &format!("{name} is not removed")).await?;
             output::line(&format!("{name} is no member any more: end it, if it still runs"));
-            warn_of_even(&client).await;
+            warn_if_voters_are_even(&client).await;
             Ok(())
         }
         MemberCommand::Move {
@@ -61,13 +61,13 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
             to,
             timeout,
         } => {
-            let at = identify(&newcomer(env, &journal, &to), &to).await?;
+            let at = identify(&client_for_node(env, &journal, &to), &to).await?;
             let shown = shown(&at);
-            let change = Asked::Change(MemberChange::Move {
+            let change = MembershipRequest::Change(MemberChange::Move {
                 name: name.clone(),
                 at,
             });
-            go_on(
+            drive_change(
                 env,
                 &client(env, journal),
                 change,
@@ -86,8 +86,8 @@ pub(crate) async fn run(env: &Env, mut command: MemberCommand) -> Result<(), Fai
         } => {
             let member = join(env, &journal, &new).await?;
             let shown = shown(&member);
-            let change = Asked::Replace(old.clone(), member);
-            go_on(
+            let change = MembershipRequest::Replace(old.clone(), member);
+            drive_change(
                 env,
                 &client(env, journal),
                 change,
@@ -105,7 +105,7 @@ fn shown(member: &Member) -> String {
     format!("{} ({}, {})", member.name, member.address, member.node)
 }
 
-fn newcomer(env: &Env, journal: &Journal, at: &str) -> Client {
+fn client_for_node(env: &Env, journal: &Journal, at: &str) -> Client {
     let config = ClientConfig {
         endpoints: vec![at.to_owned()],
         journal: journal.journal.clone(),
@@ -129,18 +129,23 @@ async fn identify(node: &Client, at: &str) -> Result<Member, Failure> {
 async fn join(env: &Env, journal: &Journal, new: &str) -> Result<Member, Failure> {
     let unavailable = |e: &dyn std::fmt::Display| Failure::unavailable(format!("nothing was changed: {e}"));
     let client = client(env, journal.clone());
-    let described = client.describe(ASK_WAIT).await.map_err(|e| unavailable(&e))?;
+    let described = client
+        .describe(REQUEST_TIMEOUT)
+        .await
+        .map_err(|e| unavailable(&e))?;
     let Some(first) = described.lineage.steps().next().map(|step| step.replid) else {
         return Err(unavailable(&"the journal has no replid yet"));
     };
-    let newcomer = newcomer(env, journal, new);
-    let identity = newcomer.identify(new).await.map_err(|e| unavailable(&e))?;
+    let client_for_node = client_for_node(env, journal, new);
+    let identity = client_for_node.identify(new).await.map_err(|e| unavailable(&e))?;
     if let Some(cluster) = identity.cluster.filter(|cluster| *cluster != described.cluster) {
         return Err(Failure::failed(format!(
             "{new} belongs to cluster {cluster}: start it on an empty directory"
         )));
     }
-    let joined = newcomer.join(new, described.cluster, first, identity.node).await;
+    let joined = client_for_node
+        .join(new, described.cluster, first, identity.node)
+        .await;
     joined.map_err(|e| Failure::failed(format!("{new} does not join: {e}")))?;
     Ok(Member {
         node: identity.node,
@@ -150,61 +155,65 @@ async fn join(env: &Env, journal: &Journal, new: &str) -> Result<Member, Failure
 }
 
 /// A membership change to request from the leader.
-enum Asked {
+enum MembershipRequest {
     Change(MemberChange),
     Replace(String, Member),
 }
 
-/// Repeats the request until the leader has completed the change. `not_done` begins the error message.
-async fn go_on(
+/// Repeats the request until the leader has completed the change. `error_prefix` begins the error message.
+async fn drive_change(
     env: &Env,
     client: &Client,
-    change: Asked,
+    change: MembershipRequest,
     timeout: Duration,
-    not_done: &str,
+    error_prefix: &str,
 ) -> Result<(), Failure> {
     let until = env.now().plus(timeout);
-    let mut told = String::new();
+    let mut last_progress = String::new();
     loop {
-        let asked = match &change {
-            Asked::Change(change) => client.change_member(change, ASK_WAIT).await,
-            Asked::Replace(old, new) => client.replace_member(old, new, ASK_WAIT).await,
+        let response = match &change {
+            MembershipRequest::Change(change) => client.change_member(change, REQUEST_TIMEOUT).await,
+            MembershipRequest::Replace(old, new) => client.replace_member(old, new, REQUEST_TIMEOUT).await,
         };
-        let text = match asked {
+        let text = match response {
             Ok(Replacing::Done) => return Ok(()),
-            Ok(Replacing::GoesOn(how_far)) => how_far,
+            Ok(Replacing::GoesOn(progress)) => progress,
             Err(WriterError::Refused {
                 reason: Reason::Invalid | Reason::WrongCluster | Reason::Forbidden,
                 message,
                 ..
-            }) => return Err(Failure::failed(format!("{not_done}: {message}"))),
+            }) => return Err(Failure::failed(format!("{error_prefix}: {message}"))),
             Err(e) => e.to_string(),
         };
         if until.since(env.now()).is_zero() {
             return Err(Failure::unavailable(format!(
-                "{not_done} after {}: {text}; run it again to go on",
-                duration::shown(timeout)
+                "{error_prefix} after {}: {text}; run it again to go on",
+                duration::format(timeout)
             )));
         }
-        if text != told {
+        if text != last_progress {
             output::note(&format!("  {text}"));
-            told = text;
+            last_progress = text;
         }
-        env.sleep(STEP_EVERY).await;
+        env.sleep(STEP_INTERVAL).await;
     }
 }
 
 /// Returns the leader's view of the members. It is empty if the leader does not answer, or does not belong to `cluster`.
-async fn standings(client: &Client, cluster: Option<ClusterId>) -> Vec<MemberStanding> {
-    let asked = client.status().await.into_iter();
+async fn member_states(client: &Client, cluster: Option<ClusterId>) -> Vec<MemberStanding> {
+    let statuses = client.status().await.into_iter();
     let is_ours = |status: &NodeStatus| cluster.is_none() || status.identity.cluster == cluster;
-    let standings = asked.filter_map(|(_, status)| Some(status.ok().filter(is_ours)?.standings));
-    standings.max_by_key(Vec::len).unwrap_or_default()
+    let member_states = statuses.filter_map(|(_, status)| Some(status.ok().filter(is_ours)?.standings));
+    member_states.max_by_key(Vec::len).unwrap_or_default()
 }
 
-async fn warn_of_even(client: &Client) {
-    let voters = standings(client, None).await.iter().filter(|s| s.votes).count();
-    if let Some(warning) = even(voters) {
+async fn warn_if_voters_are_even(client: &Client) {
+    let voters = member_states(client, None)
+        .await
+        .iter()
+        .filter(|s| s.votes)
+        .count();
+    if let Some(warning) = even_voters_warning(voters) {
         output::note(&format!("warning: {warning}"));
     }
 }
@@ -243,9 +252,17 @@ fn view(s: MemberStanding) -> MemberView {
 
 async fn list(env: &Env, journal: Journal, output: Output) -> Result<(), Failure> {
     let (cluster, client) = (journal.cluster, client(env, journal));
-    let members: Vec<MemberView> = standings(&client, cluster).await.into_iter().map(view).collect();
+    let members: Vec<MemberView> = member_states(&client, cluster)
+        .await
+        .into_iter()
+        .map(view)
+        .collect();
     if members.is_empty() {
-        let why = client.describe(ASK_WAIT).await.err().map(|e| format!(": {e}"));
+        let why = client
+            .describe(REQUEST_TIMEOUT)
+            .await
+            .err()
+            .map(|e| format!(": {e}"));
         return Err(Failure::unavailable(format!(
             "no leader says who the members are{}",
             why.unwrap_or_default()
@@ -255,12 +272,14 @@ async fn list(env: &Env, journal: Journal, output: Output) -> Result<(), Failure
         output::line(&serde_json::to_string(&members).unwrap_or_default());
         return Ok(());
     }
-    let mut table = output::plain();
+    let mut table = output::borderless_table();
     table.set_header(["MEMBER", "ADDRESS", "ID", "VOTES", "FOLLOWS"]);
     for m in members {
         let follows = match (m.follows, m.lacks_entries, m.heard_ms_ago) {
             ("lags", Some(lacks), _) => format!("lags by {lacks} entries"),
-            ("missing", _, Some(ms)) => format!("missing for {}", duration::shown(Duration::from_millis(ms))),
+            ("missing", _, Some(ms)) => {
+                format!("missing for {}", duration::format(Duration::from_millis(ms)))
+            }
             (word, ..) => word.to_owned(),
         };
         let votes = if m.votes { "yes" } else { "no" };

@@ -26,14 +26,16 @@ pub(crate) fn arguments(mut words: Vec<OsString>) -> Option<Vec<OsString>> {
 }
 
 fn takes_value(flag: &str) -> bool {
-    let is_it = |arg: &clap::Arg| arg.get_long() == Some(flag) && arg.get_action().takes_values();
-    flag == "config" || Args::command().get_arguments().any(is_it)
+    let is_value_flag = |arg: &clap::Arg| arg.get_long() == Some(flag) && arg.get_action().takes_values();
+    flag == "config" || Args::command().get_arguments().any(is_value_flag)
 }
 
 /// Replaces this process with the operator that is beside this program, or else on the PATH. Returns only if that fails.
 pub(crate) fn execute(arguments: &[OsString]) -> Failure {
-    let beside = std::env::current_exe().ok().map(|me| me.with_file_name(PROGRAM));
-    let program = beside
+    let sibling_path = std::env::current_exe()
+        .ok()
+        .map(|current_exe| current_exe.with_file_name(PROGRAM));
+    let program = sibling_path
         .filter(|path| path.is_file())
         .unwrap_or_else(|| PROGRAM.into());
     let error = std::process::Command::new(&program).args(arguments).exec();

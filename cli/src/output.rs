@@ -46,36 +46,38 @@ pub(crate) fn note(text: &str) {
 }
 
 /// Returns a table without borders.
-pub(crate) fn plain() -> Table {
+pub(crate) fn borderless_table() -> Table {
     let mut table = Table::new();
     table.load_preset(NOTHING);
     table
 }
 
 /// Prints a long command's progress to stderr. Messages that differ only in their numbers appear at most once a second.
-pub(crate) struct PacedNotes {
+pub(crate) struct ProgressPrinter {
     env: Env,
     last: Mutex<Option<(String, BootTime)>>,
 }
 
 /// The minimum interval between messages that differ only in their numbers.
-const SAY_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-impl PacedNotes {
+impl ProgressPrinter {
     pub(crate) fn new(env: &Env) -> Self {
-        PacedNotes {
+        ProgressPrinter {
             env: env.clone(),
             last: Mutex::default(),
         }
     }
 
     /// Prints `text`, unless a similar message was just printed.
-    pub(crate) fn say(&self, text: &str) {
-        let (thing, now) = (text.replace(|c: char| c.is_ascii_digit(), ""), self.env.now());
+    pub(crate) fn print(&self, text: &str) {
+        let (pattern, now) = (text.replace(|c: char| c.is_ascii_digit(), ""), self.env.now());
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let just = |(said, then): &(String, BootTime)| *said == thing && now.since(*then) < SAY_EVERY;
-        if !last.as_ref().is_some_and(just) {
-            *last = Some((thing, now));
+        let is_recent_repeat = |(last_pattern, printed_at): &(String, BootTime)| {
+            *last_pattern == pattern && now.since(*printed_at) < PROGRESS_INTERVAL
+        };
+        if !last.as_ref().is_some_and(is_recent_repeat) {
+            *last = Some((pattern, now));
             note(&format!("  {text}"));
         }
     }
@@ -92,11 +94,11 @@ pub(crate) fn columns() -> Option<u16> {
 
 /// Renders a table to fit stdout.
 pub(crate) fn table(table: &Table) -> String {
-    fitted(table, columns())
+    render_to_width(table, columns())
 }
 
 /// Renders a table without trailing spaces. If it is wider than `columns`, text wraps within its own column.
-pub(crate) fn fitted(table: &Table, columns: Option<u16>) -> String {
+pub(crate) fn render_to_width(table: &Table, columns: Option<u16>) -> String {
     let mut table = table.clone();
     if let Some(columns) = columns {
         table

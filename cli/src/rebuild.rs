@@ -4,7 +4,7 @@
 //! process exits.
 
 use crate::failure::Failure;
-use crate::restore::no_moment;
+use crate::restore::moment_failure;
 use crate::{output, redis, wall};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -14,9 +14,9 @@ use redoubt_types::BootTime;
 use std::time::Duration;
 
 /// The interval between progress messages.
-const SAY_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for a reply from the server.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Rebuilds the dataset as of `moment` in the server at `into`.
 ///
@@ -24,12 +24,12 @@ const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// When the server is unsuitable, or the rebuild does not finish. The error says in which state the server was left.
 pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment) -> Result<(), Failure> {
     let was_master = role(env, &into).await == Some(Role::Master);
-    let mut said_at: Option<BootTime> = None;
+    let mut reported_at: Option<BootTime> = None;
     let clock = env.clone();
     let progress = |at: Progress| {
         let now = clock.now();
-        if said_at.is_none_or(|then| now.since(then) >= SAY_EVERY) {
-            said_at = Some(now);
+        if reported_at.is_none_or(|last_report| now.since(last_report) >= PROGRESS_INTERVAL) {
+            reported_at = Some(now);
             output::note(&format!("  {} of {} bytes", at.fed, at.goal));
         }
     };
@@ -41,38 +41,38 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
                     "{into} equals the journal up to offset {} (replid {}{}): {} keys",
                     report.at,
                     report.replid,
-                    wall::behind(report.captured),
+                    wall::format_as_suffix(report.captured),
                     report.keys
                 ));
                 Ok(())
             }
-            Err(RebuildError::Moment(e)) => Err(no_moment(&e)),
+            Err(RebuildError::Moment(e)) => Err(moment_failure(&e)),
             // The hint applies only to a restore. A rebuild to the tail is meant for a new server.
             Err(e @ RebuildError::Unfit { .. }) if moment != Moment::Tail => Err(Failure::failed(format!(
                 "{e}. To restore into a server that is in use, through its proxy, say --into redis://HOST:PORT"
             ))),
             Err(e) => Err(Failure::failed(e.to_string())),
         },
-        _ = tokio::signal::ctrl_c() => Err(Failure::killed(let_go(env, &into, was_master).await)),
+        _ = tokio::signal::ctrl_c() => Err(Failure::killed(detach_server(env, &into, was_master).await)),
     }
 }
 
 async fn role(env: &Env, server: &str) -> Option<Role> {
-    let info = redis::ask(env, server, &["INFO", "replication"], ANSWER_WAIT)
+    let info = redis::send_command(env, server, &["INFO", "replication"], REPLY_TIMEOUT)
         .await
         .ok()?;
     Some(parse_replication(info.as_bytes()?).ok()?.role)
 }
 
 /// Makes the server a master again if it was one. Returns a sentence about its state.
-async fn let_go(env: &Env, into: &str, was_master: bool) -> String {
+async fn detach_server(env: &Env, into: &str, was_master: bool) -> String {
     // If the server was already a replica, the rebuild has refused it, so it must stay unchanged.
     if !was_master || role(env, into).await == Some(Role::Master) {
         return format!("interrupted; {into} may hold a part of the journal, and is NOT equal to it");
     }
-    let left = match redis::ask(env, into, &["REPLICAOF", "NO", "ONE"], ANSWER_WAIT).await {
+    let outcome = match redis::send_command(env, into, &["REPLICAOF", "NO", "ONE"], REPLY_TIMEOUT).await {
         Ok(_) => "it was told REPLICAOF NO ONE".to_owned(),
         Err(e) => format!("tell it REPLICAOF NO ONE ({e})"),
     };
-    format!("interrupted; {into} is NOT equal to the journal; {left}")
+    format!("interrupted; {into} is NOT equal to the journal; {outcome}")
 }

@@ -6,7 +6,7 @@ mod named;
 use crate::args::Recover;
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::verify::{advance, bar, json};
+use crate::verify::{print_json, progress_bar, set_progress};
 use crate::wall;
 use futures_util::future::join_all;
 use named::NamedJournal;
@@ -21,12 +21,12 @@ use std::path::Path;
 use std::time::Duration;
 
 /// A member that does not accept a connection within this time counts as lost. The time covers TCP's second and third attempts.
-const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command's output. Offsets are in bytes.
 #[derive(Serialize)]
-struct View {
-    directories: Vec<Directory>,
+struct RecoveryReport {
+    directories: Vec<DirectoryView>,
     /// The directory with the most complete log. It is null if the first directory is already a new cluster, and so can't be compared.
     furthest: Option<String>,
     /// The new cluster's id, or null if none was made.
@@ -37,7 +37,7 @@ struct View {
 }
 
 #[derive(Debug, Serialize)]
-struct Directory {
+struct DirectoryView {
     path: String,
     name: String,
     node: String,
@@ -75,14 +75,14 @@ struct Member {
     votes: bool,
 }
 
-impl Directory {
-    fn of(path: &Path, s: &Survivor) -> Directory {
+impl DirectoryView {
+    fn new(path: &Path, s: &Survivor) -> DirectoryView {
         let members = s.members.iter().map(|(_, peer, votes)| Member {
             name: peer.name.clone(),
             address: peer.address.clone(),
             votes: *votes,
         });
-        Directory {
+        DirectoryView {
             path: path.display().to_string(),
             name: s.name.clone(),
             node: s.node.to_string(),
@@ -93,7 +93,7 @@ impl Directory {
             committed_tail: s.committed.tail.get(),
             tail: s.position.tail.get(),
             txid: s.position.groups,
-            captured: s.captured.map(wall::shown),
+            captured: s.captured.map(wall::format),
             last_minute: LastMinute {
                 bytes: s.pace.bytes,
                 transactions: s.pace.groups,
@@ -110,12 +110,12 @@ impl Directory {
 ///
 /// # Errors
 /// When a directory can't be read, or the first must not become a cluster. Nothing is changed in those cases.
-pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
+pub(crate) async fn run(env: &Env, args: Recover) -> Result<(), Failure> {
     let mut survivors = Vec::new();
-    for dir in &asked.dirs {
-        survivors.push(look_into(env, dir)?);
+    for dir in &args.dirs {
+        survivors.push(read_node_directory(env, dir)?);
     }
-    let is_done = asked.force_new_cluster && survivors[0].is_alone();
+    let is_done = args.force_new_cluster && survivors[0].is_alone();
     let best = match furthest(&survivors) {
         Ok(best) => Some(best),
         // An earlier run of this command has already succeeded, so there is nothing to compare.
@@ -129,48 +129,48 @@ pub(crate) async fn run(env: &Env, asked: Recover) -> Result<(), Failure> {
     let catalog = catalog
         .map(|(number, entry)| (*number, entry.name.clone()))
         .collect();
-    let paths = asked.dirs.iter().zip(&survivors);
-    let mut view = View {
-        directories: paths.map(|(path, s)| Directory::of(path, s)).collect(),
-        furthest: best.map(|best| asked.dirs[best].display().to_string()),
+    let paths = args.dirs.iter().zip(&survivors);
+    let mut view = RecoveryReport {
+        directories: paths.map(|(path, s)| DirectoryView::new(path, s)).collect(),
+        furthest: best.map(|best| args.dirs[best].display().to_string()),
         new_cluster: None,
-        journals: named::read_all(env, &asked.dirs, &catalog)?,
+        journals: named::read_all(env, &args.dirs, &catalog)?,
     };
     let best = best.unwrap_or_default();
-    if asked.output == Output::Table {
-        print_found(&view, &asked.dirs[best]);
+    if args.output == Output::Table {
+        print_found(&view, &args.dirs[best]);
     }
-    if asked.force_new_cluster {
-        force(env, &asked, &survivors, best, &mut view).await?;
-    } else if asked.output == Output::Table {
+    if args.force_new_cluster {
+        force_new_cluster(env, &args, &survivors, best, &mut view).await?;
+    } else if args.output == Output::Table {
         print_losses(&view, &survivors[best]);
         output::line("nothing was changed; --force-new-cluster makes a new cluster of one node out of it");
     }
-    match asked.output {
-        Output::Json => json(&view),
+    match args.output {
+        Output::Json => print_json(&view),
         Output::Table => Ok(()),
     }
 }
 
 /// Makes each journal of the first directory a cluster of its own. All checks come before the first write.
-async fn force(
+async fn force_new_cluster(
     env: &Env,
-    asked: &Recover,
+    args: &Recover,
     survivors: &[Survivor],
     best: usize,
-    view: &mut View,
+    view: &mut RecoveryReport,
 ) -> Result<(), Failure> {
-    let (dir, survivor) = (&asked.dirs[0], &survivors[0]);
+    let (dir, survivor) = (&args.dirs[0], &survivors[0]);
     let is_done = survivor.is_alone() && !view.journals.iter().any(NamedJournal::is_pending);
     if !is_done {
-        let doubts = refuse_needless(env, survivor, &view.journals).await?;
+        let unverified_members = refuse_if_member_answers(env, survivor, &view.journals).await?;
         refuse_damaged(dir, survivor)?;
         view.journals.iter().try_for_each(NamedJournal::refuse_damaged)?;
-        if !asked.accept_loss {
-            refuse_loss(view, best, is_majority(survivors), doubts)?;
+        if !args.accept_loss {
+            refuse_loss(view, best, is_majority(survivors), unverified_members)?;
         }
     }
-    let address = asked.address.as_deref().or_else(|| survivor.address());
+    let address = args.address.as_deref().or_else(|| survivor.address());
     let address = address.ok_or_else(|| {
         Failure::failed(format!(
             "{} was no member any more: say where it will listen (--address)",
@@ -180,30 +180,30 @@ async fn force(
     // Convert `default` last. If this run is interrupted, the next run needs the old members of `default` for the checks above.
     view.journals
         .iter_mut()
-        .try_for_each(|journal| journal.renew(address))?;
-    let made = match survivor.is_alone() {
+        .try_for_each(|journal| journal.make_new_cluster(address))?;
+    let new_cluster = match survivor.is_alone() {
         true => survivor.cluster,
         false => survivor
             .make_new_cluster(env, dir, address)
-            .map_err(|e| refused(dir, &e))?,
+            .map_err(|e| directory_failure(dir, &e))?,
     };
-    view.new_cluster = Some(made.to_string());
+    view.new_cluster = Some(new_cluster.to_string());
     if is_done {
         output::note(&format!(
             "{} needs no other node to vote: start it as ever",
             survivor.name
         ));
-    } else if asked.output == Output::Table {
+    } else if args.output == Output::Table {
         print_losses(view, survivor);
         output::line(&format!(
-            "{} is cluster {made} by now, alone. Start it as ever, at {address}, then take in new nodes: redoubt member add HOST:PORT",
+            "{} is cluster {new_cluster} by now, alone. Start it as ever, at {address}, then take in new nodes: redoubt member add HOST:PORT",
             survivor.name
         ));
     }
     Ok(())
 }
 
-fn print_found(view: &View, best: &Path) {
+fn print_found(view: &RecoveryReport, best: &Path) {
     let compares = view.directories.len() > 1;
     view.directories.iter().for_each(print);
     view.journals
@@ -223,43 +223,43 @@ fn print_found(view: &View, best: &Path) {
     );
 }
 
-fn print_losses(view: &View, default: &Survivor) {
+fn print_losses(view: &RecoveryReport, default: &Survivor) {
     let name = if view.journals.is_empty() {
         ""
     } else {
         "journal default: "
     };
-    output::line(&format!("{name}{}", loss(default)));
+    output::line(&format!("{name}{}", describe_loss(default)));
     for journal in &view.journals {
         journal.print_outcome(&view.directories[0].path);
     }
 }
 
-fn look_into(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
-    if let Some((whole, _)) = crate::verify::as_named_copy(dir) {
+fn read_node_directory(env: &Env, dir: &Path) -> Result<Survivor, Failure> {
+    if let Some((node_dir, _)) = crate::verify::as_named_copy(dir) {
         return Err(Failure::failed(format!(
             "{} is one journal of a node, and all are recovered together: name {}",
             dir.display(),
-            whole.display()
+            node_dir.display()
         )));
     }
-    read(env, dir).map_err(|e| refused(dir, &e))
+    read(env, dir).map_err(|e| directory_failure(dir, &e))
 }
 
 fn read(env: &Env, dir: &Path) -> Result<Survivor, SurvivorError> {
-    let bar = bar("reading");
+    let bar = progress_bar("reading");
     // A listing error is reported by the read below.
-    let of = Salvage::bytes_in(env, dir).unwrap_or_default();
+    let total_bytes = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
     let found = Survivor::of(env, dir, &mut |more| {
         bytes += more;
-        advance(&bar, bytes, of);
+        set_progress(&bar, bytes, total_bytes);
     });
     bar.finish_and_clear();
     found
 }
 
-fn refused(dir: &Path, error: &SurvivorError) -> Failure {
+fn directory_failure(dir: &Path, error: &SurvivorError) -> Failure {
     let dir = dir.display();
     Failure::failed(match error {
         SurvivorError::Open(OpenError::Locked { .. }) => format!("{dir} is in use: stop its node first"),
@@ -276,7 +276,7 @@ fn refused(dir: &Path, error: &SurvivorError) -> Failure {
 ///
 /// A member counts as lost only if nothing accepts a connection at its address. A process that accepts the connection may be the member,
 /// even if it does not answer: it may be repairing its log, or require a certificate.
-async fn refuse_needless(
+async fn refuse_if_member_answers(
     env: &Env,
     survivor: &Survivor,
     named: &[NamedJournal],
@@ -292,35 +292,35 @@ async fn refuse_needless(
             members.push(member);
         }
     }
-    let asked = members.into_iter().map(|(id, peer, _)| async move {
+    let probes = members.into_iter().map(|(id, peer, _)| async move {
         let at = format!("{} at {}", peer.name, peer.address);
         match env
-            .timeout(ACCEPTS_WITHIN, env.net().connect(&peer.address))
+            .timeout(CONNECT_TIMEOUT, env.net().connect(&peer.address))
             .await
         {
             Err(_) => None,
-            Ok(Err(e)) if is_nobody(e.kind()) => None,
+            Ok(Err(e)) if means_no_listener(e.kind()) => None,
             Ok(Err(e)) => Some(Err(format!("whether {at} is lost can't be seen: {e}"))),
-            Ok(Ok(_)) if is_there(env, *id, &peer.address).await => Some(Ok(at)),
+            Ok(Ok(_)) if is_node_at(env, *id, &peer.address).await => Some(Ok(at)),
             Ok(Ok(_)) => Some(Err(format!(
                 "something listens where {at} did, and may be that node: stop it"
             ))),
         }
     });
-    let found: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-    let there: Vec<&str> = found.iter().flatten().map(String::as_str).collect();
-    if there.is_empty() {
+    let found: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
+    let answering: Vec<&str> = found.iter().flatten().map(String::as_str).collect();
+    if answering.is_empty() {
         return Ok(found.into_iter().filter_map(Result::err).collect());
     }
     Err(Failure::failed(format!(
         "not all others are lost: {} still answers. If the nodes that are left are a majority, start this one again and replace those that \
          are lost (redoubt member replace). If not, stop them all, and name their directories too",
-        there.join(", ")
+        answering.join(", ")
     )))
 }
 
 /// Whether a connection error shows that nothing listens at the address.
-fn is_nobody(kind: ErrorKind) -> bool {
+fn means_no_listener(kind: ErrorKind) -> bool {
     matches!(
         kind,
         ErrorKind::ConnectionRefused | ErrorKind::TimedOut | ErrorKind::HostUnreachable
@@ -328,7 +328,7 @@ fn is_nobody(kind: ErrorKind) -> bool {
 }
 
 /// Whether the node `id` answers at `address`, whichever cluster it now belongs to.
-async fn is_there(env: &Env, id: NodeId, address: &str) -> bool {
+async fn is_node_at(env: &Env, id: NodeId, address: &str) -> bool {
     let config = ClientConfig {
         endpoints: vec![address.to_owned()],
         journal: JournalName::default(),
@@ -342,9 +342,13 @@ async fn is_there(env: &Env, id: NodeId, address: &str) -> bool {
 fn is_majority(survivors: &[Survivor]) -> bool {
     let voters = || survivors[0].members.iter().filter(|(.., votes)| *votes);
     // A directory whose conversion to a new cluster was interrupted no longer votes with the others.
-    survivors.iter().any(|one| {
-        let is_left = |id| survivors.iter().any(|s| s.node == id && s.cluster == one.cluster);
-        2 * voters().filter(|(id, ..)| is_left(*id)).count() > voters().count()
+    survivors.iter().any(|candidate| {
+        let has_survived = |id| {
+            survivors
+                .iter()
+                .any(|s| s.node == id && s.cluster == candidate.cluster)
+        };
+        2 * voters().filter(|(id, ..)| has_survived(*id)).count() > voters().count()
     })
 }
 
@@ -361,9 +365,14 @@ fn refuse_damaged(dir: &Path, survivor: &Survivor) -> Result<(), Failure> {
 }
 
 /// Refuses a recovery that would lose more than necessary.
-fn refuse_loss(view: &View, best: usize, is_majority: bool, doubts: Vec<String>) -> Result<(), Failure> {
+fn refuse_loss(
+    view: &RecoveryReport,
+    best: usize,
+    is_majority: bool,
+    unverified_members: Vec<String>,
+) -> Result<(), Failure> {
     let (first, further) = (&view.directories[0], &view.directories[best]);
-    let mut why = doubts;
+    let mut why = unverified_members;
     if is_majority {
         why.push(
             "the nodes of these directories are a majority: started again, they lose nothing".to_owned(),
@@ -393,7 +402,7 @@ fn refuse_loss(view: &View, best: usize, is_majority: bool, doubts: Vec<String>)
     Err(Failure::failed(text))
 }
 
-fn print(d: &Directory) {
+fn print(d: &DirectoryView) {
     output::line(&format!(
         "{}: node {} ({}), cluster {}",
         d.path, d.name, d.node, d.cluster
@@ -426,22 +435,22 @@ fn print(d: &Directory) {
     if let Some(base) = &d.lacks_base {
         output::line(&format!("  the journal's base {base} is missing"));
     }
-    for what in &d.damage {
-        output::line(&format!("  {what}"));
+    for problem in &d.damage {
+        output::line(&format!("  {problem}"));
     }
 }
 
 /// Returns a sentence that describes the loss as far as it is known.
-fn loss(survivor: &Survivor) -> String {
-    let pace = survivor.pace;
-    let rate = match pace.seconds {
+fn describe_loss(survivor: &Survivor) -> String {
+    let write_rate = survivor.pace;
+    let rate = match write_rate.seconds {
         0 => String::new(),
         s => format!(
             "; in its last {s} s, {} bytes and {} transactions were written a second",
-            pace.bytes / s,
-            pace.groups / s
+            write_rate.bytes / s,
+            write_rate.groups / s
         ),
     };
-    let since = survivor.captured.map_or("that".to_owned(), wall::shown);
+    let since = survivor.captured.map_or("that".to_owned(), wall::format);
     format!("What the lost nodes acknowledged after {since} is lost. Nobody can say how much that was{rate}")
 }

@@ -6,32 +6,34 @@ use redoubt_resp_client::{Connection, Error};
 use std::time::Duration;
 
 /// The maximum size of a reply. INFO has a few KB.
-const ANSWER_BYTES_MAX: usize = 256 * 1024;
+const REPLY_BYTES_MAX: usize = 256 * 1024;
 
 /// Connects to `address`, sends one command and returns the reply.
 ///
 /// # Errors
 /// When the connection fails, the reply is an error, or `deadline` passes. The error is a short text.
-pub(crate) async fn ask(
+pub(crate) async fn send_command(
     env: &Env,
     address: &str,
     command: &[&str],
     deadline: Duration,
 ) -> Result<Value, String> {
-    let asked = env.timeout(deadline, ask_unbounded(env, address, command)).await;
-    match asked {
-        Ok(answer) => answer,
+    let result = env
+        .timeout(deadline, send_without_timeout(env, address, command))
+        .await;
+    match result {
+        Ok(reply) => reply,
         Err(_) => Err(format!("no answer to {} on {address}", command.join(" "))),
     }
 }
 
-async fn ask_unbounded(env: &Env, address: &str, command: &[&str]) -> Result<Value, String> {
+async fn send_without_timeout(env: &Env, address: &str, command: &[&str]) -> Result<Value, String> {
     let conn = env
         .net()
         .connect(address)
         .await
         .map_err(|e| format!("can't connect to {address}: {e}"))?;
-    let mut server = Connection::new(conn, 0).with_reply_limit(ANSWER_BYTES_MAX);
+    let mut server = Connection::new(conn, 0).with_reply_limit(REPLY_BYTES_MAX);
     let reply = server.call(command).await.map_err(|error| match error {
         Error::Io(e) => format!("the connection to {address} broke: {e}"),
         Error::Closed => format!("{address} closed the connection"),

@@ -24,9 +24,9 @@ pub(crate) async fn to_file(
     path: &Path,
     scratch: Scratch,
 ) -> Result<(), Failure> {
-    absent(path)?;
+    check_absent(path)?;
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    let report = make(
+    let report = build_rdb(
         env,
         client,
         moment,
@@ -37,7 +37,7 @@ pub(crate) async fn to_file(
     .await?;
     output::line_about(
         client.journal(),
-        &format!("{}: {}", path.display(), said(&report)),
+        &format!("{}: {}", path.display(), describe_dataset(&report)),
     );
     Ok(())
 }
@@ -47,7 +47,7 @@ pub(crate) async fn to_file(
 /// # Errors
 /// When the journal has no such moment, the server holds keys that the flags don't allow, or a write fails. The command can then be
 /// repeated.
-pub(crate) async fn into_use(
+pub(crate) async fn into_live_server(
     env: &Env,
     client: &Client,
     moment: Moment,
@@ -84,10 +84,10 @@ pub(crate) async fn into_use(
         },
     };
     let config = config(scratch, merge.dir.as_deref().unwrap_or(Path::new(".")));
-    let notes = output::PacedNotes::new(env);
-    let progress = |text: String| notes.say(&text);
+    let notes = output::ProgressPrinter::new(env);
+    let progress = |text: String| notes.print(&text);
     let address = to.into.address();
-    let (report, given) = tokio::select! {
+    let (report, outcome) = tokio::select! {
         biased;
         done = restore_into(env, client, moment, &config, (net, &to), progress) => done.map_err(failure)?,
         _ = tokio::signal::ctrl_c() => {
@@ -97,9 +97,13 @@ pub(crate) async fn into_use(
     };
     output::line_about(
         client.journal(),
-        &format!("{address}: {}, of {}", restored(&given), said(&report)),
+        &format!(
+            "{address}: {}, of {}",
+            describe_restored_keys(&outcome),
+            describe_dataset(&report)
+        ),
     );
-    if given.lacks_module_data {
+    if outcome.lacks_module_data {
         output::note(
             "  a module keeps data beside all keys, which no client can write: that was not restored",
         );
@@ -107,29 +111,29 @@ pub(crate) async fn into_use(
     Ok(())
 }
 
-fn restored(given: &Given) -> String {
-    let mut text = format!("restored {} keys", given.keys);
-    for (number, what) in [
-        (given.functions, "function libraries"),
-        (given.kept, "that it had already were kept"),
-        (given.over, "whose time to live is over were left out"),
+fn describe_restored_keys(outcome: &Given) -> String {
+    let mut text = format!("restored {} keys", outcome.keys);
+    for (number, label) in [
+        (outcome.functions, "function libraries"),
+        (outcome.kept, "that it had already were kept"),
+        (outcome.over, "whose time to live is over were left out"),
     ] {
         if number > 0 {
-            text.push_str(&format!(", {number} {what}"));
+            text.push_str(&format!(", {number} {label}"));
         }
     }
     text
 }
 
 /// Converts the error for a moment that can't be found, and adds the relevant time.
-pub(crate) fn no_moment(error: &MomentError) -> Failure {
+pub(crate) fn moment_failure(error: &MomentError) -> Failure {
     match error {
         MomentError::Journal(e @ ClientError::Refused { .. }) => {
-            Failure::unanswered("the journal can't be read", e)
+            Failure::from_client_error("the journal can't be read", e)
         }
         MomentError::Journal(_) => Failure::unavailable(error.to_string()),
         MomentError::BeforeAdoption { captured, .. } | MomentError::BeforeFirstWrite { captured, .. } => {
-            Failure::failed(format!("{error} ({})", wall::shown(*captured)))
+            Failure::failed(format!("{error} ({})", wall::format(*captured)))
         }
         _ => Failure::failed(error.to_string()),
     }
@@ -137,7 +141,7 @@ pub(crate) fn no_moment(error: &MomentError) -> Failure {
 
 fn failure(error: RestoreError) -> Failure {
     match error {
-        RestoreError::Moment(error) => no_moment(&error),
+        RestoreError::Moment(error) => moment_failure(&error),
         RestoreError::Give(error @ GiveError::Lost { .. }) => Failure::unavailable(error.to_string()),
         error => Failure::failed(error.to_string()),
     }
@@ -157,13 +161,13 @@ pub(crate) async fn export(
     if to == Export::Rdb {
         return to_file(env, client, Moment::Tail, &path, scratch).await;
     }
-    absent(&path)?;
-    let io = |what: &str, e: std::io::Error| Failure::io(format_args!("{what} {}", path.display()), &e);
+    check_absent(&path)?;
+    let io = |label: &str, e: std::io::Error| Failure::io(format_args!("{label} {}", path.display()), &e);
     env.files().create_dir(&path).map_err(|e| io("make", e))?;
     // The file names and manifest that Redis 7.0 and later use with the default `appendfilename`.
-    let (base, more) = ("appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof");
-    let made = make(env, client, Moment::Tail, &path.join(base), &path, scratch).await;
-    let report = match made {
+    let (base, incr_file) = ("appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof");
+    let result = build_rdb(env, client, Moment::Tail, &path.join(base), &path, scratch).await;
+    let report = match result {
         Ok(report) => report,
         Err(failure) => {
             // The directory was created above, and is empty.
@@ -171,16 +175,16 @@ pub(crate) async fn export(
             return Err(failure);
         }
     };
-    let manifest = format!("file {base} seq 1 type b\nfile {more} seq 1 type i\n");
+    let manifest = format!("file {base} seq 1 type b\nfile {incr_file} seq 1 type i\n");
     // Write the manifest last, because a server loads nothing without it.
-    for (name, text) in [(more, ""), ("appendonly.aof.manifest", &manifest)] {
+    for (name, text) in [(incr_file, ""), ("appendonly.aof.manifest", &manifest)] {
         crate::plain_files::write_new(env.files().as_ref(), &path.join(name), text.as_bytes())
             .map_err(|e| io("write into", e))?;
     }
     env.files().sync_dir(&path).map_err(|e| io("write into", e))?;
     output::line_about(
         client.journal(),
-        &format!("{}: {}", path.display(), said(&report)),
+        &format!("{}: {}", path.display(), describe_dataset(&report)),
     );
     output::note(&format!(
         "  start a server with --appendonly yes --appenddirname {}, in the directory that holds it",
@@ -189,7 +193,7 @@ pub(crate) async fn export(
     Ok(())
 }
 
-fn absent(path: &Path) -> Result<(), Failure> {
+fn check_absent(path: &Path) -> Result<(), Failure> {
     match path.try_exists() {
         Ok(false) => Ok(()),
         Ok(true) => Err(Failure::failed(format!("{} exists already", path.display()))),
@@ -197,19 +201,19 @@ fn absent(path: &Path) -> Result<(), Failure> {
     }
 }
 
-fn said(report: &RestoreReport) -> String {
+fn describe_dataset(report: &RestoreReport) -> String {
     format!(
         "the dataset up to offset {} (transaction {}{}): {} keys, {} bytes of RDB by {}",
         report.at,
         report.groups,
-        wall::behind(report.captured),
+        wall::format_as_suffix(report.captured),
         report.keys,
         report.bytes,
         report.server
     )
 }
 
-async fn make(
+async fn build_rdb(
     env: &Env,
     client: &Client,
     moment: Moment,
@@ -218,11 +222,11 @@ async fn make(
     scratch: Scratch,
 ) -> Result<RestoreReport, Failure> {
     let config = config(scratch, dir);
-    let notes = output::PacedNotes::new(env);
-    let progress = |text: String| notes.say(&text);
+    let notes = output::ProgressPrinter::new(env);
+    let progress = |text: String| notes.print(&text);
     tokio::select! {
         biased;
-        made = restore(env, client, moment, &config, path, progress) => made.map_err(failure),
+        result = restore(env, client, moment, &config, path, progress) => result.map_err(failure),
         // Dropping the future cleans up the partial work.
         _ = tokio::signal::ctrl_c() => Err(Failure::killed("interrupted; nothing was made".to_owned())),
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const CALENDAR_CYCLE_MS: u64 = 146_097 * 86_400_000;
 
 /// Formats a time as `2026-11-24T10:32:10.123Z`.
-pub(crate) fn shown(at: WallTime) -> String {
+pub(crate) fn format(at: WallTime) -> String {
     // humantime fails after the year 9999, so format a time in the first cycle and then correct the year.
     let (cycles, ms) = (at.ms() / CALENDAR_CYCLE_MS, at.ms() % CALENDAR_CYCLE_MS);
     let text = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms)).to_string();
@@ -16,8 +16,8 @@ pub(crate) fn shown(at: WallTime) -> String {
 }
 
 /// Formats a time as the suffix `, 2026-11-24T10:32:10.123Z`. Returns an empty string for `None`.
-pub(crate) fn behind(at: Option<WallTime>) -> String {
-    at.map_or(String::new(), |at| format!(", {}", shown(at)))
+pub(crate) fn format_as_suffix(at: Option<WallTime>) -> String {
+    at.map_or(String::new(), |at| format!(", {}", format(at)))
 }
 
 /// Parses `2026-11-24T10:32:10Z`, with an optional fraction of a second.
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_shown_is_read_again() {
+    fn a_formatted_time_parses_to_the_same_value() {
         for ms in [
             0,
             1_709_164_800_000,
@@ -51,7 +51,7 @@ mod tests {
             1_795_516_330_123,
             4_107_542_400_001,
         ] {
-            assert_eq!(parse(&shown(WallTime::from_ms(ms))), Ok(WallTime::from_ms(ms)));
+            assert_eq!(parse(&format(WallTime::from_ms(ms))), Ok(WallTime::from_ms(ms)));
         }
         assert_eq!(parse("2026-11-23T09:00:00Z"), parse("2026-11-23T09:00:00.000Z"));
         assert_eq!(
@@ -77,23 +77,23 @@ mod tests {
     }
 
     #[test]
-    fn times_read_as_date_does() {
-        assert_eq!(shown(WallTime::from_ms(0)), "1970-01-01T00:00:00.000Z");
+    fn formatted_times_match_the_date_command() {
+        assert_eq!(format(WallTime::from_ms(0)), "1970-01-01T00:00:00.000Z");
         assert_eq!(
-            shown(WallTime::from_ms(253_402_300_800_000)),
+            format(WallTime::from_ms(253_402_300_800_000)),
             "10000-01-01T00:00:00.000Z"
         );
         // date -u -d @1709164800; @1709251199; @1795516330
         assert_eq!(
-            shown(WallTime::from_ms(1_709_164_800_000)),
+            format(WallTime::from_ms(1_709_164_800_000)),
             "2024-02-29T00:00:00.000Z"
         );
         assert_eq!(
-            shown(WallTime::from_ms(1_709_251_199_999)),
+            format(WallTime::from_ms(1_709_251_199_999)),
             "2024-02-29T23:59:59.999Z"
         );
         assert_eq!(
-            shown(WallTime::from_ms(4_107_542_400_001)),
+            format(WallTime::from_ms(4_107_542_400_001)),
             "2100-03-01T00:00:00.001Z"
         );
     }

@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_taken_as_they_are() {
+    fn valid_addresses_are_returned_unchanged() {
         for good in [
             "127.0.0.1:7101",
             "journal-1:7101",
@@ -78,8 +78,8 @@ mod tests {
     }
 
     #[test]
-    fn whoever_writes_something_else_is_told_what_to_write() {
-        for (bad, said) in [
+    fn an_invalid_address_gets_a_suggested_correction() {
+        for (bad, expected_hint) in [
             ("http://10.0.0.1:7101", "write 10.0.0.1:7101, without http://"),
             ("https://a:7101/", "write a:7101, without https://"),
             ("http://a", "write a:PORT, without http://"),
@@ -98,7 +98,7 @@ mod tests {
             ("[]:7101", "write HOST:PORT"),
         ] {
             let error = parse_address(bad).unwrap_err();
-            assert!(error.contains(said), "{bad:?}: {error}");
+            assert!(error.contains(expected_hint), "{bad:?}: {error}");
             assert!(!error.contains("secret"), "{error}");
         }
     }

@@ -2,9 +2,9 @@
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::nodes::Fault;
+use crate::nodes::NodeFault;
 use crate::printable::printable;
-use crate::refusal::Refused;
+use crate::refusal::Refusal;
 use futures_util::future::join_all;
 use redoubt_proto::v1;
 use redoubt_types::WallTime;
@@ -65,16 +65,16 @@ impl AuditReader {
     /// Asks the configured nodes and all other members for the actions since the last call.
     pub async fn read(&mut self) -> AuditBatch {
         let configured = self.client.nodes();
-        let (mut answers, members) = tokio::join!(
-            join_all((0..configured).map(|node| self.ask(node))),
+        let (mut responses, members) = tokio::join!(
+            join_all((0..configured).map(|node| self.list_at(node))),
             self.client.members()
         );
         let others = members.into_iter().filter(|node| *node >= configured);
-        answers.extend(join_all(others.map(|node| self.ask(node))).await);
+        responses.extend(join_all(others.map(|node| self.list_at(node))).await);
         let mut batch = AuditBatch::default();
-        for (node, answer) in answers {
-            match answer {
-                Ok(Some(list)) => self.take(list, &mut batch.actions),
+        for (node, response) in responses {
+            match response {
+                Ok(Some(list)) => self.add_new_actions(list, &mut batch.actions),
                 Ok(None) => batch.is_forbidden = true,
                 Err(error) => {
                     let endpoint = self.client.inner.nodes.endpoint(node);
@@ -87,38 +87,38 @@ impl AuditReader {
     }
 
     /// Asks one node for its new actions. `None` means that the certificate's role does not permit the request.
-    async fn ask(&self, node: usize) -> (usize, Result<Option<v1::ListActionsResponse>, ClientError>) {
+    async fn list_at(&self, node: usize) -> (usize, Result<Option<v1::ListActionsResponse>, ClientError>) {
         let inner = &self.client.inner;
         let request = v1::ListActionsRequest {
             cluster_id: inner.cluster_id(),
             journal: inner.journal.clone(),
             seen: self.seen.clone().into_iter().collect(),
         };
-        let asked = async {
+        let listing = async {
             let mut audit = inner.nodes.audit(node)?;
             let call = async {
                 match audit.list_actions(request).await {
                     Err(status) if status.code() == Code::PermissionDenied => Ok(Response::new(Ok(None))),
                     Err(status) if status.code() == Code::Unimplemented => {
-                        let fault = Fault("its version does not record them".to_owned());
+                        let fault = NodeFault("its version does not record them".to_owned());
                         Ok(Response::new(Err(fault)))
                     }
-                    answer => answer.map(|answer| answer.map(|list| Ok(Some(list)))),
+                    response => response.map(|response| response.map(|list| Ok(Some(list)))),
                 }
             };
-            inner.nodes.within(RPC_DEADLINE, call).await?
+            inner.nodes.await_response(RPC_DEADLINE, call).await?
         };
-        let answer = match asked.await {
+        let response = match listing.await {
             Ok(Some(v1::ListActionsResponse {
                 refused: Some(refused),
                 ..
-            })) => Err(Refused::from_wire(&refused).into()),
-            answer => answer.map_err(|fault| ClientError::Unavailable(fault.0)),
+            })) => Err(Refusal::from_wire(&refused).into()),
+            response => response.map_err(|fault| ClientError::Unavailable(fault.0)),
         };
-        (node, answer)
+        (node, response)
     }
 
-    fn take(&mut self, list: v1::ListActionsResponse, actions: &mut Vec<AdminAction>) {
+    fn add_new_actions(&mut self, list: v1::ListActionsResponse, actions: &mut Vec<AdminAction>) {
         let last = self.seen.entry(list.run).or_default();
         for action in list.actions {
             // Two endpoints may lead to the same node.

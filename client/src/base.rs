@@ -1,11 +1,11 @@
 //! Downloads a base from any node that holds it, uploads a base to a node, and commits a base.
 
-use crate::client::{Answered, Client};
+use crate::client::{Client, NodeResponse};
 use crate::error::{ClientError, WriterError};
-use crate::health::{Hunt, Next, Want};
-use crate::nodes::Fault;
-use crate::nouns::FoldReport;
-use crate::refusal::{Refused, Scope, Verdicts};
+use crate::health::{NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::NodeFault;
+use crate::nouns::CompactionReport;
+use crate::refusal::{NodeFailures, Refusal, RefusalScope};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use redoubt_proto::v1::{self, get_base_response, offer_fold_response, put_base_request, put_base_response};
@@ -32,8 +32,8 @@ pub struct BaseReader {
     at: u64,
     /// The checksum of all bytes before `at`. `None` if reading did not start at the first byte.
     checksum: Option<BaseChecksum>,
-    hunt: Hunt,
-    from: Option<(usize, Streaming<v1::GetBaseResponse>)>,
+    search: NodeSearch,
+    download: Option<(usize, Streaming<v1::GetBaseResponse>)>,
     deadline: Duration,
 }
 
@@ -58,49 +58,49 @@ impl BaseReader {
         let client = self.client.clone();
         let nodes = &client.inner.nodes;
         let until = client.inner.env.now().plus(self.deadline);
-        let mut verdicts = Verdicts::new(nodes.len());
-        while let Some(left) = client.left(until) {
-            let node = match &self.from {
+        let mut failures = NodeFailures::new(nodes.len());
+        while let Some(left) = client.time_left(until) {
+            let node = match &self.download {
                 Some((node, _)) => *node,
-                None => match nodes.next(&mut self.hunt) {
-                    Next::Node(node) => node,
-                    Next::Pause(pause) => {
+                None => match nodes.next_step(&mut self.search) {
+                    SearchStep::Node(node) => node,
+                    SearchStep::Pause(pause) => {
                         client.inner.env.sleep(pause.min(left)).await;
                         continue;
                     }
                 },
             };
             match self.read(node, left.min(BASE_SILENCE_MAX)).await {
-                Ok(Answered::Done(chunk)) => {
-                    nodes.health().answered(node);
+                Ok(NodeResponse::Done(chunk)) => {
+                    nodes.health().record_response(node);
                     self.at += chunk.len() as u64;
                     self.checksum = self.checksum.map(|c| c.extend(&chunk));
                     return Ok(Some(chunk));
                 }
-                Ok(Answered::Refused(refused)) => {
-                    self.from = None;
-                    let gone = refused.scope() == Scope::Everywhere;
-                    verdicts.refused(nodes, node, refused);
-                    if !gone {
+                Ok(NodeResponse::Refused(refused)) => {
+                    self.download = None;
+                    let is_permanent = refused.scope() == RefusalScope::Everywhere;
+                    failures.record_refusal(nodes, node, refused);
+                    if !is_permanent {
                         // The node is up but will refuse again for a while, so try the others first.
-                        nodes.health().failed(node, client.inner.env.now());
+                        nodes.health().record_failure(node, client.inner.env.now());
                     }
                 }
                 Err(fault) => {
-                    self.from = None;
-                    verdicts.failed(nodes, node, fault);
+                    self.download = None;
+                    failures.record_fault(nodes, node, fault);
                 }
             }
-            if let Some(refused) = verdicts.final_for_all() {
+            if let Some(refused) = failures.permanent_refusal() {
                 return Err(refused.into());
             }
         }
-        Err(ClientError::Unavailable(verdicts.text(nodes)))
+        Err(ClientError::Unavailable(failures.summary(nodes)))
     }
 
-    async fn read(&mut self, node: usize, within: Duration) -> Result<Answered<Bytes>, Fault> {
+    async fn read(&mut self, node: usize, timeout: Duration) -> Result<NodeResponse<Bytes>, NodeFault> {
         let inner = self.client.inner.clone();
-        if self.from.is_none() {
+        if self.download.is_none() {
             let request = v1::GetBaseRequest {
                 start: None,
                 cluster_id: inner.cluster_id(),
@@ -111,33 +111,36 @@ impl BaseReader {
             let mut journal = inner
                 .nodes
                 .journal_for_tail(node, self.client.read_ahead.window_bytes)?;
-            let chunks = inner.nodes.within(within, journal.get_base(request)).await?;
-            self.from = Some((node, chunks));
+            let chunks = inner
+                .nodes
+                .await_response(timeout, journal.get_base(request))
+                .await?;
+            self.download = Some((node, chunks));
         }
-        let Some((_, chunks)) = &mut self.from else {
-            return Err(Fault("its stream has ended".to_owned()));
+        let Some((_, chunks)) = &mut self.download else {
+            return Err(NodeFault("its stream has ended".to_owned()));
         };
-        let event = inner.env.timeout(within, chunks.message()).await;
-        let event = event.map_err(|elapsed| Fault(elapsed.to_string()))??;
+        let event = inner.env.timeout(timeout, chunks.message()).await;
+        let event = event.map_err(|elapsed| NodeFault(elapsed.to_string()))??;
         match event.and_then(|e| e.event) {
             Some(get_base_response::Event::Chunk(chunk)) => {
                 let end = chunk.from.saturating_add(chunk.bytes.len() as u64);
                 if chunk.from != self.at || chunk.bytes.is_empty() || end > self.base.bytes {
                     let (from, at) = (chunk.from, self.at);
-                    return Err(Fault(format!(
+                    return Err(NodeFault(format!(
                         "it gave bytes {from}..{end} of a base where {at} was next"
                     )));
                 }
                 if payload_crc(&chunk.bytes) != chunk.crc {
-                    return Err(Fault(format!(
+                    return Err(NodeFault(format!(
                         "a chunk of a base at {} was damaged on its way",
                         chunk.from
                     )));
                 }
-                Ok(Answered::Done(chunk.bytes))
+                Ok(NodeResponse::Done(chunk.bytes))
             }
-            Some(get_base_response::Event::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
-            None => Err(Fault(format!("its base ended at byte {}", self.at))),
+            Some(get_base_response::Event::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+            None => Err(NodeFault(format!("its base ended at byte {}", self.at))),
         }
     }
 }
@@ -151,8 +154,8 @@ impl Client {
             base: base.clone(),
             at: from,
             checksum: (from == 0).then(BaseChecksum::default),
-            hunt: self.inner.nodes.hunt(Want::Any),
-            from: None,
+            search: self.inner.nodes.new_search(SearchTarget::Any),
+            download: None,
             deadline,
         }
     }
@@ -164,38 +167,40 @@ impl Client {
     /// When every node fails or refuses. The error is that of one node.
     pub async fn bases(&self) -> Result<(Vec<Base>, Offset), ClientError> {
         let nodes = &self.inner.nodes;
-        let answers = join_all((0..nodes.len()).map(|node| async move {
+        let responses = join_all((0..nodes.len()).map(|node| async move {
             let request = v1::ListBasesRequest {
                 cluster_id: self.inner.cluster_id(),
                 journal: self.inner.journal.clone(),
             };
-            let asked = async {
+            let listing = async {
                 let mut journal = nodes.journal(node)?;
-                let answer = nodes.within(RPC_DEADLINE, journal.list_bases(request)).await?;
-                let bases = answer.bases.iter().map(redoubt_proto::base_from);
+                let response = nodes
+                    .await_response(RPC_DEADLINE, journal.list_bases(request))
+                    .await?;
+                let bases = response.bases.iter().map(redoubt_proto::base_from);
                 let bases = bases.collect::<Result<Vec<_>, _>>();
-                let bases = bases.map_err(|e| Fault(e.to_string()))?;
-                Ok::<_, Fault>((bases, Offset::new(answer.beginning), answer.refused))
+                let bases = bases.map_err(|e| NodeFault(e.to_string()))?;
+                Ok::<_, NodeFault>((bases, Offset::new(response.beginning), response.refused))
             };
-            match asked.await {
+            match listing.await {
                 Ok((bases, beginning, None)) => Ok((bases, beginning)),
-                Ok((_, _, Some(refused))) => Err(ClientError::from(Refused::from_wire(&refused))),
+                Ok((_, _, Some(refused))) => Err(ClientError::from(Refusal::from_wire(&refused))),
                 Err(fault) => Err(ClientError::Unavailable(fault.0)),
             }
         }))
         .await;
-        let (mut all, mut begins, mut failed) = (BTreeMap::new(), None, None);
-        for answer in answers {
-            match answer {
+        let (mut all, mut lowest_beginning, mut failed) = (BTreeMap::new(), None, None);
+        for response in responses {
+            match response {
                 Ok((bases, beginning)) => {
                     all.extend(bases.into_iter().map(|base| (base.name, base)));
-                    begins = Some(begins.map_or(beginning, |b: Offset| b.min(beginning)));
+                    lowest_beginning = Some(lowest_beginning.map_or(beginning, |b: Offset| b.min(beginning)));
                 }
                 Err(e) => failed = Some(e),
             }
         }
-        match (begins, failed) {
-            (Some(begins), _) => Ok((all.into_values().collect(), begins)),
+        match (lowest_beginning, failed) {
+            (Some(lowest_beginning), _) => Ok((all.into_values().collect(), lowest_beginning)),
             (None, failed) => {
                 Err(failed.unwrap_or_else(|| ClientError::Unavailable("no endpoints".to_owned())))
             }
@@ -224,17 +229,17 @@ impl Client {
         endpoint: &str,
         base: &Base,
         open: impl FnOnce(u64) -> Chunks,
-    ) -> Result<Result<(), ClientError>, Fault> {
+    ) -> Result<Result<(), ClientError>, NodeFault> {
         let node = match self.node(endpoint) {
             Ok(node) => node,
             Err(e) => return Ok(Err(e)),
         };
         let nodes = &self.inner.nodes;
-        if let Answered::Refused(refused) = self.know_cluster(node, BASE_SILENCE_MAX).await? {
+        if let NodeResponse::Refused(refused) = self.ensure_cluster_known(node, BASE_SILENCE_MAX).await? {
             return Ok(Err(refused.into()));
         }
         let mut journal = nodes.journal(node)?;
-        let (parts, rest) = mpsc::channel(CHUNKS_AHEAD);
+        let (parts, part_receiver) = mpsc::channel(CHUNKS_AHEAD);
         let start = v1::PutBaseStart {
             cluster_id: self.inner.cluster_id(),
             journal: self.inner.journal.clone(),
@@ -244,29 +249,29 @@ impl Client {
             let parts = parts.clone();
             async move { parts.send(v1::PutBaseRequest { part: Some(part) }).await.is_ok() }
         };
-        let told_start = send(put_base_request::Part::Start(start)).await;
-        debug_assert!(told_start, "the channel has room for its first part");
-        let request = journal.put_base(ReceiverStream::new(rest));
-        let mut answers = nodes.within(BASE_SILENCE_MAX, request).await?;
+        let is_start_queued = send(put_base_request::Part::Start(start)).await;
+        debug_assert!(is_start_queued, "the channel has room for its first part");
+        let request = journal.put_base(ReceiverStream::new(part_receiver));
+        let mut responses = nodes.await_response(BASE_SILENCE_MAX, request).await?;
         let mut open = Some(open);
         let mut chunks: Option<(u64, Chunks)> = None;
         loop {
-            let heard = self.inner.env.timeout(BASE_SILENCE_MAX, answers.message());
+            let next_response = self.inner.env.timeout(BASE_SILENCE_MAX, responses.message());
             let next = async {
                 match &mut chunks {
                     // All chunks are sent, or the node has not asked for any yet.
                     None => std::future::pending().await,
                     Some((_, chunks)) => {
-                        let room = parts.reserve().await;
-                        (room.is_ok(), chunks.recv().await)
+                        let has_space = parts.reserve().await;
+                        (has_space.is_ok(), chunks.recv().await)
                     }
                 }
             };
             tokio::select! {
                 biased; // a refusal before more is sent
-                answer = heard => {
-                    let answer = answer.map_err(|elapsed| Fault(elapsed.to_string()))??;
-                    match answer.and_then(|a| a.outcome) {
+                response = next_response => {
+                    let response = response.map_err(|elapsed| NodeFault(elapsed.to_string()))??;
+                    match response.and_then(|a| a.outcome) {
                         Some(put_base_response::Outcome::Stored(stored)) => {
                             if let Some(open) = open.take() {
                                 chunks = Some((stored, open(stored)));
@@ -274,17 +279,17 @@ impl Client {
                         }
                         Some(put_base_response::Outcome::Held(_)) => return Ok(Ok(())),
                         Some(put_base_response::Outcome::Refused(r)) => {
-                            return Ok(Err(Refused::from_wire(&r).into()));
+                            return Ok(Err(Refusal::from_wire(&r).into()));
                         }
-                        None => return Err(Fault("it ended the transfer of a base".to_owned())),
+                        None => return Err(NodeFault("it ended the transfer of a base".to_owned())),
                     }
                 }
-                (room, chunk) = next => {
+                (has_space, chunk) = next => {
                     let Some((from, _)) = &mut chunks else { continue };
                     match chunk {
                         None => chunks = None,
-                        Some(Err(e)) => return Err(Fault(format!("the base can't be read: {e}"))),
-                        Some(Ok(bytes)) if room => {
+                        Some(Err(e)) => return Err(NodeFault(format!("the base can't be read: {e}"))),
+                        Some(Ok(bytes)) if has_space => {
                             let chunk = v1::BaseChunk {
                                 from: *from,
                                 crc: payload_crc(&bytes),
@@ -335,7 +340,7 @@ impl Client {
         deadline: Duration,
     ) -> Result<(), WriterError> {
         let (base, previous) = (&redoubt_proto::base(base), &previous);
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::CommitBaseRequest {
                 cluster_id,
@@ -344,10 +349,10 @@ impl Client {
                 previous: *previous,
                 adopt_as,
             };
-            self.done(within, journal.commit_base(request), |r| r.refused)
+            self.await_outcome(timeout, journal.commit_base(request), |r| r.refused)
                 .await
         };
-        self.at_leader(deadline, ask).await.map(drop)
+        self.call_leader(deadline, send_request).await.map(drop)
     }
 
     /// Tells the leader that `replay` can compact, or how its compaction is going. Returns whether it is this replay's turn to compact.
@@ -357,22 +362,22 @@ impl Client {
     ///
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
-    pub async fn offer_fold(
+    pub async fn offer_compaction(
         &self,
         replay: &str,
         holder: HolderId,
         load: u32,
-        report: &FoldReport,
+        report: &CompactionReport,
         differing: &[String],
         deadline: Duration,
     ) -> Result<bool, WriterError> {
         let (state, message) = match report {
-            FoldReport::Idle => (v1::FoldState::Idle, ""),
-            FoldReport::Folding(how_far) => (v1::FoldState::Folding, how_far.as_str()),
-            FoldReport::Done => (v1::FoldState::Done, ""),
-            FoldReport::Failed(why) => (v1::FoldState::Failed, why.as_str()),
+            CompactionReport::Idle => (v1::FoldState::Idle, ""),
+            CompactionReport::Folding(progress) => (v1::FoldState::Folding, progress.as_str()),
+            CompactionReport::Done => (v1::FoldState::Done, ""),
+            CompactionReport::Failed(why) => (v1::FoldState::Failed, why.as_str()),
         };
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::OfferFoldRequest {
                 cluster_id,
@@ -384,20 +389,20 @@ impl Client {
                 message: message.to_owned(),
                 differing: differing.to_vec(),
             };
-            let answer = self
+            let response = self
                 .inner
                 .nodes
-                .within(within, journal.offer_fold(request))
+                .await_response(timeout, journal.offer_fold(request))
                 .await?;
-            match answer.outcome {
-                Some(offer_fold_response::Outcome::Yours(yours)) => Ok(Answered::Done(yours)),
+            match response.outcome {
+                Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(NodeResponse::Done(may_compact)),
                 Some(offer_fold_response::Outcome::Refused(r)) => {
-                    Ok(Answered::Refused(Refused::from_wire(&r)))
+                    Ok(NodeResponse::Refused(Refusal::from_wire(&r)))
                 }
-                None => Err(Fault("its answer to OfferFold is empty".to_owned())),
+                None => Err(NodeFault("its answer to OfferFold is empty".to_owned())),
             }
         };
-        self.at_leader(deadline, ask).await
+        self.call_leader(deadline, send_request).await
     }
 
     /// Requests a compaction now, regardless of the journal's size.
@@ -405,14 +410,15 @@ impl Client {
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
     pub async fn compact(&self, deadline: Duration) -> Result<(), WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::CompactRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
             };
-            self.done(within, journal.compact(request), |r| r.refused).await
+            self.await_outcome(timeout, journal.compact(request), |r| r.refused)
+                .await
         };
-        self.at_leader(deadline, ask).await.map(drop)
+        self.call_leader(deadline, send_request).await.map(drop)
     }
 }

@@ -7,11 +7,11 @@
 use crate::client::Client;
 use crate::convert;
 use crate::error::ClientError;
-use crate::nodes::Fault;
+use crate::nodes::NodeFault;
 use crate::nouns::{Member, NodeIdentity};
 use crate::printable::printable;
 use crate::reason::Reason;
-use crate::refusal::Refused;
+use crate::refusal::Refusal;
 use futures_util::future::join_all;
 use redoubt_env::planted;
 use redoubt_proto::{InvalidField, v1};
@@ -30,27 +30,27 @@ struct Seed {
 
 /// One node's identity and seed, as it reported them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Found {
+struct NodeReport {
     identity: NodeIdentity,
     seed: Option<Seed>,
 }
 
 /// The action that bootstrap must take.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Plan {
+enum BootstrapPlan {
     /// All nodes are empty. Create a cluster of these members.
-    Mint(Vec<Member>),
+    Create(Vec<Member>),
     /// A cluster exists, but some of its first voters may lack the seed. Send the same seed again.
     Repeat(Seed),
     /// All nodes are in the cluster, and none of them reports a seed. There is nothing to do.
-    Nothing(ClusterId),
+    AlreadyDone(ClusterId),
 }
 
-fn refuse<T>(reason: Reason, message: String) -> Result<T, Refused> {
-    Err(Refused {
+fn refuse<T>(reason: Reason, message: String) -> Result<T, Refusal> {
+    Err(Refusal {
         reason,
         message: printable(&message),
-        ..Refused::default()
+        ..Refusal::default()
     })
 }
 
@@ -63,13 +63,13 @@ fn member_of(identity: &NodeIdentity) -> Member {
 }
 
 /// Chooses the action. `found` must have the response of *every* node.
-fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
+fn plan(found: &[NodeReport], expected: Option<ClusterId>) -> Result<BootstrapPlan, Refusal> {
     let mut members: Vec<_> = found.iter().map(|f| member_of(&f.identity)).collect();
     members.sort_by_key(|m| m.node);
-    if let Some(twice) = members.windows(2).find(|w| w[0].node == w[1].node) {
+    if let Some(duplicates) = members.windows(2).find(|w| w[0].node == w[1].node) {
         let message = format!(
             "two endpoints lead to the same node `{}` ({})",
-            twice[0].name, twice[0].node
+            duplicates[0].name, duplicates[0].node
         );
         return refuse(Reason::Invalid, message);
     }
@@ -84,7 +84,7 @@ fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
                     "every node is empty, though cluster {expected} is expected: were all of them wiped?"
                 ),
             ),
-            None => Ok(Plan::Mint(members)),
+            None => Ok(BootstrapPlan::Create(members)),
         };
     };
     if let Some((other, node)) = known.find(|(c, _)| *c != cluster) {
@@ -119,10 +119,12 @@ fn plan(found: &[Found], expected: Option<ClusterId>) -> Result<Plan, Refused> {
             return refuse(Reason::NotBootstrapped, message);
         }
     }
-    Ok(seed.map_or(Plan::Nothing(cluster), |s| Plan::Repeat(s.clone())))
+    Ok(seed.map_or(BootstrapPlan::AlreadyDone(cluster), |s| {
+        BootstrapPlan::Repeat(s.clone())
+    }))
 }
 
-fn found(i: &v1::IdentifyResponse) -> Result<Found, InvalidField> {
+fn found(i: &v1::IdentifyResponse) -> Result<NodeReport, InvalidField> {
     // Keep the names unescaped: they are sent back to the nodes, and each node looks for its own name.
     let identity = NodeIdentity {
         name: i.name.clone(),
@@ -142,7 +144,7 @@ fn found(i: &v1::IdentifyResponse) -> Result<Found, InvalidField> {
         }),
         _ => None,
     };
-    Ok(Found { identity, seed })
+    Ok(NodeReport { identity, seed })
 }
 
 impl Client {
@@ -156,13 +158,13 @@ impl Client {
         let until = self.inner.env.now().plus(deadline);
         loop {
             let found = self.identify_all(until).await?;
-            let (seed, minted) = match plan(&found, self.inner.cluster.get().copied())? {
-                Plan::Nothing(cluster) => {
-                    self.inner.pin(cluster)?;
+            let (seed, is_new_seed) = match plan(&found, self.inner.cluster.get().copied())? {
+                BootstrapPlan::AlreadyDone(cluster) => {
+                    self.inner.bind_cluster(cluster)?;
                     return Ok(cluster);
                 }
-                Plan::Repeat(seed) => (seed, false),
-                Plan::Mint(members) => {
+                BootstrapPlan::Repeat(seed) => (seed, false),
+                BootstrapPlan::Create(members) => {
                     let cluster = ClusterId::new(self.inner.env.random_bytes());
                     let replid = ReplId::from_random(self.inner.env.random_bytes());
                     (
@@ -175,14 +177,14 @@ impl Client {
                     )
                 }
             };
-            match self.hand_out(&seed, &found, until).await? {
+            match self.send_seed(&seed, &found, until).await? {
                 Ok(()) => {
-                    self.inner.pin(seed.cluster)?;
+                    self.inner.bind_cluster(seed.cluster)?;
                     return Ok(seed.cluster);
                 }
                 // The first node accepted another client's seed after we identified it. No node has our seed, so identify the nodes again
                 // and complete the other bootstrap.
-                Err((0, refused)) if minted && self.left(until).is_some() => {
+                Err((0, refused)) if is_new_seed && self.time_left(until).is_some() => {
                     tracing::warn!(
                         message = refused.message,
                         "somebody else is bootstrapping these nodes"
@@ -196,63 +198,63 @@ impl Client {
 
     /// Sends the seed to its members in the order of their ids, so that only one of two concurrent bootstraps gets past the first node. If
     /// a node refuses, returns the refusal and the number of nodes that had already accepted the seed.
-    async fn hand_out(
+    async fn send_seed(
         &self,
         seed: &Seed,
-        found: &[Found],
+        found: &[NodeReport],
         until: BootTime,
-    ) -> Result<Result<(), (usize, Refused)>, ClientError> {
+    ) -> Result<Result<(), (usize, Refusal)>, ClientError> {
         let request = v1::BootstrapRequest {
             cluster_id: seed.cluster.to_string(),
             replid: seed.replid.to_string(),
             members: seed.members.iter().map(convert::member_to).collect(),
         };
-        let of = |node: NodeId| found.iter().position(|f| f.identity.node == node);
+        let index_of = |node: NodeId| found.iter().position(|f| f.identity.node == node);
         // A member that is not among the endpoints gets the seed only from another call. Members that joined later need no seed.
-        for (taken, node) in seed.members.iter().filter_map(|m| of(m.node)).enumerate() {
-            let send = async |within| {
+        for (accepted, node) in seed.members.iter().filter_map(|m| index_of(m.node)).enumerate() {
+            let send = async |timeout| {
                 let mut cluster = self.inner.nodes.cluster(node)?;
                 self.inner
                     .nodes
-                    .within(within, cluster.bootstrap(request.clone()))
+                    .await_response(timeout, cluster.bootstrap(request.clone()))
                     .await
             };
-            if let Some(refusal) = self.until_answered(node, until, send).await?.refused {
-                return Ok(Err((taken, Refused::from_wire(&refusal))));
+            if let Some(refusal) = self.retry_until_response(node, until, send).await?.refused {
+                return Ok(Err((accepted, Refusal::from_wire(&refusal))));
             }
         }
         Ok(Ok(()))
     }
 
-    async fn identify_all(&self, until: BootTime) -> Result<Vec<Found>, ClientError> {
-        let asked = (0..self.inner.nodes.len()).map(|node| async move {
-            let ask = |within| self.identify_at(node, within);
-            let told = self.until_answered(node, until, ask).await?;
-            Ok(found(&told)?)
+    async fn identify_all(&self, until: BootTime) -> Result<Vec<NodeReport>, ClientError> {
+        let requests = (0..self.inner.nodes.len()).map(|node| async move {
+            let send_request = |timeout| self.identify_at(node, timeout);
+            let response = self.retry_until_response(node, until, send_request).await?;
+            Ok(found(&response)?)
         });
-        join_all(asked).await.into_iter().collect()
+        join_all(requests).await.into_iter().collect()
     }
 
     /// Repeats a request to one node until the node responds.
-    async fn until_answered<T, F>(
+    async fn retry_until_response<T, F>(
         &self,
         node: usize,
         until: BootTime,
-        ask: impl Fn(Duration) -> F,
+        send_request: impl Fn(Duration) -> F,
     ) -> Result<T, ClientError>
     where
-        F: Future<Output = Result<T, Fault>> + Send,
+        F: Future<Output = Result<T, NodeFault>> + Send,
     {
-        let mut last = "was not asked in time".to_owned();
-        while let Some(left) = self.left(until) {
-            match ask(left.min(RPC_DEADLINE)).await {
-                Ok(answer) => return Ok(answer),
-                Err(fault) => last = fault.0,
+        let mut last_error = "was not asked in time".to_owned();
+        while let Some(left) = self.time_left(until) {
+            match send_request(left.min(RPC_DEADLINE)).await {
+                Ok(response) => return Ok(response),
+                Err(fault) => last_error = fault.0,
             }
             self.inner.env.sleep(ROUND_PAUSE_MAX.min(left)).await;
         }
         Err(ClientError::Unavailable(format!(
-            "{}: {last}",
+            "{}: {last_error}",
             self.inner.nodes.endpoint(node)
         )))
     }
@@ -266,7 +268,7 @@ mod tests {
         ClusterId::new([n; 16])
     }
 
-    fn empty(node: u64) -> Found {
+    fn empty(node: u64) -> NodeReport {
         let identity = NodeIdentity {
             node: NodeId::new(node).unwrap(),
             name: format!("n{}", node % 10),
@@ -274,7 +276,7 @@ mod tests {
             cluster: None,
             version: String::new(),
         };
-        Found { identity, seed: None }
+        NodeReport { identity, seed: None }
     }
 
     fn seed(c: u8, nodes: &[u64]) -> Seed {
@@ -286,21 +288,21 @@ mod tests {
         }
     }
 
-    fn seeded(node: u64, seed: &Seed) -> Found {
+    fn seeded(node: u64, seed: &Seed) -> NodeReport {
         let mut found = empty(node);
         found.identity.cluster = Some(seed.cluster);
         found.seed = Some(seed.clone());
         found
     }
 
-    fn refusal(found: &[Found], expected: Option<ClusterId>) -> Refused {
+    fn refusal(found: &[NodeReport], expected: Option<ClusterId>) -> Refusal {
         plan(found, expected).unwrap_err()
     }
 
     #[test]
-    fn h06_empty_nodes_become_a_cluster_of_all_of_them_sorted() {
+    fn h06_empty_nodes_form_one_cluster_sorted_by_node_id() {
         let found = [empty(3), empty(1), empty(2)];
-        let Plan::Mint(members) = plan(&found, None).unwrap() else {
+        let BootstrapPlan::Create(members) = plan(&found, None).unwrap() else {
             panic!("nothing to repeat")
         };
         assert_eq!(
@@ -310,20 +312,27 @@ mod tests {
     }
 
     #[test]
-    fn h06_a_bootstrap_cut_midway_is_repeated_as_it_was() {
+    fn h06_an_interrupted_bootstrap_is_repeated_with_the_same_seed() {
         let seed = seed(7, &[1, 2, 3]);
-        for having in [vec![2], vec![1, 3], vec![1, 2, 3]] {
+        for seeded_nodes in [vec![2], vec![1, 3], vec![1, 2, 3]] {
             let found: Vec<_> = (1..=3)
                 .map(|n| {
-                    if having.contains(&n) {
+                    if seeded_nodes.contains(&n) {
                         seeded(n, &seed)
                     } else {
                         empty(n)
                     }
                 })
                 .collect();
-            assert_eq!(plan(&found, None), Ok(Plan::Repeat(seed.clone())), "{having:?}");
-            assert_eq!(plan(&found, Some(cluster(7))), Ok(Plan::Repeat(seed.clone())));
+            assert_eq!(
+                plan(&found, None),
+                Ok(BootstrapPlan::Repeat(seed.clone())),
+                "{seeded_nodes:?}"
+            );
+            assert_eq!(
+                plan(&found, Some(cluster(7))),
+                Ok(BootstrapPlan::Repeat(seed.clone()))
+            );
         }
     }
 
@@ -341,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn h06_nodes_of_two_clusters_are_refused_and_so_is_another_than_the_expected_one() {
+    fn h06_mixed_or_unexpected_clusters_are_refused() {
         let (a, b) = (seed(7, &[1, 2]), seed(8, &[1, 2]));
         assert_eq!(
             refusal(&[seeded(1, &a), seeded(2, &b)], None).reason,
@@ -368,10 +377,10 @@ mod tests {
         let mut later = empty(3);
         later.identity.cluster = Some(seed.cluster);
         let found = [seeded(1, &seed), seeded(2, &seed), later.clone()];
-        assert_eq!(plan(&found, None), Ok(Plan::Repeat(seed.clone())));
+        assert_eq!(plan(&found, None), Ok(BootstrapPlan::Repeat(seed.clone())));
         assert_eq!(
             plan(std::slice::from_ref(&later), None),
-            Ok(Plan::Nothing(seed.cluster))
+            Ok(BootstrapPlan::AlreadyDone(seed.cluster))
         );
         assert_eq!(refusal(&[later, empty(4)], None).reason, Reason::NotBootstrapped);
     }

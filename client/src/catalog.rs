@@ -6,11 +6,11 @@ mod list;
 
 pub use list::{JournalCopy, JournalList, ListedJournal};
 
-use crate::client::{Answered, Client, ClientConfig};
+use crate::client::{Client, ClientConfig, NodeResponse};
 use crate::error::{ClientError, WriterError};
-use crate::nodes::Fault;
+use crate::nodes::NodeFault;
 use crate::reason::Reason;
-use crate::refusal::{Refused, Verdicts};
+use crate::refusal::{NodeFailures, Refusal};
 use futures_util::future::join_all;
 use list::NodeList;
 use redoubt_proto::v1;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tonic::{Code, Response, Status};
 
 /// How long one node may take to respond. A node first waits for a quorum, and then lists its journals even if it found no quorum.
-const ANSWER_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
+const RESPONSE_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
 
 impl Client {
     /// Returns the name of the journal that this client reads and writes.
@@ -70,20 +70,22 @@ impl Client {
         quota: Quota,
         deadline: Duration,
     ) -> Result<bool, WriterError> {
-        let client = &self.of_default();
-        let ask = |node, cluster_id, within| async move {
+        let client = &self.default_client();
+        let send_request = |node, cluster_id, timeout| async move {
             let request = v1::CreateJournalRequest {
                 cluster_id,
                 journal: journal.to_string(),
                 quota: Some(redoubt_proto::quota(quota)),
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
-            let answer = client
-                .if_supported(within, catalog.create_journal(request))
+            let response = client
+                .call_if_supported(timeout, catalog.create_journal(request))
                 .await?;
-            Ok(changed(answer.map(|a| (a.refused, a.existed))))
+            Ok(change_outcome(response.map(|a| (a.refused, a.existed))))
         };
-        client.at_leader_within(ANSWER_DEADLINE, deadline, ask).await
+        client
+            .call_leader_within(RESPONSE_DEADLINE, deadline, send_request)
+            .await
     }
 
     /// Deletes the journal with this name and [`ListedJournal::number`], and all its data.
@@ -97,20 +99,22 @@ impl Client {
         number: u64,
         deadline: Duration,
     ) -> Result<(), WriterError> {
-        let client = &self.of_default();
-        let ask = |node, cluster_id, within| async move {
+        let client = &self.default_client();
+        let send_request = |node, cluster_id, timeout| async move {
             let request = v1::DeleteJournalRequest {
                 cluster_id,
                 journal: journal.to_string(),
                 number,
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
-            let answer = client
-                .if_supported(within, catalog.delete_journal(request))
+            let response = client
+                .call_if_supported(timeout, catalog.delete_journal(request))
                 .await?;
-            Ok(changed(answer.map(|a| (a.refused, ()))))
+            Ok(change_outcome(response.map(|a| (a.refused, ()))))
         };
-        client.at_leader_within(ANSWER_DEADLINE, deadline, ask).await
+        client
+            .call_leader_within(RESPONSE_DEADLINE, deadline, send_request)
+            .await
     }
 
     /// Replaces both limits of a journal.
@@ -123,18 +127,22 @@ impl Client {
         quota: Quota,
         deadline: Duration,
     ) -> Result<(), WriterError> {
-        let client = &self.of_default();
-        let ask = |node, cluster_id, within| async move {
+        let client = &self.default_client();
+        let send_request = |node, cluster_id, timeout| async move {
             let request = v1::SetQuotaRequest {
                 cluster_id,
                 journal: journal.to_string(),
                 quota: Some(redoubt_proto::quota(quota)),
             };
             let mut catalog = client.inner.nodes.catalog(node)?;
-            let answer = client.if_supported(within, catalog.set_quota(request)).await?;
-            Ok(changed(answer.map(|a| (a.refused, ()))))
+            let response = client
+                .call_if_supported(timeout, catalog.set_quota(request))
+                .await?;
+            Ok(change_outcome(response.map(|a| (a.refused, ()))))
         };
-        client.at_leader_within(ANSWER_DEADLINE, deadline, ask).await
+        client
+            .call_leader_within(RESPONSE_DEADLINE, deadline, send_request)
+            .await
     }
 
     /// Lists the journals that the caller may read, merged from the responses of all members. It asks again until a quorum confirms the
@@ -143,74 +151,77 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] when no node responds. [`ClientError::Refused`] when the nodes refuse permanently.
     pub async fn journals(&self, deadline: Duration) -> Result<JournalList, ClientError> {
-        let client = self.of_default();
+        let client = self.default_client();
         let until = self.inner.env.now().plus(deadline);
         loop {
             let listed = client
-                .list_once(deadline.clamp(RPC_DEADLINE, ANSWER_DEADLINE))
+                .list_once(deadline.clamp(RPC_DEADLINE, RESPONSE_DEADLINE))
                 .await;
             let is_final = match &listed {
                 Ok(list) => list.confirmed,
                 Err(error) => !matches!(error, ClientError::Unavailable(_)),
             };
-            match self.left(until).filter(|_| !is_final) {
+            match self.time_left(until).filter(|_| !is_final) {
                 Some(left) => self.inner.env.sleep(ROUND_PAUSE_MAX.min(left)).await,
                 None => return listed,
             }
         }
     }
 
-    async fn list_once(&self, within: Duration) -> Result<JournalList, ClientError> {
+    async fn list_once(&self, timeout: Duration) -> Result<JournalList, ClientError> {
         let nodes = &self.inner.nodes;
-        let mut verdicts = Verdicts::new(nodes.len());
+        let mut failures = NodeFailures::new(nodes.len());
         let configured = (0..nodes.len()).collect();
-        let mut lists = self.list_at_each(configured, within, &mut verdicts).await;
+        let mut lists = self.list_at_each(configured, timeout, &mut failures).await;
         // A member that is not among the endpoints may lead some journals.
-        let unheard = list::unheard_members(&lists).filter_map(|member| nodes.named(&member.address));
-        let further = unheard.filter(|node| *node >= nodes.len()).collect();
-        lists.extend(self.list_at_each(further, within, &mut verdicts).await);
-        list::merge(&lists).ok_or_else(|| match verdicts.final_for_all() {
+        let missing = list::missing_members(&lists).filter_map(|member| nodes.find_or_learn(&member.address));
+        let extra_nodes = missing.filter(|node| *node >= nodes.len()).collect();
+        lists.extend(self.list_at_each(extra_nodes, timeout, &mut failures).await);
+        list::merge(&lists).ok_or_else(|| match failures.permanent_refusal() {
             Some(refused) => refused.into(),
-            None => ClientError::Unavailable(verdicts.text(nodes)),
+            None => ClientError::Unavailable(failures.summary(nodes)),
         })
     }
 
     async fn list_at_each(
         &self,
-        asked: Vec<usize>,
-        within: Duration,
-        verdicts: &mut Verdicts,
+        node_indexes: Vec<usize>,
+        timeout: Duration,
+        failures: &mut NodeFailures,
     ) -> Vec<NodeList> {
         let nodes = &self.inner.nodes;
-        let answers = join_all(asked.iter().map(|node| self.list_at(*node, within))).await;
+        let responses = join_all(node_indexes.iter().map(|node| self.list_at(*node, timeout))).await;
         let mut lists = Vec::new();
-        for (node, answer) in asked.into_iter().zip(answers) {
-            match answer {
-                Ok(Answered::Done(list)) => lists.push(list),
-                Ok(Answered::Refused(refused)) => verdicts.refused(nodes, node, refused),
-                Err(fault) => verdicts.failed(nodes, node, fault),
+        for (node, response) in node_indexes.into_iter().zip(responses) {
+            match response {
+                Ok(NodeResponse::Done(list)) => lists.push(list),
+                Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
+                Err(fault) => failures.record_fault(nodes, node, fault),
             }
         }
         lists
     }
 
-    async fn list_at(&self, node: usize, within: Duration) -> Result<Answered<NodeList>, Fault> {
+    async fn list_at(&self, node: usize, timeout: Duration) -> Result<NodeResponse<NodeList>, NodeFault> {
         let request = v1::ListJournalsRequest {
             cluster_id: self.inner.cluster_id(),
             confirm: true,
         };
         let mut catalog = self.inner.nodes.catalog(node)?;
-        let list = match self.if_supported(within, catalog.list_journals(request)).await? {
+        let list = match self
+            .call_if_supported(timeout, catalog.list_journals(request))
+            .await?
+        {
             Some(v1::ListJournalsResponse {
                 refused: Some(refused),
                 ..
             }) => {
-                return Ok(Answered::Refused(Refused::from_wire(&refused)));
+                return Ok(NodeResponse::Refused(Refusal::from_wire(&refused)));
             }
-            Some(answer) => NodeList::from_wire(&answer)?,
+            Some(response) => NodeList::from_wire(&response)?,
             None => {
                 let (_, status) = self.status_at(node).await;
-                NodeList::of_older_node(status.map_err(|e| Fault(e.to_string()))?)
+                NodeList::from_older_node(status.map_err(|e| NodeFault(e.to_string()))?)
             }
         };
         // Remember the cluster id, so that a later deletion goes to the cluster that was listed.
@@ -218,13 +229,13 @@ impl Client {
             .cluster()
             .map(|cluster| self.inner.learn_cluster(node, cluster, list.confirmed));
         Ok(match learned {
-            Some(Ok(confirmed)) => Answered::Done(list.confirmed_if(confirmed)),
-            Some(Err(refused)) => Answered::Refused(refused),
-            None => Answered::Done(list),
+            Some(Ok(confirmed)) => NodeResponse::Done(list.with_confirmed(confirmed)),
+            Some(Err(refused)) => NodeResponse::Refused(refused),
+            None => NodeResponse::Done(list),
         })
     }
 
-    fn of_default(&self) -> Client {
+    fn default_client(&self) -> Client {
         match self.journal().is_default() {
             true => self.clone(),
             false => self.of_journal(&JournalName::default()),
@@ -232,35 +243,35 @@ impl Client {
     }
 
     /// Awaits one response of the Catalog service. `None` means that the node's version lacks the service.
-    async fn if_supported<T>(
+    async fn call_if_supported<T>(
         &self,
-        within: Duration,
+        timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<Option<T>, Fault> {
-        let answer = async {
+    ) -> Result<Option<T>, NodeFault> {
+        let response = async {
             match rpc.await {
                 Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
+                response => response.map(|response| response.map(Some)),
             }
         };
-        self.inner.nodes.within(within, answer).await
+        self.inner.nodes.await_response(timeout, response).await
     }
 }
 
 /// Interprets the response to a change of the catalog.
-fn changed<T>(answer: Option<(Option<v1::Refusal>, T)>) -> Answered<T> {
-    match answer {
-        Some((None, done)) => Answered::Done(done),
-        Some((Some(refused), _)) => Answered::Refused(Refused {
+fn change_outcome<T>(response: Option<(Option<v1::Refusal>, T)>) -> NodeResponse<T> {
+    match response {
+        Some((None, done)) => NodeResponse::Done(done),
+        Some((Some(refused), _)) => NodeResponse::Refused(Refusal {
             is_from_catalog: true,
-            ..Refused::from_wire(&refused)
+            ..Refusal::from_wire(&refused)
         }),
-        None => Answered::Refused(Refused {
+        None => NodeResponse::Refused(Refusal {
             reason: Reason::Invalid,
             message:
                 "a journal node runs a version without named journals and quotas: upgrade all nodes first"
                     .to_owned(),
-            ..Refused::default()
+            ..Refusal::default()
         }),
     }
 }

@@ -1,11 +1,11 @@
 //! Sends cell reports and handover requests to the leader.
 
-use crate::client::{Answered, Client};
+use crate::client::{Client, NodeResponse};
 use crate::convert;
 use crate::error::WriterError;
-use crate::nodes::Fault;
+use crate::nodes::NodeFault;
 use crate::nouns::Cell;
-use crate::refusal::Refused;
+use crate::refusal::Refusal;
 use redoubt_proto::v1;
 use redoubt_types::Epoch;
 use std::time::Duration;
@@ -16,24 +16,24 @@ impl Client {
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
     pub async fn report_cell(&self, cell: &Cell, deadline: Duration) -> Result<Option<Epoch>, WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::ReportCellRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 cell: Some(convert::cell_to(cell)),
             };
-            let answer = self
+            let response = self
                 .inner
                 .nodes
-                .within(within, journal.report_cell(request))
+                .await_response(timeout, journal.report_cell(request))
                 .await?;
-            Ok(match answer.refused {
-                None => Answered::Done(answer.hand_over.and_then(Epoch::new)),
-                Some(refused) => Answered::Refused(Refused::from_wire(&refused)),
+            Ok(match response.refused {
+                None => NodeResponse::Done(response.hand_over.and_then(Epoch::new)),
+                Some(refused) => NodeResponse::Refused(Refusal::from_wire(&refused)),
             })
         };
-        self.at_leader(deadline, ask).await
+        self.call_leader(deadline, send_request).await
     }
 
     /// Requests a handover to the cell named `to`. Without a name, the leader chooses the cell nearest to the tail. Returns the chosen
@@ -42,26 +42,28 @@ impl Client {
     /// # Errors
     /// When the leader refuses, or does not respond within `deadline`.
     pub async fn hand_over(&self, to: Option<&str>, deadline: Duration) -> Result<Cell, WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::HandOverRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 to: to.map(str::to_owned),
             };
-            let answer = self
+            let response = self
                 .inner
                 .nodes
-                .within(within, journal.hand_over(request))
+                .await_response(timeout, journal.hand_over(request))
                 .await?;
-            match answer.outcome {
-                Some(v1::hand_over_response::Outcome::To(cell)) => Ok(Answered::Done(convert::cell(&cell)?)),
-                Some(v1::hand_over_response::Outcome::Refused(refused)) => {
-                    Ok(Answered::Refused(Refused::from_wire(&refused)))
+            match response.outcome {
+                Some(v1::hand_over_response::Outcome::To(cell)) => {
+                    Ok(NodeResponse::Done(convert::cell(&cell)?))
                 }
-                None => Err(Fault("its answer to HandOver is empty".to_owned())),
+                Some(v1::hand_over_response::Outcome::Refused(refused)) => {
+                    Ok(NodeResponse::Refused(Refusal::from_wire(&refused)))
+                }
+                None => Err(NodeFault("its answer to HandOver is empty".to_owned())),
             }
         };
-        self.at_leader(deadline, ask).await
+        self.call_leader(deadline, send_request).await
     }
 }

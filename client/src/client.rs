@@ -3,12 +3,12 @@
 use crate::append::{AppendStart, Appender};
 use crate::convert;
 use crate::error::ClientError;
-use crate::health::{Hunt, Next, Want};
-use crate::nodes::{Fault, Nodes};
+use crate::health::{NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::{NodeFault, Nodes};
 use crate::nouns::{CheckFound, Description, Member, NodeIdentity, NodeStatus};
 use crate::printable::printable;
 use crate::reason::Reason;
-use crate::refusal::{Refused, Verdicts};
+use crate::refusal::{NodeFailures, Refusal};
 use crate::tail::{ReadAhead, Tailer};
 use futures_util::future::join_all;
 use redoubt_env::Env;
@@ -34,11 +34,11 @@ pub struct ClientConfig {
 /// A client of the journal. Clones are cheap, and share connections and the nodes' health.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Arc<ClientShared>,
     pub(crate) read_ahead: ReadAhead,
 }
 
-pub(crate) struct Inner {
+pub(crate) struct ClientShared {
     pub(crate) env: Env,
     pub(crate) nodes: Nodes,
     pub(crate) name: JournalName,
@@ -49,13 +49,13 @@ pub(crate) struct Inner {
     /// The cluster ids that configured nodes have reported before the client was bound to a cluster.
     candidates: Mutex<Vec<ClusterId>>,
     /// A counter that selects the first node of the next tail.
-    tails: AtomicUsize,
+    tail_counter: AtomicUsize,
 }
 
-impl Inner {
+impl ClientShared {
     /// Returns the first node for a new tail. The nodes take turns, so that a process spreads its tails over them.
     pub(crate) fn node_for_tail(&self) -> usize {
-        self.tails.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
+        self.tail_counter.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
     }
 
     /// Returns the cluster id for a request, or an empty string while it is unknown.
@@ -77,7 +77,7 @@ impl Inner {
         node: usize,
         cluster: ClusterId,
         confirmed: bool,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, Refusal> {
         if self.cluster.get().is_none() {
             let mut candidates = self.candidates.lock().unwrap_or_else(PoisonError::into_inner);
             if node < self.nodes.len() && !candidates.contains(&cluster) {
@@ -87,14 +87,14 @@ impl Inner {
                 return Ok(false);
             }
         }
-        self.pin(cluster).map(|()| confirmed)
+        self.bind_cluster(cluster).map(|()| confirmed)
     }
 
     /// Binds the client to a cluster.
     ///
     /// # Errors
     /// When another cluster is expected.
-    pub(crate) fn pin(&self, cluster: ClusterId) -> Result<(), Refused> {
+    pub(crate) fn bind_cluster(&self, cluster: ClusterId) -> Result<(), Refusal> {
         self.cluster.get_or_init(|| cluster);
         self.check_cluster(cluster)
     }
@@ -103,15 +103,15 @@ impl Inner {
     ///
     /// # Errors
     /// When another cluster is expected.
-    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), Refused> {
+    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), Refusal> {
         let Some(expected) = self.cluster.get().filter(|expected| **expected != cluster) else {
             return Ok(());
         };
         let message = format!("the node belongs to cluster {cluster}, not to {expected}");
-        Err(Refused {
+        Err(Refusal {
             reason: Reason::WrongCluster,
             message,
-            ..Refused::default()
+            ..Refusal::default()
         })
     }
 }
@@ -119,16 +119,16 @@ impl Inner {
 /// How long a node may stay silent during a check. A node sends nothing while it waits for a slow disk.
 const CHECK_SILENCE_MAX: Duration = Duration::from_secs(60);
 
-fn unavailable(fault: Fault) -> ClientError {
+fn unavailable(fault: NodeFault) -> ClientError {
     ClientError::Unavailable(fault.0)
 }
 
 /// One node's response to a request.
-pub(crate) enum Answered<T> {
+pub(crate) enum NodeResponse<T> {
     /// The result.
     Done(T),
     /// A refusal.
-    Refused(Refused),
+    Refused(Refusal),
 }
 
 impl Client {
@@ -155,9 +155,9 @@ impl Client {
         let journal = config.journal.as_str().to_owned();
         Client {
             read_ahead: ReadAhead::LARGE,
-            inner: Arc::new(Inner {
+            inner: Arc::new(ClientShared {
                 // A random start spreads the tails of many processes over the nodes.
-                tails: AtomicUsize::new(env.random_nonzero() as u32 as usize),
+                tail_counter: AtomicUsize::new(env.random_nonzero() as u32 as usize),
                 env,
                 nodes,
                 name: config.journal,
@@ -176,27 +176,27 @@ impl Client {
     pub async fn describe(&self, deadline: Duration) -> Result<Description, ClientError> {
         let nodes = &self.inner.nodes;
         let until = self.inner.env.now().plus(deadline);
-        let mut verdicts = Verdicts::new(nodes.len());
-        let mut hunt = nodes.hunt(Want::Leader);
-        while let Some((node, left)) = self.next_node(&mut hunt, until).await {
-            match self.describe_at(node, true, left.min(RPC_DEADLINE)).await {
-                Ok(Answered::Done(found)) => {
-                    self.note_leader(node, &found);
+        let mut failures = NodeFailures::new(nodes.len());
+        let mut search = nodes.new_search(SearchTarget::Leader);
+        while let Some((node, remaining)) = self.next_node(&mut search, until).await {
+            match self.describe_at(node, true, remaining.min(RPC_DEADLINE)).await {
+                Ok(NodeResponse::Done(found)) => {
+                    self.record_leader(node, &found);
                     if found.confirmed {
                         return Ok(found);
                     }
-                    verdicts.transient(node, "its answer is not confirmed by a quorum".to_owned());
+                    failures.record_transient(node, "its answer is not confirmed by a quorum".to_owned());
                 }
-                Ok(Answered::Refused(refused)) => verdicts.refused(nodes, node, refused),
+                Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
                 Err(fault) => {
-                    verdicts.failed(nodes, node, fault);
+                    failures.record_fault(nodes, node, fault);
                 }
             }
-            if let Some(refused) = verdicts.final_for_all() {
+            if let Some(refused) = failures.permanent_refusal() {
                 return Err(refused.into());
             }
         }
-        Err(ClientError::Unavailable(verdicts.text(nodes)))
+        Err(ClientError::Unavailable(failures.summary(nodes)))
     }
 
     /// Returns one node's view of the journal, confirmed or not.
@@ -206,8 +206,8 @@ impl Client {
     pub async fn describe_node(&self, endpoint: &str, confirm: bool) -> Result<Description, ClientError> {
         let node = self.node(endpoint)?;
         match self.describe_at(node, confirm, RPC_DEADLINE).await {
-            Ok(Answered::Done(found)) => Ok(found),
-            Ok(Answered::Refused(refused)) => Err(refused.into()),
+            Ok(NodeResponse::Done(found)) => Ok(found),
+            Ok(NodeResponse::Refused(refused)) => Err(refused.into()),
             Err(fault) => Err(ClientError::Unavailable(fault.0)),
         }
     }
@@ -248,9 +248,9 @@ impl Client {
     pub async fn status(&self) -> Vec<(String, Result<NodeStatus, ClientError>)> {
         let nodes = &self.inner.nodes;
         let mut asked = join_all((0..nodes.len()).map(|node| self.status_at(node))).await;
-        let answered = || asked.iter().filter_map(|(_, status)| status.as_ref().ok());
-        if !answered().any(|status| status.role == "leader") {
-            let named = answered().find_map(|status| nodes.named(status.leader.as_deref()?));
+        let statuses = || asked.iter().filter_map(|(_, status)| status.as_ref().ok());
+        if !statuses().any(|status| status.role == "leader") {
+            let named = statuses().find_map(|status| nodes.find_or_learn(status.leader.as_deref()?));
             if let Some(leader) = named.filter(|node| *node >= nodes.len()) {
                 asked.push(self.status_at(leader).await);
             }
@@ -274,8 +274,13 @@ impl Client {
             }
         }
         // The client may reach a member at another address than the member advertises.
-        let place = |m: &Member| reached.get(&m.node).copied().or_else(|| nodes.named(&m.address));
-        let found: Vec<usize> = newest.1.iter().filter_map(place).collect();
+        let index_of = |m: &Member| {
+            reached
+                .get(&m.node)
+                .copied()
+                .or_else(|| nodes.find_or_learn(&m.address))
+        };
+        let found: Vec<usize> = newest.1.iter().filter_map(index_of).collect();
         match found.is_empty() {
             true => (0..nodes.len()).collect(),
             false => found,
@@ -289,7 +294,7 @@ impl Client {
         };
         let asked = async {
             let mut cluster = nodes.cluster(node)?;
-            nodes.within(RPC_DEADLINE, cluster.status(request)).await
+            nodes.await_response(RPC_DEADLINE, cluster.status(request)).await
         };
         let status = match asked.await {
             Ok(status) => convert::status(&status).map_err(ClientError::from),
@@ -298,7 +303,7 @@ impl Client {
         (nodes.endpoint(node).to_owned(), status)
     }
 
-    /// Makes the node at `endpoint` verify all its data, reading the journal up to `until`. Calls `told` with each finding.
+    /// Makes the node at `endpoint` verify all its data, reading the journal up to `until`. Calls `on_finding` with each finding.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] when the node does not respond or falls silent. [`ClientError::Refused`] when it refuses.
@@ -306,7 +311,7 @@ impl Client {
         &self,
         endpoint: &str,
         until: Offset,
-        mut told: impl FnMut(CheckFound),
+        mut on_finding: impl FnMut(CheckFound),
     ) -> Result<(), ClientError> {
         use v1::check_response::Found;
         let nodes = &self.inner.nodes;
@@ -315,21 +320,23 @@ impl Client {
             journal: self.inner.journal.clone(),
             until: until.get(),
         };
-        let opened = nodes.within(CHECK_SILENCE_MAX, cluster.check(request)).await;
+        let opened = nodes
+            .await_response(CHECK_SILENCE_MAX, cluster.check(request))
+            .await;
         let mut events = opened.map_err(unavailable)?;
         loop {
             let event = self.inner.env.timeout(CHECK_SILENCE_MAX, events.message()).await;
             let event = event.map_err(|e| ClientError::Unavailable(e.to_string()))?;
             let event = event.map_err(|status| unavailable(status.into()))?;
             match event.and_then(|e| e.found) {
-                Some(Found::Read(read)) => told(CheckFound::Read {
+                Some(Found::Read(read)) => on_finding(CheckFound::Read {
                     bytes: read.bytes,
                     of: read.of,
                 }),
-                Some(Found::Damage(what)) => told(CheckFound::Damage(printable(&what))),
-                Some(Found::Unchecked(why)) => told(CheckFound::Unchecked(printable(&why))),
-                Some(Found::Chain(chain)) => told(CheckFound::Chain(Chain::from_u64(chain))),
-                Some(Found::Refused(refused)) => return Err(Refused::from_wire(&refused).into()),
+                Some(Found::Damage(damage)) => on_finding(CheckFound::Damage(printable(&damage))),
+                Some(Found::Unchecked(why)) => on_finding(CheckFound::Unchecked(printable(&why))),
+                Some(Found::Chain(chain)) => on_finding(CheckFound::Chain(Chain::from_u64(chain))),
+                Some(Found::Refused(refused)) => return Err(Refusal::from_wire(&refused).into()),
                 None => return Ok(()),
             }
         }
@@ -349,18 +356,22 @@ impl Client {
     }
 
     /// Returns the time left before `until`, or `None` if it has passed.
-    pub(crate) fn left(&self, until: BootTime) -> Option<Duration> {
-        let left = until.since(self.inner.env.now());
-        (!left.is_zero()).then_some(left)
+    pub(crate) fn time_left(&self, until: BootTime) -> Option<Duration> {
+        let remaining = until.since(self.inner.env.now());
+        (!remaining.is_zero()).then_some(remaining)
     }
 
     /// Returns the next node to ask and the time that is left, or `None` once `until` has passed. Pauses after each round of the nodes.
-    pub(crate) async fn next_node(&self, hunt: &mut Hunt, until: BootTime) -> Option<(usize, Duration)> {
+    pub(crate) async fn next_node(
+        &self,
+        search: &mut NodeSearch,
+        until: BootTime,
+    ) -> Option<(usize, Duration)> {
         loop {
-            let left = self.left(until)?;
-            match self.inner.nodes.next(hunt) {
-                Next::Node(node) => return Some((node, left)),
-                Next::Pause(pause) => self.inner.env.sleep(pause.min(left)).await,
+            let remaining = self.time_left(until)?;
+            match self.inner.nodes.next_step(search) {
+                SearchStep::Node(node) => return Some((node, remaining)),
+                SearchStep::Pause(pause) => self.inner.env.sleep(pause.min(remaining)).await,
             }
         }
     }
@@ -368,12 +379,12 @@ impl Client {
     pub(crate) async fn identify_at(
         &self,
         node: usize,
-        within: Duration,
-    ) -> Result<v1::IdentifyResponse, Fault> {
+        timeout: Duration,
+    ) -> Result<v1::IdentifyResponse, NodeFault> {
         let mut cluster = self.inner.nodes.cluster(node)?;
         self.inner
             .nodes
-            .within(within, cluster.identify(v1::IdentifyRequest {}))
+            .await_response(timeout, cluster.identify(v1::IdentifyRequest {}))
             .await
     }
 
@@ -381,8 +392,8 @@ impl Client {
         &self,
         node: usize,
         confirm: bool,
-        within: Duration,
-    ) -> Result<Answered<Description>, Fault> {
+        timeout: Duration,
+    ) -> Result<NodeResponse<Description>, NodeFault> {
         let nodes = &self.inner.nodes;
         let request = v1::DescribeRequest {
             cluster_id: self.inner.cluster_id(),
@@ -390,27 +401,31 @@ impl Client {
             confirm,
         };
         let mut journal = nodes.journal(node)?;
-        match nodes.within(within, journal.describe(request)).await?.outcome {
+        match nodes
+            .await_response(timeout, journal.describe(request))
+            .await?
+            .outcome
+        {
             Some(describe_response::Outcome::Description(d)) => {
                 let found = convert::description(&d)?;
                 Ok(
                     match self.inner.learn_cluster(node, found.cluster, found.confirmed) {
-                        Ok(confirmed) => Answered::Done(Description { confirmed, ..found }),
-                        Err(refused) => Answered::Refused(refused),
+                        Ok(confirmed) => NodeResponse::Done(Description { confirmed, ..found }),
+                        Err(refused) => NodeResponse::Refused(refused),
                     },
                 )
             }
-            Some(describe_response::Outcome::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
-            None => Err(Fault("its answer to Describe is empty".to_owned())),
+            Some(describe_response::Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+            None => Err(NodeFault("its answer to Describe is empty".to_owned())),
         }
     }
 
-    pub(crate) fn note_leader(&self, node: usize, found: &Description) {
+    pub(crate) fn record_leader(&self, node: usize, found: &Description) {
         let nodes = &self.inner.nodes;
-        match found.leader.as_deref().and_then(|l| nodes.named(l)) {
-            Some(leader) if leader == node => nodes.led(node),
-            Some(_) => nodes.not_leader(node, found.leader.as_deref()),
-            None => nodes.health().answered(node),
+        match found.leader.as_deref().and_then(|l| nodes.find_or_learn(l)) {
+            Some(leader) if leader == node => nodes.record_leader(node),
+            Some(_) => nodes.record_not_leader(node, found.leader.as_deref()),
+            None => nodes.health().record_response(node),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Converts between protobuf messages and this crate's types. Received text is made [`printable`] here.
 
 use crate::nouns::{
-    Cell, Description, DiskStatus, FoldStatus, Grant, Happened, JournalEvent, Member, MemberStanding,
+    Cell, CompactionStatus, Description, DiskStatus, EventKind, Grant, JournalEvent, Member, MemberStanding,
     NodeIdentity, NodeStatus, Position, ReplicaReport, Session, Writer,
 };
 use crate::printable::printable;
@@ -10,7 +10,7 @@ use redoubt_proto::{InvalidField, v1};
 use redoubt_types::{BootTime, Chain, Db, Epoch, HolderId, Offset, WallTime};
 use std::time::Duration;
 
-fn present<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidField> {
+fn required<T>(field: &'static str, value: Option<T>) -> Result<T, InvalidField> {
     value.ok_or_else(|| InvalidField::new(field, "is missing"))
 }
 
@@ -123,28 +123,28 @@ fn upstream_to(u: Upstream) -> v1::Upstream {
 
 pub(crate) fn event(e: v1::JournalEvent) -> JournalEvent {
     use v1::journal_event::What;
-    let what = match e.what {
-        Some(What::Acquired(a)) => Happened::Acquired {
+    let kind = match e.what {
+        Some(What::Acquired(a)) => EventKind::Acquired {
             cell: printable(&a.cell),
             from: a.from.as_deref().map(printable),
             given_back: a.given_back,
         },
-        Some(What::Released(cell)) => Happened::Released(printable(&cell)),
-        Some(What::Serves(s)) => Happened::Serves {
+        Some(What::Released(cell)) => EventKind::Released(printable(&cell)),
+        Some(What::Serves(s)) => EventKind::Serves {
             cell: printable(&s.cell),
             server: printable(&s.server),
             goes_on: s.goes_on,
         },
-        Some(What::BaseBytes(bytes)) => Happened::Base(bytes),
-        Some(What::Adopted(_)) => Happened::Adopted,
-        None => Happened::Unknown,
+        Some(What::BaseBytes(bytes)) => EventKind::Base(bytes),
+        Some(What::Adopted(_)) => EventKind::Adopted,
+        None => EventKind::Unknown,
     };
     JournalEvent {
         number: e.number,
         at: WallTime::from_ms(e.at_wall_ms),
         epoch: Epoch::new(e.epoch),
         offset: Offset::new(e.offset),
-        what,
+        what: kind,
     }
 }
 
@@ -153,10 +153,10 @@ pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidFie
         cluster: redoubt_proto::cluster_id("description.cluster_id", &d.cluster_id)?,
         node_name: printable(&d.node_name),
         node: redoubt_proto::node_id("description.node_id", d.node_id)?,
-        position: position(present("description.position", d.position.as_ref())?)?,
+        position: position(required("description.position", d.position.as_ref())?)?,
         confirmed: d.confirmed,
         lineage: redoubt_proto::lineage_from(&d.lineage)?,
-        writer: writer(present("description.writer", d.writer.as_ref())?)?,
+        writer: writer(required("description.writer", d.writer.as_ref())?)?,
         leader: d.leader.as_deref().map(printable),
         beginning: Offset::new(d.beginning),
         base: d.base.as_ref().map(redoubt_proto::base_from).transpose()?,
@@ -168,7 +168,7 @@ pub(crate) fn description(d: &v1::Description) -> Result<Description, InvalidFie
 pub(crate) fn grant(g: &v1::Grant, sent_at: BootTime) -> Result<Grant, InvalidField> {
     Ok(Grant {
         epoch: redoubt_proto::epoch("grant.epoch", g.epoch)?,
-        position: position(present("grant.position", g.position.as_ref())?)?,
+        position: position(required("grant.position", g.position.as_ref())?)?,
         lineage: redoubt_proto::lineage_from(&g.lineage)?,
         session: g.session.as_ref().map(session).transpose()?,
         previous_wall: WallTime::from_ms(g.previous_wall_ms),
@@ -239,9 +239,9 @@ fn disk(d: &v1::DiskStatus) -> DiskStatus {
     }
 }
 
-fn standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidField> {
+fn member_standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidField> {
     Ok(MemberStanding {
-        member: member(present("standing.member", s.member.as_ref())?)?,
+        member: member(required("standing.member", s.member.as_ref())?)?,
         votes: s.votes,
         lacks: s.lacks_entries,
         heard: s.heard_ms_ago.map(Duration::from_millis),
@@ -250,18 +250,18 @@ fn standing(s: &v1::MemberStanding) -> Result<MemberStanding, InvalidField> {
 
 pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField> {
     let replicas = s.replicas.iter().map(|r| {
-        let seen = report(present("replica.report", r.report.as_ref())?)?;
+        let seen = report(required("replica.report", r.report.as_ref())?)?;
         Ok((printable(&r.replay), seen, Duration::from_millis(r.age_ms)))
     });
     Ok(NodeStatus {
-        identity: identity(present("status.identity", s.identity.as_ref())?)?,
+        identity: identity(required("status.identity", s.identity.as_ref())?)?,
         role: printable(&s.role),
         leader: s.leader.as_deref().map(printable),
         description: s.description.as_ref().map(description).transpose()?,
         members: s.members.iter().map(member).collect::<Result<_, _>>()?,
         replicas: replicas.collect::<Result<_, InvalidField>>()?,
         disk: s.disk.as_ref().map(disk).unwrap_or_default(),
-        fold: s.fold.as_ref().map(|f| FoldStatus {
+        fold: s.fold.as_ref().map(|f| CompactionStatus {
             state: printable(&f.state),
             replay: printable(&f.replay),
             message: printable(&f.message),
@@ -269,13 +269,17 @@ pub(crate) fn status(s: &v1::StatusResponse) -> Result<NodeStatus, InvalidField>
             failures: f.failures,
             differing: f.differing.iter().map(|text| printable(text)).collect(),
         }),
-        standings: s.standings.iter().map(standing).collect::<Result<_, _>>()?,
+        standings: s
+            .standings
+            .iter()
+            .map(member_standing)
+            .collect::<Result<_, _>>()?,
         cells: s
             .cells
             .iter()
             .map(|c| {
-                let told = cell(present("status.cell", c.cell.as_ref())?)?;
-                Ok((told, Duration::from_millis(c.age_ms)))
+                let reported_cell = cell(required("status.cell", c.cell.as_ref())?)?;
+                Ok((reported_cell, Duration::from_millis(c.age_ms)))
             })
             .collect::<Result<_, InvalidField>>()?,
         is_open_to_all: s.is_open_to_all,

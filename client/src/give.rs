@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The number of chunks that are read ahead.
-const AHEAD: usize = 4;
+const CHUNKS_AHEAD: usize = 4;
 /// The size of one read from the file.
 const READ_BYTES: usize = 64 * 1024;
 /// The number of upload attempts before a node is skipped.
@@ -40,7 +40,7 @@ impl Client {
     ///
     /// # Errors
     /// When no majority accepts the base. Another call resumes each node's upload.
-    pub async fn give_base(
+    pub async fn upload_base(
         &self,
         base: &Base,
         path: &Path,
@@ -50,26 +50,26 @@ impl Client {
         // A majority of the current members must hold the base. The members may differ from the configured nodes.
         let members = self.members().await;
         let nodes = members.len();
-        let (mut holders, mut troubles) = (0, Vec::new());
+        let (mut holders, mut errors) = (0, Vec::new());
         for (i, node) in members.into_iter().enumerate() {
             let endpoint = self.inner.nodes.endpoint(node);
             progress(format!("giving the base to node {} of {nodes}", i + 1));
-            match self.give_one(endpoint, base, path, rate).await {
+            match self.upload_to_node(endpoint, base, path, rate).await {
                 Ok(()) => holders += 1,
                 Err(why) => {
                     tracing::warn!(endpoint, base = %base.name, "the node does not take the base: {why}");
-                    troubles.push(why);
+                    errors.push(why);
                 }
             }
         }
         if holders * 2 > nodes {
             return Ok(());
         }
-        let why = troubles.join("; ");
+        let why = errors.join("; ");
         Err(NoMajority { holders, nodes, why })
     }
 
-    async fn give_one(
+    async fn upload_to_node(
         &self,
         endpoint: &str,
         base: &Base,
@@ -94,17 +94,17 @@ impl Client {
 
 /// Starts a thread that reads the file at `path` in chunks from byte `from`, at most `rate` bytes per second.
 fn open(env: &Env, path: PathBuf, from: u64, rate: Option<NonZeroU64>) -> Chunks {
-    let (chunks, out) = mpsc::channel(AHEAD);
+    let (chunks, out) = mpsc::channel(CHUNKS_AHEAD);
     let inner = env.clone();
-    let (told, pace) = (chunks.clone(), RateLimit::new(rate, env.now()));
+    let (error_sender, rate_limit) = (chunks.clone(), RateLimit::new(rate, env.now()));
     let started = env.spawn_thread("fold-give", move || {
-        if let Err(e) = read(&inner, &path, from, pace, &chunks) {
+        if let Err(e) = read(&inner, &path, from, rate_limit, &chunks) {
             // The receiver may be gone.
             let _unwanted = chunks.blocking_send(Err(e));
         }
     });
     if let Err(e) = started {
-        let _never_full = told.try_send(Err(e));
+        let _never_full = error_sender.try_send(Err(e));
     }
     out
 }
@@ -113,7 +113,7 @@ fn read(
     env: &Env,
     path: &Path,
     from: u64,
-    pace: RateLimit,
+    rate_limit: RateLimit,
     out: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let file = env.files().open(path, Mode::Read)?;
@@ -133,7 +133,7 @@ fn read(
         }
         buf.truncate(len);
         at += len as u64;
-        env.block(pace.delay_for_total(at - from, env.now()));
+        env.block(rate_limit.delay_for_total(at - from, env.now()));
         if out.blocking_send(Ok(buf.freeze())).is_err() {
             return Ok(());
         }

@@ -8,14 +8,14 @@
 //! that other nodes have named.
 
 use redoubt_types::BootTime;
-use redoubt_types::limits::{MASK_MAX, MASK_MIN, ROUND_PAUSE_MAX, ROUND_PAUSE_MIN};
+use redoubt_types::limits::{NODE_BACKOFF_MAX, NODE_BACKOFF_MIN, ROUND_PAUSE_MAX, ROUND_PAUSE_MIN};
 use std::time::Duration;
 
 #[derive(Clone, Debug, Default)]
 struct NodeHealth {
     /// The number of consecutive failures.
     failures: u32,
-    masked_until: Option<BootTime>,
+    backoff_until: Option<BootTime>,
     /// Whether the node has ever responded.
     reached: bool,
 }
@@ -45,12 +45,12 @@ impl Health {
     }
 
     /// Adds a node at the end.
-    pub(crate) fn grow(&mut self) {
+    pub(crate) fn add_node(&mut self) {
         self.nodes.push(NodeHealth::default());
     }
 
     /// Records that the node responded, even if it refused.
-    pub(crate) fn answered(&mut self, node: usize) {
+    pub(crate) fn record_response(&mut self, node: usize) {
         self.nodes[node] = NodeHealth {
             reached: true,
             ..NodeHealth::default()
@@ -65,17 +65,17 @@ impl Health {
 
     /// Records a failure, and returns the end of the node's backoff. The node stops being the presumed leader until another node names it
     /// again.
-    pub(crate) fn failed(&mut self, node: usize, now: BootTime) -> BootTime {
+    pub(crate) fn record_failure(&mut self, node: usize, now: BootTime) -> BootTime {
         let n = &mut self.nodes[node];
-        let until = now.plus(doubled(MASK_MIN, MASK_MAX, n.failures));
+        let until = now.plus(doubled(NODE_BACKOFF_MIN, NODE_BACKOFF_MAX, n.failures));
         n.failures = n.failures.saturating_add(1);
-        n.masked_until = Some(until);
-        self.not_leader(node);
+        n.backoff_until = Some(until);
+        self.record_not_leader(node);
         until
     }
 
     /// Records that `leader` was named as the leader, or acted as the leader.
-    pub(crate) fn leader_is(&mut self, leader: usize) {
+    pub(crate) fn set_leader(&mut self, leader: usize) {
         self.leader = Some(leader);
     }
 
@@ -85,21 +85,21 @@ impl Health {
     }
 
     /// Records that the node is not the leader.
-    pub(crate) fn not_leader(&mut self, node: usize) {
+    pub(crate) fn record_not_leader(&mut self, node: usize) {
         if self.leader == Some(node) {
             self.leader = None;
         }
     }
 
     /// Whether the client is backing off from the node at `now`.
-    pub(crate) fn is_masked(&self, node: usize, now: BootTime) -> bool {
-        self.nodes[node].masked_until.is_some_and(|until| now < until)
+    pub(crate) fn is_backing_off(&self, node: usize, now: BootTime) -> bool {
+        self.nodes[node].backoff_until.is_some_and(|until| now < until)
     }
 }
 
 /// The kind of node that a search needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum SearchTarget {
     /// The leader. Any other node can name it.
     Leader,
     /// Any node.
@@ -108,7 +108,7 @@ pub(crate) enum Want {
 
 /// The next step of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum SearchStep {
     /// Ask this node.
     Node(usize),
     /// All eligible nodes have been asked. Wait, and then begin a new round.
@@ -117,19 +117,19 @@ pub(crate) enum Next {
 
 /// A search for a node. It runs in rounds, and asks each node at most once per round.
 #[derive(Clone, Debug)]
-pub(crate) struct Hunt {
-    want: Want,
+pub(crate) struct NodeSearch {
+    target: SearchTarget,
     /// The number of configured nodes. Other nodes come last, because a leader hint may be an address that only nodes can reach.
     configured: usize,
     tried: Vec<bool>,
     rounds: u32,
 }
 
-impl Hunt {
+impl NodeSearch {
     /// Starts a search at its first round.
-    pub(crate) fn new(want: Want, nodes: usize) -> Self {
-        Hunt {
-            want,
+    pub(crate) fn new(target: SearchTarget, nodes: usize) -> Self {
+        NodeSearch {
+            target,
             configured: nodes,
             tried: vec![false; nodes],
             rounds: 0,
@@ -137,29 +137,29 @@ impl Hunt {
     }
 
     /// Returns the next step, given the nodes' health at `now`.
-    pub(crate) fn next(&mut self, health: &Health, now: BootTime) -> Next {
+    pub(crate) fn next(&mut self, health: &Health, now: BootTime) -> SearchStep {
         self.tried.resize(health.nodes.len().max(self.tried.len()), false);
-        // The client asks a presumed leader even during its backoff. `failed` clears the presumed leader, so the hint is newer than the
+        // The client asks a presumed leader even during its backoff. `record_failure` clears the presumed leader, so the hint is newer than the
         // failure.
-        if self.want == Want::Leader
+        if self.target == SearchTarget::Leader
             && let Some(leader) = health.leader
             && !self.tried[leader]
         {
             self.tried[leader] = true;
-            return Next::Node(leader);
+            return SearchStep::Node(leader);
         }
         let configured = self.configured;
         let in_turn = (0..configured).map(|i| (health.preferred + i) % configured);
         for node in in_turn.chain(configured..self.tried.len()) {
-            if !self.tried[node] && !health.is_masked(node, now) {
+            if !self.tried[node] && !health.is_backing_off(node, now) {
                 self.tried[node] = true;
-                return Next::Node(node);
+                return SearchStep::Node(node);
             }
         }
         let pause = doubled(ROUND_PAUSE_MIN, ROUND_PAUSE_MAX, self.rounds);
         self.rounds += 1;
         self.tried.fill(false);
-        Next::Pause(pause)
+        SearchStep::Pause(pause)
     }
 }
 
@@ -171,96 +171,114 @@ mod tests {
         BootTime::new(Duration::from_millis(ms))
     }
 
-    fn round(hunt: &mut Hunt, health: &Health, now: BootTime) -> Vec<usize> {
+    fn round(search: &mut NodeSearch, health: &Health, now: BootTime) -> Vec<usize> {
         let mut nodes = Vec::new();
-        while let Next::Node(n) = hunt.next(health, now) {
+        while let SearchStep::Node(n) = search.next(health, now) {
             nodes.push(n);
         }
         nodes
     }
 
     #[test]
-    fn every_node_is_asked_once_a_round_beginning_with_the_one_that_answered_last() {
+    fn a_round_asks_each_node_once_starting_with_the_last_responder() {
         let mut health = Health::new(3, 1);
-        assert_eq!(round(&mut Hunt::new(Want::Any, 3), &health, at(0)), [1, 2, 0]);
-        health.answered(2);
-        let mut hunt = Hunt::new(Want::Any, 3);
-        assert_eq!(round(&mut hunt, &health, at(0)), [2, 0, 1]);
-        assert_eq!(round(&mut hunt, &health, at(0)), [2, 0, 1]);
+        assert_eq!(
+            round(&mut NodeSearch::new(SearchTarget::Any, 3), &health, at(0)),
+            [1, 2, 0]
+        );
+        health.record_response(2);
+        let mut search = NodeSearch::new(SearchTarget::Any, 3);
+        assert_eq!(round(&mut search, &health, at(0)), [2, 0, 1]);
+        assert_eq!(round(&mut search, &health, at(0)), [2, 0, 1]);
     }
 
     #[test]
-    fn a_failing_node_is_masked_ever_longer_up_to_a_cap_then_tried_again_and_welcomed_back() {
+    fn backoff_doubles_up_to_a_cap_and_a_response_resets_it() {
         let mut health = Health::new(2, 0);
         let mut now = at(0);
-        let mut masks = Vec::new();
+        let mut backoffs = Vec::new();
         for _ in 0..8 {
-            let until = health.failed(0, now);
-            masks.push(until.since(now).as_millis());
-            assert!(health.is_masked(0, now));
-            assert_eq!(round(&mut Hunt::new(Want::Any, 2), &health, now), [1]);
+            let until = health.record_failure(0, now);
+            backoffs.push(until.since(now).as_millis());
+            assert!(health.is_backing_off(0, now));
+            assert_eq!(
+                round(&mut NodeSearch::new(SearchTarget::Any, 2), &health, now),
+                [1]
+            );
             now = until;
             assert_eq!(
-                round(&mut Hunt::new(Want::Any, 2), &health, now),
+                round(&mut NodeSearch::new(SearchTarget::Any, 2), &health, now),
                 [0, 1],
                 "probed when the mask ends"
             );
         }
-        assert_eq!(masks, [50, 100, 200, 400, 800, 1600, 2000, 2000]);
-        health.answered(0);
-        let until = health.failed(0, now);
-        assert_eq!(until.since(now), MASK_MIN, "an answer clears the record");
+        assert_eq!(backoffs, [50, 100, 200, 400, 800, 1600, 2000, 2000]);
+        health.record_response(0);
+        let until = health.record_failure(0, now);
+        assert_eq!(until.since(now), NODE_BACKOFF_MIN, "an answer clears the record");
     }
 
     #[test]
     fn the_leader_is_asked_first_and_a_new_hint_within_the_round_is_followed() {
         let mut health = Health::new(3, 0);
-        health.leader_is(2);
-        let mut hunt = Hunt::new(Want::Leader, 3);
-        assert_eq!(hunt.next(&health, at(0)), Next::Node(2));
-        health.not_leader(2);
-        health.leader_is(1);
-        assert_eq!(hunt.next(&health, at(0)), Next::Node(1));
-        health.leader_is(2);
+        health.set_leader(2);
+        let mut search = NodeSearch::new(SearchTarget::Leader, 3);
+        assert_eq!(search.next(&health, at(0)), SearchStep::Node(2));
+        health.record_not_leader(2);
+        health.set_leader(1);
+        assert_eq!(search.next(&health, at(0)), SearchStep::Node(1));
+        health.set_leader(2);
         assert_eq!(
-            hunt.next(&health, at(0)),
-            Next::Node(0),
+            search.next(&health, at(0)),
+            SearchStep::Node(0),
             "no node is asked twice in a round"
         );
     }
 
     #[test]
-    fn a_dead_leader_is_forgotten_but_a_later_hint_overrides_its_mask() {
+    fn a_dead_leader_is_forgotten_but_a_later_hint_overrides_its_backoff() {
         let mut health = Health::new(3, 0);
-        health.leader_is(2);
-        health.failed(2, at(0));
-        assert_eq!(round(&mut Hunt::new(Want::Leader, 3), &health, at(1)), [0, 1]);
-        health.leader_is(2);
-        assert_eq!(Hunt::new(Want::Leader, 3).next(&health, at(1)), Next::Node(2));
+        health.set_leader(2);
+        health.record_failure(2, at(0));
+        assert_eq!(
+            round(&mut NodeSearch::new(SearchTarget::Leader, 3), &health, at(1)),
+            [0, 1]
+        );
+        health.set_leader(2);
+        assert_eq!(
+            NodeSearch::new(SearchTarget::Leader, 3).next(&health, at(1)),
+            SearchStep::Node(2)
+        );
     }
 
     #[test]
-    fn who_is_not_configured_is_asked_last_until_it_led() {
+    fn an_unconfigured_node_is_asked_last_until_it_leads() {
         let mut health = Health::new(2, 1);
-        health.grow();
-        assert_eq!(round(&mut Hunt::new(Want::Leader, 2), &health, at(0)), [1, 0, 2]);
+        health.add_node();
+        assert_eq!(
+            round(&mut NodeSearch::new(SearchTarget::Leader, 2), &health, at(0)),
+            [1, 0, 2]
+        );
         assert!(!health.was_reached(2));
-        health.answered(2);
-        health.leader_is(2);
-        assert_eq!(round(&mut Hunt::new(Want::Leader, 2), &health, at(0)), [2, 0, 1]);
-        health.failed(2, at(0));
+        health.record_response(2);
+        health.set_leader(2);
+        assert_eq!(
+            round(&mut NodeSearch::new(SearchTarget::Leader, 2), &health, at(0)),
+            [2, 0, 1]
+        );
+        health.record_failure(2, at(0));
         assert!(health.was_reached(2));
     }
 
     #[test]
-    fn pauses_between_rounds_grow_up_to_a_cap_also_when_all_nodes_are_masked() {
+    fn pauses_between_rounds_grow_up_to_a_cap_when_all_nodes_fail() {
         let mut health = Health::new(2, 0);
-        health.failed(0, at(0));
-        health.failed(1, at(0));
-        let mut hunt = Hunt::new(Want::Leader, 2);
-        let pauses: Vec<_> = (0..6).map(|_| hunt.next(&health, at(1))).collect();
-        let ms = |n| Next::Pause(Duration::from_millis(n));
+        health.record_failure(0, at(0));
+        health.record_failure(1, at(0));
+        let mut search = NodeSearch::new(SearchTarget::Leader, 2);
+        let pauses: Vec<_> = (0..6).map(|_| search.next(&health, at(1))).collect();
+        let ms = |n| SearchStep::Pause(Duration::from_millis(n));
         assert_eq!(pauses, [ms(20), ms(40), ms(80), ms(160), ms(250), ms(250)]);
-        assert_eq!(hunt.next(&health, at(50)), Next::Node(0));
+        assert_eq!(search.next(&health, at(50)), SearchStep::Node(0));
     }
 }

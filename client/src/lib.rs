@@ -43,13 +43,13 @@ pub use error::{AppendError, ClientError, TailError, WriterError};
 pub use give::NoMajority;
 pub use member::{MemberChange, Replacing};
 pub use nouns::{
-    Cell, CheckFound, Description, DiskStatus, FoldReport, FoldStatus, Follows, Grant, Happened,
+    Cell, CheckFound, CompactionReport, CompactionStatus, Description, DiskStatus, EventKind, Follows, Grant,
     JournalEvent, Member, MemberStanding, NodeIdentity, NodeStatus, Position, Renewed, ReplicaReport,
     Session, Writer,
 };
 pub use printable::{printable, printable_lines};
 pub use reason::Reason;
 pub use redoubt_proto::{ADOPTED, ADOPTING};
-pub use replays::{ReplayAnswer, Upstream, own_network};
+pub use replays::{ReplayResponse, Upstream, own_network};
 pub use tail::{TailEvent, TailedEntry, Tailer};
 pub use watch::WriterWatch;

@@ -1,12 +1,12 @@
 //! Adds, removes, replaces and moves members.
 
-use crate::client::{Answered, Client};
+use crate::client::{Client, NodeResponse};
 use crate::convert;
 use crate::error::{ClientError, WriterError};
-use crate::nodes::Fault;
+use crate::nodes::NodeFault;
 use crate::nouns::Member;
 use crate::printable::printable;
-use crate::refusal::Refused;
+use crate::refusal::Refusal;
 use redoubt_proto::v1;
 use redoubt_proto::v1::replace_member_response::Outcome;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -75,14 +75,14 @@ impl Client {
         };
         let at = self.node(endpoint)?;
         let nodes = &self.inner.nodes;
-        let asked = async {
+        let joining = async {
             let mut cluster = nodes.cluster(at)?;
-            nodes.within(RPC_DEADLINE, cluster.join(request)).await
+            nodes.await_response(RPC_DEADLINE, cluster.join(request)).await
         };
-        match asked.await {
-            Ok(answer) => answer
+        match joining.await {
+            Ok(response) => response
                 .refused
-                .map_or(Ok(()), |r| Err(Refused::from_wire(&r).into())),
+                .map_or(Ok(()), |r| Err(Refusal::from_wire(&r).into())),
             Err(fault) => Err(ClientError::Unavailable(format!("{endpoint}: {}", fault.0))),
         }
     }
@@ -97,26 +97,28 @@ impl Client {
         new: &Member,
         deadline: Duration,
     ) -> Result<Replacing, WriterError> {
-        let ask = |node, cluster_id, _| async move {
+        let send_request = |node, cluster_id, _| async move {
             let mut cluster = self.inner.nodes.cluster(node)?;
             let request = v1::ReplaceMemberRequest {
                 cluster_id,
                 old: old.to_owned(),
                 new: Some(convert::member_to(new)),
             };
-            let answer = self
+            let response = self
                 .inner
                 .nodes
-                .within(STEP_DEADLINE, cluster.replace_member(request))
+                .await_response(STEP_DEADLINE, cluster.replace_member(request))
                 .await?;
-            match answer.outcome {
-                Some(Outcome::GoesOn(how_far)) => Ok(Answered::Done(Replacing::GoesOn(printable(&how_far)))),
-                Some(Outcome::Done(_)) => Ok(Answered::Done(Replacing::Done)),
-                Some(Outcome::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
-                None => Err(Fault("its answer to ReplaceMember is empty".to_owned())),
+            match response.outcome {
+                Some(Outcome::GoesOn(progress)) => {
+                    Ok(NodeResponse::Done(Replacing::GoesOn(printable(&progress))))
+                }
+                Some(Outcome::Done(_)) => Ok(NodeResponse::Done(Replacing::Done)),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+                None => Err(NodeFault("its answer to ReplaceMember is empty".to_owned())),
             }
         };
-        self.at_leader(deadline, ask).await
+        self.call_leader(deadline, send_request).await
     }
 
     /// Takes the next step of a membership change. Call it again until it is done.
@@ -129,24 +131,26 @@ impl Client {
         deadline: Duration,
     ) -> Result<Replacing, WriterError> {
         use v1::change_member_response::Outcome;
-        let ask = |node, cluster_id, _| async move {
+        let send_request = |node, cluster_id, _| async move {
             let mut cluster = self.inner.nodes.cluster(node)?;
             let request = v1::ChangeMemberRequest {
                 cluster_id,
                 change: Some(change.to_wire()),
             };
-            let answer = self
+            let response = self
                 .inner
                 .nodes
-                .within(STEP_DEADLINE, cluster.change_member(request))
+                .await_response(STEP_DEADLINE, cluster.change_member(request))
                 .await?;
-            match answer.outcome {
-                Some(Outcome::GoesOn(how_far)) => Ok(Answered::Done(Replacing::GoesOn(printable(&how_far)))),
-                Some(Outcome::Done(_)) => Ok(Answered::Done(Replacing::Done)),
-                Some(Outcome::Refused(r)) => Ok(Answered::Refused(Refused::from_wire(&r))),
-                None => Err(Fault("its answer to ChangeMember is empty".to_owned())),
+            match response.outcome {
+                Some(Outcome::GoesOn(progress)) => {
+                    Ok(NodeResponse::Done(Replacing::GoesOn(printable(&progress))))
+                }
+                Some(Outcome::Done(_)) => Ok(NodeResponse::Done(Replacing::Done)),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+                None => Err(NodeFault("its answer to ChangeMember is empty".to_owned())),
             }
         };
-        self.at_leader(deadline, ask).await
+        self.call_leader(deadline, send_request).await
     }
 }

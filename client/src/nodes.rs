@@ -1,7 +1,7 @@
 //! Keeps the connections to the nodes, and their health. There is one HTTP/2 channel for each node, and one more for each tail. A channel
 //! connects on first use, through the environment's network interface.
 
-use crate::health::{Health, Hunt, Next, Want};
+use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
 use crate::printable::printable;
 use crate::tls_probe::TlsProbe;
 use hyper_util::rt::TokioIo;
@@ -30,9 +30,9 @@ const TLS_REQUIRED: &str = "the node requires TLS: set REDOUBT_CLUSTER_CA, REDOU
 
 /// A human-readable reason why a node gave no usable response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault(pub(crate) String);
+pub(crate) struct NodeFault(pub(crate) String);
 
-impl From<Status> for Fault {
+impl From<Status> for NodeFault {
     fn from(status: Status) -> Self {
         let mut text = printable(status.message());
         // tonic often says no more than "transport error"; the cause is at the end of the chain.
@@ -44,7 +44,7 @@ impl From<Status> for Fault {
             text = format!("{text}: {cause}");
         }
         if status.code() == Code::PermissionDenied {
-            return Fault(format!("{FORBIDDEN}{text}"));
+            return NodeFault(format!("{FORBIDDEN}{text}"));
         }
         if text.contains("frame with invalid size") {
             text.push_str(" (does the node speak TLS, and this program not? --cluster-ca)");
@@ -58,13 +58,13 @@ impl From<Status> for Fault {
         if text.is_empty() {
             text = format!("gRPC status {:?}", status.code());
         }
-        Fault(text)
+        NodeFault(text)
     }
 }
 
-impl From<redoubt_proto::InvalidField> for Fault {
+impl From<redoubt_proto::InvalidField> for NodeFault {
     fn from(e: redoubt_proto::InvalidField) -> Self {
-        Fault(format!("unusable answer: {e}"))
+        NodeFault(format!("unusable answer: {e}"))
     }
 }
 
@@ -121,7 +121,7 @@ impl Nodes {
     }
 
     /// Returns the number of known nodes. The learned nodes follow the configured ones.
-    pub(crate) fn known(&self) -> usize {
+    pub(crate) fn known_count(&self) -> usize {
         self.endpoints.len() + self.learned.iter().map_while(OnceLock::get).count()
     }
 
@@ -137,7 +137,7 @@ impl Nodes {
 
     /// Returns the node at `endpoint`, which a node of the cluster has named, and adds it if it is new. The cluster may have grown, or a
     /// member may have moved, since this client started. Returns `None` if too many nodes have been learned.
-    pub(crate) fn named(&self, endpoint: &str) -> Option<usize> {
+    pub(crate) fn find_or_learn(&self, endpoint: &str) -> Option<usize> {
         // The lock serializes concurrent callers that add nodes.
         let mut health = self.health();
         if let Some(node) = self.find(endpoint) {
@@ -145,7 +145,7 @@ impl Nodes {
         }
         let free = self.learned.iter().position(|learned| learned.get().is_none())?;
         let _first = self.learned[free].set(endpoint.to_owned());
-        health.grow();
+        health.add_node();
         tracing::info!(
             endpoint,
             "learnt of a journal node that is not among the configured endpoints"
@@ -163,48 +163,48 @@ impl Nodes {
         self.health().leader().filter(|node| *node < self.len())
     }
 
-    /// Returns the next step of `hunt`.
-    pub(crate) fn next(&self, hunt: &mut Hunt) -> Next {
-        hunt.next(&self.health(), self.env.now())
+    /// Returns the next step of `search`.
+    pub(crate) fn next_step(&self, search: &mut NodeSearch) -> SearchStep {
+        search.next(&self.health(), self.env.now())
     }
 
-    /// Starts a search for `want` among these nodes.
-    pub(crate) fn hunt(&self, want: Want) -> Hunt {
-        Hunt::new(want, self.len())
+    /// Starts a search for `target` among these nodes.
+    pub(crate) fn new_search(&self, target: SearchTarget) -> NodeSearch {
+        NodeSearch::new(target, self.len())
     }
 
     /// Records a failure, and backs off from the node.
-    pub(crate) fn failed(&self, node: usize, fault: &Fault) {
+    pub(crate) fn record_failure(&self, node: usize, fault: &NodeFault) {
         tracing::debug!(
             node = self.endpoint(node),
             reason = fault.0,
             "journal node failed"
         );
         let now = self.env.now();
-        self.health().failed(node, now);
+        self.health().record_failure(node, now);
     }
 
     /// Records that the node is not the leader. `hint` is the leader that it named, if any.
-    pub(crate) fn not_leader(&self, node: usize, hint: Option<&str>) {
-        let hint = hint.and_then(|h| self.named(h)).filter(|h| *h != node);
+    pub(crate) fn record_not_leader(&self, node: usize, hint: Option<&str>) {
+        let hint = hint.and_then(|h| self.find_or_learn(h)).filter(|h| *h != node);
         let mut health = self.health();
-        health.answered(node);
-        health.not_leader(node);
+        health.record_response(node);
+        health.record_not_leader(node);
         // Do not ask the named leader first if it is not configured and has never responded. It is then tried after the other nodes.
         if let Some(leader) = hint.filter(|h| *h < self.len() || health.was_reached(*h)) {
-            health.leader_is(leader);
+            health.set_leader(leader);
         }
     }
 
     /// Records that the node acted as the leader.
-    pub(crate) fn led(&self, node: usize) {
+    pub(crate) fn record_leader(&self, node: usize) {
         let mut health = self.health();
-        health.answered(node);
-        health.leader_is(node);
+        health.record_response(node);
+        health.set_leader(node);
     }
 
     /// Returns a client of the node's Journal service.
-    pub(crate) fn journal(&self, node: usize) -> Result<JournalClient<Channel>, Fault> {
+    pub(crate) fn journal(&self, node: usize) -> Result<JournalClient<Channel>, NodeFault> {
         Ok(JournalClient::new(self.channel(node)?)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX))
@@ -216,7 +216,7 @@ impl Nodes {
         &self,
         node: usize,
         window_bytes: u32,
-    ) -> Result<JournalClient<Channel>, Fault> {
+    ) -> Result<JournalClient<Channel>, NodeFault> {
         if planted::on("tails_share_a_connection") {
             return self.journal(node);
         }
@@ -225,44 +225,44 @@ impl Nodes {
     }
 
     /// Returns a client of the node's Cluster service.
-    pub(crate) fn cluster(&self, node: usize) -> Result<ClusterClient<Channel>, Fault> {
+    pub(crate) fn cluster(&self, node: usize) -> Result<ClusterClient<Channel>, NodeFault> {
         Ok(ClusterClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
     /// Returns a client of the node's Catalog service.
-    pub(crate) fn catalog(&self, node: usize) -> Result<CatalogClient<Channel>, Fault> {
+    pub(crate) fn catalog(&self, node: usize) -> Result<CatalogClient<Channel>, NodeFault> {
         Ok(CatalogClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
     /// Returns a client of the node's Audit service.
-    pub(crate) fn audit(&self, node: usize) -> Result<AuditClient<Channel>, Fault> {
+    pub(crate) fn audit(&self, node: usize) -> Result<AuditClient<Channel>, NodeFault> {
         Ok(AuditClient::new(self.channel(node)?).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
     }
 
-    /// Awaits the response of one RPC for at most `within`.
-    pub(crate) async fn within<T>(
+    /// Awaits the response of one RPC for at most `timeout`.
+    pub(crate) async fn await_response<T>(
         &self,
-        within: Duration,
+        timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, Fault> {
-        match self.env.timeout(within, rpc).await {
+    ) -> Result<T, NodeFault> {
+        match self.env.timeout(timeout, rpc).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if self.is_for_lack_of_tls(&status) => Err(Fault(TLS_REQUIRED.to_owned())),
+            Ok(Err(status)) if self.is_tls_required(&status) => Err(NodeFault(TLS_REQUIRED.to_owned())),
             Ok(Err(status)) => Err(status.into()),
-            Err(elapsed) => Err(Fault(elapsed.to_string())),
+            Err(elapsed) => Err(NodeFault(elapsed.to_string())),
         }
     }
 
     /// Whether the request failed because the node requires TLS. Two other failures do not count: an error that the node sent, which has no
     /// source, and a failure to connect, which means that the node is down.
-    fn is_for_lack_of_tls(&self, status: &Status) -> bool {
+    fn is_tls_required(&self, status: &Status) -> bool {
         let mut causes = std::iter::successors(status.source(), |e| (*e).source());
         self.saw_tls_alert.load(Ordering::Relaxed)
             && status.source().is_some()
             && !causes.any(|cause| cause.is::<ConnectError>())
     }
 
-    fn channel(&self, node: usize) -> Result<Channel, Fault> {
+    fn channel(&self, node: usize) -> Result<Channel, NodeFault> {
         if let Some(channel) = self.channels[node].get() {
             return Ok(channel.clone());
         }
@@ -271,17 +271,17 @@ impl Nodes {
     }
 
     /// Creates a channel that connects on first use, with these flow-control windows for each stream and for the connection.
-    fn connect(&self, node: usize, of_stream: u32, of_connection: u32) -> Result<Channel, Fault> {
+    fn connect(&self, node: usize, stream_window: u32, connection_window: u32) -> Result<Channel, NodeFault> {
         let endpoint = Endpoint::from_shared(format!("http://{}", self.endpoint(node)))
-            .map_err(|e| Fault(format!("`{}` is no host:port: {e}", self.endpoint(node))))?
-            .initial_stream_window_size(of_stream)
-            .initial_connection_window_size(of_connection)
+            .map_err(|e| NodeFault(format!("`{}` is no host:port: {e}", self.endpoint(node))))?
+            .initial_stream_window_size(stream_window)
+            .initial_connection_window_size(connection_window)
             .max_frame_size(GRPC_FRAME_BYTES_MAX)
             .http2_keep_alive_interval(KEEPALIVE_EVERY)
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
         let endpoint = match self.user_agent {
-            Some(agent) => endpoint.user_agent(agent).map_err(|e| Fault(e.to_string()))?,
+            Some(agent) => endpoint.user_agent(agent).map_err(|e| NodeFault(e.to_string()))?,
             None => endpoint,
         };
         let saw_alert = self.saw_tls_alert.clone();

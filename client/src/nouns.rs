@@ -118,12 +118,12 @@ pub struct JournalEvent {
     /// The journal's tail.
     pub offset: Offset,
     /// The kind of event, with its details.
-    pub what: Happened,
+    pub what: EventKind,
 }
 
 /// The kind of an event, with its details.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happened {
+pub enum EventKind {
     /// A cell became the writer.
     Acquired {
         /// Its name.
@@ -285,7 +285,7 @@ pub struct NodeStatus {
     /// Its disk.
     pub disk: DiskStatus,
     /// The state of compaction; `None` unless the node is the leader.
-    pub fold: Option<FoldStatus>,
+    pub fold: Option<CompactionStatus>,
     /// The leader's view of each member; empty from other nodes.
     pub standings: Vec<MemberStanding>,
     /// Each cell's last report to the leader, with its age; empty from other nodes.
@@ -312,7 +312,7 @@ pub struct MemberStanding {
 /// A member counts as missing after this long without a response to the leader.
 const MISSING_AFTER: Duration = HEARTBEAT_INTERVAL.saturating_mul(12);
 /// A member counts as lagging when it lacks this many log entries. That is more than a busy journal has in flight.
-const LAGS_FROM: u64 = 5000;
+const LAG_ENTRIES_MIN: u64 = 5000;
 
 /// How well a member follows the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -330,7 +330,7 @@ impl MemberStanding {
     pub fn follows(&self) -> Follows {
         if self.heard.is_none_or(|heard| heard > MISSING_AFTER) {
             Follows::Missing
-        } else if self.lacks.is_none_or(|lacks| lacks >= LAGS_FROM) {
+        } else if self.lacks.is_none_or(|lacks| lacks >= LAG_ENTRIES_MIN) {
             Follows::Lags
         } else {
             Follows::Level
@@ -340,7 +340,7 @@ impl MemberStanding {
 
 /// A replay's report on its compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FoldReport {
+pub enum CompactionReport {
     /// The replay is not compacting.
     Idle,
     /// The replay is compacting. The text describes the progress.
@@ -353,7 +353,7 @@ pub enum FoldReport {
 
 /// The leader's view of compaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoldStatus {
+pub struct CompactionStatus {
     /// `idle`, `wanted`, `folding` or `failed`.
     pub state: String,
     /// The replay that is compacting, or that compacted last.

@@ -2,14 +2,14 @@
 
 /// Returns `text` with each control character as an escape: ESC becomes `\u001b`. JSON has the same escapes, so a line of JSON stays valid.
 pub fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
+    let mut escaped = String::with_capacity(text.len());
     for c in text.chars() {
         match c.is_control() {
-            true => shown.push_str(&format!("\\u{:04x}", u32::from(c))),
-            false => shown.push(c),
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(c))),
+            false => escaped.push(c),
         }
     }
-    shown
+    escaped
 }
 
 /// As [`printable`], but keeps line feeds.

@@ -1,7 +1,7 @@
 //! Classifies refusals, and combines the nodes' responses to one request.
 
 use crate::error::{ClientError, WriterError};
-use crate::nodes::{FORBIDDEN, Fault, Nodes};
+use crate::nodes::{FORBIDDEN, NodeFault, Nodes};
 use crate::nouns::Position;
 use crate::printable::printable;
 use crate::reason::Reason;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// A decoded refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct Refusal {
     pub(crate) reason: Reason,
     pub(crate) message: String,
     pub(crate) leader: Option<String>,
@@ -22,9 +22,9 @@ pub(crate) struct Refused {
     pub(crate) is_from_catalog: bool,
 }
 
-impl Default for Refused {
+impl Default for Refusal {
     fn default() -> Self {
-        Refused {
+        Refusal {
             reason: Reason::Unspecified,
             message: String::new(),
             leader: None,
@@ -35,9 +35,9 @@ impl Default for Refused {
     }
 }
 
-impl Refused {
+impl Refusal {
     pub(crate) fn from_wire(r: &v1::Refusal) -> Self {
-        Refused {
+        Refusal {
             reason: Reason::from_wire(r.reason),
             message: printable(&r.message),
             leader: r.leader.as_deref().map(printable),
@@ -48,33 +48,33 @@ impl Refused {
     }
 
     /// Returns how long the refusal lasts, and for which nodes.
-    pub(crate) fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> RefusalScope {
         match self.reason {
-            Reason::NotLeader | Reason::NotReady | Reason::NoRoom => Scope::Now,
-            Reason::NotBootstrapped | Reason::Damaged | Reason::NoBase => Scope::ThisNodeNow,
-            Reason::WrongCluster => Scope::ThisNode,
+            Reason::NotLeader | Reason::NotReady | Reason::NoRoom => RefusalScope::Temporary,
+            Reason::NotBootstrapped | Reason::Damaged | Reason::NoBase => RefusalScope::ThisNodeTemporary,
+            Reason::WrongCluster => RefusalScope::ThisNode,
             // A new or lagging node may not know every journal yet.
-            Reason::UnknownJournal if !self.is_from_catalog => Scope::ThisNode,
-            _ => Scope::Everywhere,
+            Reason::UnknownJournal if !self.is_from_catalog => RefusalScope::ThisNode,
+            _ => RefusalScope::Everywhere,
         }
     }
 }
 
 /// How long a refusal lasts, and for which nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub(crate) enum RefusalScope {
     /// Ask again, here or elsewhere.
-    Now,
+    Temporary,
     /// Ask elsewhere; this node may answer later.
-    ThisNodeNow,
+    ThisNodeTemporary,
     /// This node lacks the requested cluster or journal. Other nodes may have it.
     ThisNode,
     /// Every node would refuse.
     Everywhere,
 }
 
-impl From<Refused> for ClientError {
-    fn from(r: Refused) -> Self {
+impl From<Refusal> for ClientError {
+    fn from(r: Refusal) -> Self {
         ClientError::Refused {
             reason: r.reason,
             message: r.message,
@@ -82,8 +82,8 @@ impl From<Refused> for ClientError {
     }
 }
 
-impl From<Refused> for WriterError {
-    fn from(r: Refused) -> Self {
+impl From<Refusal> for WriterError {
+    fn from(r: Refusal) -> Self {
         match r.reason {
             Reason::Fenced => WriterError::Fenced(r.message),
             Reason::LeaseHeld => WriterError::LeaseHeld {
@@ -102,104 +102,108 @@ impl From<Refused> for WriterError {
 
 /// The reason why each node has not served one request.
 #[derive(Clone, Debug)]
-pub(crate) struct Verdicts {
-    nodes: Vec<Verdict>,
+pub(crate) struct NodeFailures {
+    nodes: Vec<NodeFailure>,
     /// The number of configured nodes. The rest were named by other nodes.
     configured: usize,
 }
 
 #[derive(Clone, Debug)]
-enum Verdict {
+enum NodeFailure {
     NotAsked,
     /// The node did not answer.
     Silent(String),
     Transient(String),
-    Final(Refused),
+    Final(Refusal),
 }
 
-impl Verdicts {
+impl NodeFailures {
     pub(crate) fn new(nodes: usize) -> Self {
-        Verdicts {
-            nodes: vec![Verdict::NotAsked; nodes],
+        NodeFailures {
+            nodes: vec![NodeFailure::NotAsked; nodes],
             configured: nodes,
         }
     }
 
-    fn say(&mut self, node: usize, verdict: Verdict) {
+    fn set_failure(&mut self, node: usize, failure: NodeFailure) {
         if node >= self.nodes.len() {
-            self.nodes.resize(node + 1, Verdict::NotAsked);
+            self.nodes.resize(node + 1, NodeFailure::NotAsked);
         }
-        self.nodes[node] = verdict;
+        self.nodes[node] = failure;
     }
 
     /// Records that the node gave no usable response, but may give one later.
-    pub(crate) fn transient(&mut self, node: usize, why: String) {
-        self.say(node, Verdict::Transient(why));
+    pub(crate) fn record_transient(&mut self, node: usize, why: String) {
+        self.set_failure(node, NodeFailure::Transient(why));
     }
 
     /// Records that the node failed, and updates its health in `all`.
-    pub(crate) fn failed(&mut self, all: &Nodes, node: usize, fault: Fault) {
+    pub(crate) fn record_fault(&mut self, all: &Nodes, node: usize, fault: NodeFault) {
         if let Some(why) = fault.0.strip_prefix(FORBIDDEN) {
-            let refused = Refused {
+            let refused = Refusal {
                 reason: Reason::Forbidden,
                 message: why.to_owned(),
-                ..Refused::default()
+                ..Refusal::default()
             };
-            return self.refused(all, node, refused);
+            return self.record_refusal(all, node, refused);
         }
-        all.failed(node, &fault);
-        self.say(node, Verdict::Silent(fault.0));
+        all.record_failure(node, &fault);
+        self.set_failure(node, NodeFailure::Silent(fault.0));
     }
 
     /// Records a refusal, and updates the leader and the node's health in `all`.
-    pub(crate) fn refused(&mut self, all: &Nodes, node: usize, refused: Refused) {
+    pub(crate) fn record_refusal(&mut self, all: &Nodes, node: usize, refused: Refusal) {
         let why = match refused.message.as_str() {
             "" => refused.reason.to_string(),
             message => message.to_owned(),
         };
         match refused.scope() {
-            Scope::Now if refused.reason == Reason::NotLeader => {
-                all.not_leader(node, refused.leader.as_deref())
+            RefusalScope::Temporary if refused.reason == Reason::NotLeader => {
+                all.record_not_leader(node, refused.leader.as_deref())
             }
-            Scope::Now => all.health().answered(node),
-            Scope::ThisNodeNow | Scope::ThisNode => all.failed(node, &Fault(why.clone())),
-            Scope::Everywhere => {
+            RefusalScope::Temporary => all.health().record_response(node),
+            RefusalScope::ThisNodeTemporary | RefusalScope::ThisNode => {
+                all.record_failure(node, &NodeFault(why.clone()))
+            }
+            RefusalScope::Everywhere => {
                 // One such refusal decides the request, whatever the other nodes said.
-                self.nodes.fill(Verdict::Final(refused));
+                self.nodes.fill(NodeFailure::Final(refused));
                 return;
             }
         }
-        let verdict = match refused.scope() {
-            Scope::ThisNode => Verdict::Final(refused),
-            _ => Verdict::Transient(why),
+        let failure = match refused.scope() {
+            RefusalScope::ThisNode => NodeFailure::Final(refused),
+            _ => NodeFailure::Transient(why),
         };
-        self.say(node, verdict);
+        self.set_failure(node, failure);
     }
 
     /// Returns the refusal if it is permanent on all nodes. Silent nodes are ignored in one case: the journal counts as gone when they are
     /// a minority, and all other nodes lack the journal or have another journal of the same name.
-    pub(crate) fn final_for_all(&self) -> Option<Refused> {
-        let (mut last, mut silent) = (None::<Refused>, 0);
-        for (node, verdict) in self.nodes.iter().enumerate() {
-            match verdict {
-                Verdict::NotAsked if node >= self.configured => {}
-                Verdict::Final(refused) => last = Some(refused.clone()),
-                Verdict::Silent(_) => silent += 1,
+    pub(crate) fn permanent_refusal(&self) -> Option<Refusal> {
+        let (mut last, mut silent) = (None::<Refusal>, 0);
+        for (node, failure) in self.nodes.iter().enumerate() {
+            match failure {
+                NodeFailure::NotAsked if node >= self.configured => {}
+                NodeFailure::Final(refused) => last = Some(refused.clone()),
+                NodeFailure::Silent(_) => silent += 1,
                 _ => return None,
             }
         }
-        last.filter(|last| silent == 0 || (last.scope() == Scope::ThisNode && silent * 2 < self.configured))
+        last.filter(|last| {
+            silent == 0 || (last.scope() == RefusalScope::ThisNode && silent * 2 < self.configured)
+        })
     }
 
     /// Returns a human-readable summary of each node's response.
-    pub(crate) fn text(&self, all: &Nodes) -> String {
+    pub(crate) fn summary(&self, all: &Nodes) -> String {
         let mut text = String::new();
-        for (node, verdict) in self.nodes.iter().enumerate() {
-            let why = match verdict {
-                Verdict::NotAsked if node >= self.configured => continue,
-                Verdict::NotAsked => "was not asked in time",
-                Verdict::Silent(why) | Verdict::Transient(why) => why,
-                Verdict::Final(refused) => &refused.message,
+        for (node, failure) in self.nodes.iter().enumerate() {
+            let why = match failure {
+                NodeFailure::NotAsked if node >= self.configured => continue,
+                NodeFailure::NotAsked => "was not asked in time",
+                NodeFailure::Silent(why) | NodeFailure::Transient(why) => why,
+                NodeFailure::Final(refused) => &refused.message,
             };
             if !text.is_empty() {
                 text.push_str("; ");

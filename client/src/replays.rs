@@ -27,7 +27,7 @@ pub struct Upstream {
 
 /// The leader's response to a replay's report. It is empty if no leader responds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReplayAnswer {
+pub struct ReplayResponse {
     /// The reported replicas that another replay found to differ from the journal.
     pub differing: Vec<String>,
     /// The servers that cells reported lately.
@@ -70,7 +70,7 @@ impl Client {
         replicas: &[ReplicaReport],
         differing: &[String],
         warnings: &[String],
-    ) -> ReplayAnswer {
+    ) -> ReplayResponse {
         let nodes = &self.inner.nodes;
         let now = self.inner.env.now();
         let request = v1::ReportReplicasRequest {
@@ -81,25 +81,30 @@ impl Client {
             differing: differing.to_vec(),
             warnings: warnings.to_vec(),
         };
-        let reports = (0..nodes.known()).map(|node| {
+        let reports = (0..nodes.known_count()).map(|node| {
             let request = request.clone();
             async move {
-                if nodes.health().is_masked(node, now) {
+                if nodes.health().is_backing_off(node, now) {
                     return None;
                 }
                 let sent = async {
                     let mut journal = nodes.journal(node)?;
-                    nodes.within(RPC_DEADLINE, journal.report_replicas(request)).await
+                    nodes
+                        .await_response(RPC_DEADLINE, journal.report_replicas(request))
+                        .await
                 };
-                sent.await.inspect_err(|fault| nodes.failed(node, fault)).ok()
+                sent.await
+                    .inspect_err(|fault| nodes.record_failure(node, fault))
+                    .ok()
             }
         });
-        let mut all = ReplayAnswer::default();
-        for answer in join_all(reports).await.into_iter().flatten() {
-            all.differing.extend(answer.differing);
-            all.upstreams
-                .extend(answer.upstreams.into_iter().map(convert::upstream));
+        let mut merged = ReplayResponse::default();
+        for response in join_all(reports).await.into_iter().flatten() {
+            merged.differing.extend(response.differing);
+            merged
+                .upstreams
+                .extend(response.upstreams.into_iter().map(convert::upstream));
         }
-        all
+        merged
     }
 }

@@ -4,14 +4,14 @@
 //! releasing and recording are idempotent. A second acquisition by the same holder grants a newer epoch, and the caller sees only that
 //! epoch.
 
-use crate::client::{Answered, Client};
+use crate::client::{Client, NodeResponse};
 use crate::convert;
 use crate::error::WriterError;
-use crate::health::Want;
-use crate::nodes::Fault;
+use crate::health::SearchTarget;
+use crate::nodes::NodeFault;
 use crate::nouns::{Grant, Renewed, Session};
 use crate::reason::Reason;
-use crate::refusal::{Refused, Verdicts};
+use crate::refusal::{NodeFailures, Refusal};
 use redoubt_proto::v1::{self, acquire_writer_response};
 use redoubt_types::limits::RPC_DEADLINE;
 use redoubt_types::{BootTime, Epoch, HolderId, LineageStep, WallTime};
@@ -46,7 +46,7 @@ impl Client {
         lease: Duration,
         deadline: Duration,
     ) -> Result<Grant, WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::AcquireWriterRequest {
                 cluster_id,
@@ -59,22 +59,22 @@ impl Client {
             };
             // Read the clock before sending. Counting the lease from too early a time only makes it shorter, which is safe.
             let sent_at = self.inner.env.now();
-            let answer = self
+            let response = self
                 .inner
                 .nodes
-                .within(within, journal.acquire_writer(request))
+                .await_response(timeout, journal.acquire_writer(request))
                 .await?;
-            match answer.outcome {
+            match response.outcome {
                 Some(acquire_writer_response::Outcome::Grant(g)) => {
-                    Ok(Answered::Done(convert::grant(&g, sent_at)?))
+                    Ok(NodeResponse::Done(convert::grant(&g, sent_at)?))
                 }
                 Some(acquire_writer_response::Outcome::Refused(r)) => {
-                    Ok(Answered::Refused(Refused::from_wire(&r)))
+                    Ok(NodeResponse::Refused(Refusal::from_wire(&r)))
                 }
-                None => Err(Fault("its answer to AcquireWriter is empty".to_owned())),
+                None => Err(NodeFault("its answer to AcquireWriter is empty".to_owned())),
             }
         };
-        self.at_leader(deadline, ask).await
+        self.call_leader(deadline, send_request).await
     }
 
     /// Extends the lease of `epoch`. Only a successful attempt extends it, counted from when that attempt was sent.
@@ -90,7 +90,7 @@ impl Client {
         self.renew_within(epoch, holder, RPC_DEADLINE, deadline).await
     }
 
-    /// Like [`Client::renew`], but tries the next node when a node has not responded within `each`.
+    /// Like [`Client::renew`], but tries the next node when a node has not responded within `node_timeout`.
     ///
     /// # Errors
     /// The same as for [`Client::renew`].
@@ -98,10 +98,10 @@ impl Client {
         &self,
         epoch: Epoch,
         holder: HolderId,
-        each: Duration,
+        node_timeout: Duration,
         deadline: Duration,
     ) -> Result<Renewed, WriterError> {
-        self.renew_or_confirm(epoch, holder, false, (each, deadline))
+        self.renew_or_confirm(epoch, holder, false, (node_timeout, deadline))
             .await
     }
 
@@ -125,9 +125,9 @@ impl Client {
         epoch: Epoch,
         holder: HolderId,
         only_confirm: bool,
-        (each, deadline): (Duration, Duration),
+        (node_timeout, deadline): (Duration, Duration),
     ) -> Result<Renewed, WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::RenewWriterRequest {
                 cluster_id,
@@ -137,10 +137,12 @@ impl Client {
                 sent_wall_ms: self.inner.env.wall().ms(),
                 only_confirm,
             };
-            self.done(within, journal.renew_writer(request), |r| r.refused)
+            self.await_outcome(timeout, journal.renew_writer(request), |r| r.refused)
                 .await
         };
-        let sent_at = self.at_leader_within(each, deadline, ask).await?;
+        let sent_at = self
+            .call_leader_within(node_timeout, deadline, send_request)
+            .await?;
         Ok(Renewed { sent_at })
     }
 
@@ -168,7 +170,7 @@ impl Client {
         ended: Option<WallTime>,
         deadline: Duration,
     ) -> Result<(), WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::ReleaseWriterRequest {
                 cluster_id,
@@ -177,10 +179,10 @@ impl Client {
                 holder: holder.get(),
                 ended_wall_ms: ended.map_or(0, WallTime::ms),
             };
-            self.done(within, journal.release_writer(request), |r| r.refused)
+            self.await_outcome(timeout, journal.release_writer(request), |r| r.refused)
                 .await
         };
-        self.at_leader(deadline, ask).await.map(drop)
+        self.call_leader(deadline, send_request).await.map(drop)
     }
 
     /// Records which server process an epoch is about to promote, and at which offset.
@@ -188,17 +190,17 @@ impl Client {
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn record_session(&self, session: &Session, deadline: Duration) -> Result<(), WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::RecordSessionRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 session: Some(convert::session_to(session)),
             };
-            self.done(within, journal.record_session(request), |r| r.refused)
+            self.await_outcome(timeout, journal.record_session(request), |r| r.refused)
                 .await
         };
-        self.at_leader(deadline, ask).await.map(drop)
+        self.call_leader(deadline, send_request).await.map(drop)
     }
 
     /// Records the new replid of the promoted server.
@@ -206,102 +208,107 @@ impl Client {
     /// # Errors
     /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
     pub async fn record_lineage(&self, step: &LineageStep, deadline: Duration) -> Result<(), WriterError> {
-        let ask = |node, cluster_id, within| async move {
+        let send_request = |node, cluster_id, timeout| async move {
             let mut journal = self.inner.nodes.journal(node)?;
             let request = v1::RecordLineageRequest {
                 cluster_id,
                 journal: self.inner.journal.clone(),
                 step: Some(redoubt_proto::lineage_step(step)),
             };
-            self.done(within, journal.record_lineage(request), |r| r.refused)
+            self.await_outcome(timeout, journal.record_lineage(request), |r| r.refused)
                 .await
         };
-        self.at_leader(deadline, ask).await.map(drop)
+        self.call_leader(deadline, send_request).await.map(drop)
     }
 
     /// Awaits a response that is only a success or a refusal. On success, returns when the request was sent.
-    pub(crate) async fn done<T>(
+    pub(crate) async fn await_outcome<T>(
         &self,
-        within: Duration,
+        timeout: Duration,
         rpc: impl Future<Output = Result<Response<T>, Status>>,
         refused: impl FnOnce(T) -> Option<v1::Refusal>,
-    ) -> Result<Answered<BootTime>, Fault> {
+    ) -> Result<NodeResponse<BootTime>, NodeFault> {
         // `rpc` is a lazy future that has sent nothing yet, so this time lies before the sending.
         let sent_at = self.inner.env.now();
-        let answer = self.inner.nodes.within(within, rpc).await?;
-        Ok(match refused(answer) {
-            None => Answered::Done(sent_at),
-            Some(r) => Answered::Refused(Refused::from_wire(&r)),
+        let response = self.inner.nodes.await_response(timeout, rpc).await?;
+        Ok(match refused(response) {
+            None => NodeResponse::Done(sent_at),
+            Some(r) => NodeResponse::Refused(Refusal::from_wire(&r)),
         })
     }
 
     /// Finds the leader and repeats the request until it gets a final response or `deadline` passes.
-    pub(crate) async fn at_leader<T, F>(
+    pub(crate) async fn call_leader<T, F>(
         &self,
         deadline: Duration,
-        ask: impl Fn(usize, String, Duration) -> F,
+        send_request: impl Fn(usize, String, Duration) -> F,
     ) -> Result<T, WriterError>
     where
-        F: Future<Output = Result<Answered<T>, Fault>> + Send,
+        F: Future<Output = Result<NodeResponse<T>, NodeFault>> + Send,
     {
-        self.at_leader_within(RPC_DEADLINE, deadline, ask).await
+        self.call_leader_within(RPC_DEADLINE, deadline, send_request)
+            .await
     }
 
-    /// Like `at_leader`, but tries the next node when a node has not responded within `each`.
-    pub(crate) async fn at_leader_within<T, F>(
+    /// Like `call_leader`, but tries the next node when a node has not responded within `node_timeout`.
+    pub(crate) async fn call_leader_within<T, F>(
         &self,
-        each: Duration,
+        node_timeout: Duration,
         deadline: Duration,
-        ask: impl Fn(usize, String, Duration) -> F,
+        send_request: impl Fn(usize, String, Duration) -> F,
     ) -> Result<T, WriterError>
     where
-        F: Future<Output = Result<Answered<T>, Fault>> + Send,
+        F: Future<Output = Result<NodeResponse<T>, NodeFault>> + Send,
     {
         let nodes = &self.inner.nodes;
         let until = self.inner.env.now().plus(deadline);
-        let mut verdicts = Verdicts::new(nodes.len());
-        let mut hunt = nodes.hunt(Want::Leader);
-        while let Some((node, left)) = self.next_node(&mut hunt, until).await {
-            let within = left.min(each);
-            let asked = async {
-                if let Answered::Refused(refused) = self.know_cluster(node, within).await? {
-                    return Ok(Answered::Refused(refused));
+        let mut failures = NodeFailures::new(nodes.len());
+        let mut search = nodes.new_search(SearchTarget::Leader);
+        while let Some((node, left)) = self.next_node(&mut search, until).await {
+            let timeout = left.min(node_timeout);
+            let attempt = async {
+                if let NodeResponse::Refused(refused) = self.ensure_cluster_known(node, timeout).await? {
+                    return Ok(NodeResponse::Refused(refused));
                 }
-                ask(node, self.inner.cluster_id(), within).await
+                send_request(node, self.inner.cluster_id(), timeout).await
             };
-            match asked.await {
-                Ok(Answered::Done(done)) => {
-                    nodes.led(node);
+            match attempt.await {
+                Ok(NodeResponse::Done(done)) => {
+                    nodes.record_leader(node);
                     return Ok(done);
                 }
-                Ok(Answered::Refused(refused)) => verdicts.refused(nodes, node, refused),
+                Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
                 Err(fault) => {
-                    verdicts.failed(nodes, node, fault);
+                    failures.record_fault(nodes, node, fault);
                 }
             }
-            if let Some(refused) = verdicts.final_for_all() {
+            if let Some(refused) = failures.permanent_refusal() {
                 return Err(refused.into());
             }
         }
-        Err(WriterError::Unavailable(verdicts.text(nodes)))
+        Err(WriterError::Unavailable(failures.summary(nodes)))
     }
 
     /// Learns the cluster's id through `node`, unless it is known. Writers and tails name their cluster in every request.
-    pub(crate) async fn know_cluster(&self, node: usize, within: Duration) -> Result<Answered<()>, Fault> {
+    pub(crate) async fn ensure_cluster_known(
+        &self,
+        node: usize,
+        timeout: Duration,
+    ) -> Result<NodeResponse<()>, NodeFault> {
         if self.inner.cluster.get().is_some() {
-            return Ok(Answered::Done(()));
+            return Ok(NodeResponse::Done(()));
         }
-        Ok(match self.describe_at(node, true, within).await? {
-            Answered::Done(found) if found.confirmed => Answered::Done(()),
-            Answered::Done(found) => {
-                self.note_leader(node, &found);
-                Answered::Refused(Refused {
+        Ok(match self.describe_at(node, true, timeout).await? {
+            NodeResponse::Done(found) if found.confirmed => NodeResponse::Done(()),
+            NodeResponse::Done(found) => {
+                self.record_leader(node, &found);
+                NodeResponse::Refused(Refusal {
                     reason: Reason::NotReady,
                     message: "its answer is not confirmed by a quorum".to_owned(),
-                    ..Refused::default()
+                    ..Refusal::default()
                 })
             }
-            Answered::Refused(refused) => Answered::Refused(refused),
+            NodeResponse::Refused(refused) => NodeResponse::Refused(refused),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! Appends arrive exactly once and in order, whatever happens to streams and leaders.
 
 use crate::fake;
-use crate::fake::{Fake, start};
+use crate::fake::{FakeCluster, start};
 use bytes::Bytes;
 use redoubt_client::{AppendError, Appended, Appender, Reason};
 use redoubt_proto::v1;
@@ -20,34 +20,34 @@ fn push(appender: &mut Appender, n: usize) {
 /// Pushes entries `from..to` and collects their responses, as fast as the window allows.
 async fn run(appender: &mut Appender, from: usize, to: usize) -> Vec<Appended> {
     let mut pushed = from;
-    let mut answers = Vec::new();
-    while answers.len() < to - from {
-        while pushed < to && appender.has_room() {
+    let mut responses = Vec::new();
+    while responses.len() < to - from {
+        while pushed < to && appender.has_space() {
             push(appender, pushed);
             pushed += 1;
         }
-        answers.push(appender.next().await.unwrap());
+        responses.push(appender.next().await.unwrap());
     }
     assert_eq!(appender.committed(), appender.end());
-    answers
+    responses
 }
 
-fn written(to: usize) -> Vec<u8> {
+fn expected_bytes(to: usize) -> Vec<u8> {
     (0..to).flat_map(|n| payload(n).to_vec()).collect()
 }
 
 #[tokio::test]
 async fn appends_are_answered_in_order() {
-    let fake = Fake::cluster(3).await;
+    let fake = FakeCluster::cluster(3).await;
     let mut appender = fake.client().appender(start());
-    let answers = run(&mut appender, 0, 500).await;
-    assert!(answers.iter().all(|a| !a.duplicate && a.tail == a.end));
+    let responses = run(&mut appender, 0, 500).await;
+    assert!(responses.iter().all(|a| !a.duplicate && a.tail == a.end));
     assert!(
-        answers
+        responses
             .windows(2)
             .all(|w| w[0].end < w[1].end && w[0].sent_at <= w[1].sent_at)
     );
-    assert_eq!(fake.shared().bytes, written(500));
+    assert_eq!(fake.shared().bytes, expected_bytes(500));
     assert_eq!(
         fake.calls("append").len(),
         if fake.calls("append")[0] == 0 { 1 } else { 2 },
@@ -56,53 +56,53 @@ async fn appends_are_answered_in_order() {
 }
 
 #[tokio::test]
-async fn the_window_is_bounded_until_answers_are_taken() {
-    let fake = Fake::cluster(1).await;
+async fn the_window_stays_full_until_responses_are_taken() {
+    let fake = FakeCluster::cluster(1).await;
     let mut appender = fake.client().appender(start());
     let mut pushed = 0;
-    while appender.has_room() {
+    while appender.has_space() {
         push(&mut appender, pushed);
         pushed += 1;
     }
     assert_eq!(pushed, APPEND_WINDOW_ENTRIES);
     fake.env.sleep(Duration::from_millis(100)).await;
-    assert!(!appender.has_room(), "answers that nobody took give no room");
+    assert!(!appender.has_space(), "answers that nobody took give no room");
     appender.next().await.unwrap();
-    assert!(appender.has_room());
+    assert!(appender.has_space());
 }
 
 #[tokio::test]
-async fn lost_answers_come_as_duplicates_of_the_second_attempt() {
-    let fake = Fake::cluster(1).await;
-    fake.nodes[0].faults().lose_answer_after = Some(3);
+async fn an_entry_whose_response_was_lost_is_admitted_as_a_duplicate() {
+    let fake = FakeCluster::cluster(1).await;
+    fake.nodes[0].faults().lose_response_after = Some(3);
     let mut appender = fake.client().appender(start());
     for n in 0..5 {
         push(&mut appender, n);
     }
     let first: Vec<_> = [appender.next().await.unwrap(), appender.next().await.unwrap()].into();
     let broke_at = fake.env.now();
-    fake.nodes[0].faults().lose_answer_after = None;
+    fake.nodes[0].faults().lose_response_after = None;
     let third = appender.next().await.unwrap();
     assert!(first.iter().all(|a| !a.duplicate));
     assert!(third.duplicate, "its first answer was lost");
     assert!(third.sent_at > first[1].sent_at && third.sent_at.plus(Duration::from_secs(1)) > broke_at);
     appender.next().await.unwrap();
     appender.next().await.unwrap();
-    assert_eq!(fake.shared().bytes, written(5));
+    assert_eq!(fake.shared().bytes, expected_bytes(5));
 }
 
 #[tokio::test]
-async fn every_stream_breaking_soon_loses_and_repeats_nothing() {
-    let fake = Fake::cluster(1).await;
-    fake.nodes[0].faults().lose_answer_after = Some(7);
+async fn frequently_broken_streams_lose_and_repeat_nothing() {
+    let fake = FakeCluster::cluster(1).await;
+    fake.nodes[0].faults().lose_response_after = Some(7);
     let mut appender = fake.client().appender(start());
     run(&mut appender, 0, 100).await;
-    assert_eq!(fake.shared().bytes, written(100));
+    assert_eq!(fake.shared().bytes, expected_bytes(100));
 }
 
 #[tokio::test]
 async fn a_killed_leader_is_replaced_by_the_next() {
-    let mut fake = Fake::cluster(3).await;
+    let mut fake = FakeCluster::cluster(3).await;
     let mut appender = fake.client().appender(start());
     run(&mut appender, 0, 50).await;
     for n in 50..60 {
@@ -117,12 +117,12 @@ async fn a_killed_leader_is_replaced_by_the_next() {
     fake.start(0).await;
     fake.change(|s| s.leader = Some(0));
     run(&mut appender, 100, 150).await;
-    assert_eq!(fake.shared().bytes, written(150));
+    assert_eq!(fake.shared().bytes, expected_bytes(150));
 }
 
 #[tokio::test]
-async fn without_hints_the_leader_is_found_in_turn_and_not_ready_is_waited_out() {
-    let fake = Fake::cluster(3).await;
+async fn the_appender_finds_the_leader_without_hints_and_waits_until_it_is_ready() {
+    let fake = FakeCluster::cluster(3).await;
     for node in &fake.nodes {
         node.faults().no_hint = true;
     }
@@ -138,39 +138,39 @@ async fn without_hints_the_leader_is_found_in_turn_and_not_ready_is_waited_out()
     );
     fake.nodes[2].faults().refuse = None;
     assert!(!appender.next().await.unwrap().duplicate);
-    assert_eq!(fake.shared().bytes, written(1));
+    assert_eq!(fake.shared().bytes, expected_bytes(1));
 }
 
 #[tokio::test]
 async fn a_silent_leader_is_left() {
-    let fake = Fake::cluster(2).await;
+    let fake = FakeCluster::cluster(2).await;
     fake.nodes[0].faults().silent = true;
     let mut appender = fake.client().appender(start());
     push(&mut appender, 0);
     fake.env.sleep(Duration::from_millis(300)).await;
     fake.change(|s| s.leader = Some(1));
     let within = APPEND_SILENCE_MAX * 2;
-    let answer = fake
+    let response = fake
         .env
         .timeout(within, appender.next())
         .await
         .expect("in time")
         .unwrap();
-    assert!(!answer.duplicate);
-    assert_eq!(fake.shared().bytes, written(1));
+    assert!(!response.duplicate);
+    assert_eq!(fake.shared().bytes, expected_bytes(1));
 }
 
 #[tokio::test]
-async fn h14_an_answer_counts_from_when_its_attempt_was_sent() {
-    let fake = Fake::cluster(1).await;
+async fn h14_a_response_counts_from_when_its_attempt_was_sent() {
+    let fake = FakeCluster::cluster(1).await;
     let delay = Duration::from_millis(300);
-    fake.nodes[0].faults().answer_delay = delay;
+    fake.nodes[0].faults().response_delay = delay;
     let mut appender = fake.client().appender(start());
     let before = fake.env.now();
     push(&mut appender, 0);
-    let answer = appender.next().await.unwrap();
-    assert!(answer.sent_at >= before);
-    let age = fake.env.now().since(answer.sent_at);
+    let response = appender.next().await.unwrap();
+    assert!(response.sent_at >= before);
+    let age = fake.env.now().since(response.sent_at);
     assert!(
         age >= delay,
         "the answer came {delay:?} after the request, not {age:?}"
@@ -178,8 +178,8 @@ async fn h14_an_answer_counts_from_when_its_attempt_was_sent() {
 }
 
 #[tokio::test]
-async fn h02_a_fenced_writer_is_told_for_good_and_nothing_more_is_committed() {
-    let fake = Fake::cluster(3).await;
+async fn h02_a_fenced_writer_gets_a_final_error_and_commits_nothing_more() {
+    let fake = FakeCluster::cluster(3).await;
     let mut appender = fake.client().appender(start());
     run(&mut appender, 0, 5).await;
     let committed = appender.committed();
@@ -197,7 +197,7 @@ async fn h02_a_fenced_writer_is_told_for_good_and_nothing_more_is_committed() {
 
 #[tokio::test]
 async fn h02_bytes_that_can_never_be_admitted_are_refused_once_a_quorum_says_so() {
-    let fake = Fake::cluster(2).await;
+    let fake = FakeCluster::cluster(2).await;
     fake.change(|s| s.write(b"bytes that this writer knows nothing of, of the same epoch"));
     let mut appender = fake.client().appender(start());
     push(&mut appender, 0);
@@ -228,7 +228,7 @@ async fn h02_bytes_that_can_never_be_admitted_are_refused_once_a_quorum_says_so(
 
 #[tokio::test]
 async fn a_stream_goes_on_after_an_outage_of_all_nodes() {
-    let mut fake = Fake::cluster(3).await;
+    let mut fake = FakeCluster::cluster(3).await;
     let mut appender = fake.client().appender(start());
     run(&mut appender, 0, 3).await;
     for node in &mut fake.nodes {
@@ -250,12 +250,12 @@ async fn a_stream_goes_on_after_an_outage_of_all_nodes() {
         .await
         .expect("masks end soon");
     assert!(!back.unwrap().duplicate);
-    assert_eq!(fake.shared().bytes, written(4));
+    assert_eq!(fake.shared().bytes, expected_bytes(4));
 }
 
 #[tokio::test]
 async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
-    let mut fake = Fake::cluster(3).await;
+    let mut fake = FakeCluster::cluster(3).await;
     fake.change(|s| s.leader = Some(1));
     let name = redoubt_types::JournalName::parse("orders").unwrap();
     let client = fake.client().of_journal(&name);
@@ -265,7 +265,7 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
     fake.nodes[2].faults().lacks_journal = Some(v1::Reason::NotBootstrapped);
     fake.change(|s| s.leader = Some(0));
     run(&mut appender, 5, 10).await;
-    assert_eq!(fake.shared().bytes, written(10));
+    assert_eq!(fake.shared().bytes, expected_bytes(10));
     // Each tail begins at a different node.
     for _ in 0..3 {
         client
@@ -298,8 +298,8 @@ async fn a_journal_is_unknown_only_when_no_answering_node_has_it() {
 }
 
 #[tokio::test]
-async fn h26_a_journal_that_was_created_again_while_a_node_is_down_ends_the_old_ones_appender_and_tail() {
-    let mut fake = Fake::cluster(3).await;
+async fn h26_a_recreated_journal_ends_old_streams_while_a_node_is_down() {
+    let mut fake = FakeCluster::cluster(3).await;
     let client = fake.client();
     let mut appender = client.appender(start());
     run(&mut appender, 0, 5).await;

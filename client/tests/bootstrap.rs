@@ -1,15 +1,15 @@
 //! Bootstrap creates exactly one cluster, however often it is interrupted (H6).
 
-use crate::fake::Fake;
+use crate::fake::FakeCluster;
 use redoubt_client::{ClientError, Reason};
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(5);
+const DEADLINE: Duration = Duration::from_secs(5);
 
 #[tokio::test]
 async fn h06_all_nodes_persist_the_identical_membership_and_a_second_call_changes_nothing() {
-    let fake = Fake::empty(3).await;
-    let cluster = fake.client().bootstrap(SOON).await.unwrap();
+    let fake = FakeCluster::empty(3).await;
+    let cluster = fake.client().bootstrap(DEADLINE).await.unwrap();
     let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
     assert!(seeds.iter().all(|s| *s == seeds[0]));
     assert_eq!(seeds[0].cluster_id, cluster.to_string());
@@ -17,13 +17,13 @@ async fn h06_all_nodes_persist_the_identical_membership_and_a_second_call_change
         seeds[0].members.iter().map(|m| m.node_id).collect::<Vec<_>>(),
         [98, 99, 100]
     );
-    assert_eq!(fake.client().bootstrap(SOON).await.unwrap(), cluster);
+    assert_eq!(fake.client().bootstrap(DEADLINE).await.unwrap(), cluster);
     assert_eq!(fake.nodes[1].disk().seed.as_ref(), Some(&seeds[0]));
 }
 
 #[tokio::test]
-async fn h06_nothing_is_minted_while_a_node_is_unreachable() {
-    let mut fake = Fake::empty(3).await;
+async fn h06_no_cluster_is_created_while_a_node_is_unreachable() {
+    let mut fake = FakeCluster::empty(3).await;
     fake.nodes[2].kill().await;
     let refused = fake.client().bootstrap(Duration::from_millis(600)).await;
     let Err(ClientError::Unavailable(why)) = refused else {
@@ -35,14 +35,14 @@ async fn h06_nothing_is_minted_while_a_node_is_unreachable() {
 
 #[tokio::test]
 async fn h06_a_bootstrap_cut_midway_is_completed_by_the_next() {
-    let fake = Fake::empty(3).await;
-    let first = fake.client().bootstrap(SOON).await.unwrap();
+    let fake = FakeCluster::empty(3).await;
+    let first = fake.client().bootstrap(DEADLINE).await.unwrap();
     // Simulate a first call that died after the first node.
     for node in &fake.nodes[..2] {
         node.disk().seed = None;
     }
     assert_eq!(
-        fake.client().bootstrap(SOON).await.unwrap(),
+        fake.client().bootstrap(DEADLINE).await.unwrap(),
         first,
         "never a second cluster"
     );
@@ -52,14 +52,14 @@ async fn h06_a_bootstrap_cut_midway_is_completed_by_the_next() {
 
 #[tokio::test]
 async fn h06_a_wiped_node_is_refused() {
-    let fake = Fake::empty(3).await;
-    fake.client().bootstrap(SOON).await.unwrap();
+    let fake = FakeCluster::empty(3).await;
+    fake.client().bootstrap(DEADLINE).await.unwrap();
     {
         let mut disk = fake.nodes[1].disk();
         disk.seed = None;
         disk.node_id = 4711;
     }
-    let refused = fake.client().bootstrap(SOON).await;
+    let refused = fake.client().bootstrap(DEADLINE).await;
     match refused {
         Err(ClientError::Refused {
             reason: Reason::NotBootstrapped,
@@ -73,11 +73,11 @@ async fn h06_a_wiped_node_is_refused() {
 }
 
 #[tokio::test]
-async fn h06_of_two_who_bootstrap_at_once_one_mints_and_both_agree() {
+async fn h06_two_concurrent_bootstraps_create_the_same_cluster() {
     for _ in 0..10 {
-        let fake = Fake::empty(3).await;
+        let fake = FakeCluster::empty(3).await;
         let (a, b) = (fake.client(), fake.client());
-        let (a, b) = futures_util::join!(a.bootstrap(SOON), b.bootstrap(SOON));
+        let (a, b) = futures_util::join!(a.bootstrap(DEADLINE), b.bootstrap(DEADLINE));
         assert_eq!(a.unwrap(), b.unwrap());
         let seeds = Vec::from_iter(fake.nodes.iter().map(|n| n.disk().seed.clone().unwrap()));
         assert!(seeds.iter().all(|s| *s == seeds[0]));

@@ -1,6 +1,6 @@
 //! The client finds a node that can answer, and fails by its deadline when no node can.
 
-use crate::fake::{CLUSTER, Fake, replid};
+use crate::fake::{CLUSTER, FakeCluster, replid};
 use redoubt_client::{Client, ClientConfig, ClientError, Reason, ReplicaReport, WriterError};
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Conn, Listener, Net};
@@ -10,43 +10,43 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(5);
-const SHORT: Duration = Duration::from_millis(400);
+const DEADLINE: Duration = Duration::from_secs(5);
+const SHORT_DEADLINE: Duration = Duration::from_millis(400);
 
 fn holder(n: u64) -> HolderId {
     HolderId::new(n).unwrap()
 }
 
 #[tokio::test]
-async fn a_description_comes_from_whoever_has_a_quorum() {
-    let mut fake = Fake::cluster(3).await;
+async fn a_description_comes_from_a_node_that_has_a_quorum() {
+    let mut fake = FakeCluster::cluster(3).await;
     fake.change(|s| s.write(b"abc"));
     fake.nodes[0].faults().unconfirmed = true;
     fake.nodes[1].kill().await;
-    let found = fake.client().describe(SOON).await.unwrap();
+    let found = fake.client().describe(DEADLINE).await.unwrap();
     assert!(found.confirmed);
     assert_eq!((found.node_name.as_str(), found.cluster), ("n2", CLUSTER));
     assert_eq!(found.position.tail, Offset::new(3));
-    let own = fake
+    let unconfirmed = fake
         .client()
         .describe_node(&fake.nodes[0].address, true)
         .await
         .unwrap();
-    assert!(!own.confirmed);
+    assert!(!unconfirmed.confirmed);
 }
 
 #[tokio::test]
 async fn without_a_quorum_the_deadline_is_kept_and_every_node_accounted_for() {
-    let mut fake = Fake::cluster(3).await;
+    let mut fake = FakeCluster::cluster(3).await;
     fake.nodes[0].faults().unconfirmed = true;
     fake.nodes[1].kill().await;
     fake.nodes[2].faults().silent = true;
     let began = fake.env.now();
-    let Err(ClientError::Unavailable(why)) = fake.client().describe(SHORT).await else {
+    let Err(ClientError::Unavailable(why)) = fake.client().describe(SHORT_DEADLINE).await else {
         panic!("no quorum")
     };
     let took = fake.env.now().since(began);
-    assert!(took >= SHORT && took < SHORT * 3, "{took:?}");
+    assert!(took >= SHORT_DEADLINE && took < SHORT_DEADLINE * 3, "{took:?}");
     assert!(fake.nodes.iter().all(|n| why.contains(&n.address)), "{why}");
 }
 
@@ -70,68 +70,71 @@ async fn a_network_that_swallows_everything_does_not_hang_a_call() {
     let client = Client::new(env.clone(), config);
     let began = env.now();
     assert!(matches!(
-        client.describe(SHORT).await,
+        client.describe(SHORT_DEADLINE).await,
         Err(ClientError::Unavailable(_))
     ));
     assert!(matches!(
-        client.renew(Epoch::FIRST, holder(1), SHORT).await,
+        client.renew(Epoch::FIRST, holder(1), SHORT_DEADLINE).await,
         Err(WriterError::Unavailable(_))
     ));
     let took = env.now().since(began);
-    assert!(took < SHORT * 4, "{took:?}");
+    assert!(took < SHORT_DEADLINE * 4, "{took:?}");
 }
 
 #[tokio::test]
 async fn writer_operations_find_the_leader_and_follow_it() {
-    let mut fake = Fake::cluster(3).await;
+    let mut fake = FakeCluster::cluster(3).await;
     let client = fake.client();
     let before = fake.env.now();
-    let grant = client.acquire(holder(9), "me", SOON, SOON).await.unwrap();
+    let grant = client.acquire(holder(9), "me", DEADLINE, DEADLINE).await.unwrap();
     assert_eq!(grant.epoch.get(), 2);
     assert!(grant.sent_at >= before && grant.sent_at <= fake.env.now());
-    let renewed = client.renew(grant.epoch, holder(9), SOON).await.unwrap();
+    let renewed = client.renew(grant.epoch, holder(9), DEADLINE).await.unwrap();
     assert!(renewed.sent_at >= grant.sent_at);
     fake.change(|s| s.leader = Some(2));
-    client.renew(grant.epoch, holder(9), SOON).await.unwrap();
+    client.renew(grant.epoch, holder(9), DEADLINE).await.unwrap();
     fake.nodes[2].kill().await;
     fake.change(|s| s.leader = Some(1));
-    client.renew(grant.epoch, holder(9), SOON).await.unwrap();
+    client.renew(grant.epoch, holder(9), DEADLINE).await.unwrap();
     assert_eq!(fake.calls("renew").last(), Some(&1));
     let step = LineageStep {
         replid: replid(5),
         from: Offset::ZERO,
         epoch: Some(grant.epoch),
     };
-    client.record_lineage(&step, SOON).await.unwrap();
+    client.record_lineage(&step, DEADLINE).await.unwrap();
     assert_eq!(fake.shared().lineage.len(), 2);
-    client.release(grant.epoch, holder(9), SOON).await.unwrap();
+    client.release(grant.epoch, holder(9), DEADLINE).await.unwrap();
     assert_eq!(fake.shared().holder, 0);
 }
 
 #[tokio::test]
 async fn h14_a_renewal_counts_from_the_attempt_that_succeeded() {
-    let fake = Fake::cluster(1).await;
+    let fake = FakeCluster::cluster(1).await;
     fake.nodes[0].faults().refuse = Some(v1::Reason::NotReady);
     let client = fake.client();
     let began = fake.env.now();
-    let renewal = client.renew(Epoch::FIRST, holder(1), SOON);
+    let renewal = client.renew(Epoch::FIRST, holder(1), DEADLINE);
     let ready = async {
-        fake.env.sleep(SHORT).await;
+        fake.env.sleep(SHORT_DEADLINE).await;
         fake.nodes[0].faults().refuse = None;
     };
     let (renewed, ()) = futures_util::join!(renewal, ready);
     let sent = renewed.unwrap().sent_at.since(began);
-    assert!(sent >= SHORT, "sent after {sent:?}, refused until {SHORT:?}");
+    assert!(
+        sent >= SHORT_DEADLINE,
+        "sent after {sent:?}, refused until {SHORT_DEADLINE:?}"
+    );
 }
 
 #[tokio::test]
-async fn refusals_that_last_are_told_at_once() {
-    let fake = Fake::cluster(3).await;
+async fn permanent_refusals_are_returned_at_once() {
+    let fake = FakeCluster::cluster(3).await;
     let client = fake.client();
-    let fenced = client.renew(Epoch::new(7).unwrap(), holder(1), SOON).await;
+    let fenced = client.renew(Epoch::new(7).unwrap(), holder(1), DEADLINE).await;
     assert!(matches!(fenced, Err(WriterError::Fenced(_))), "{fenced:?}");
     fake.change(|s| s.holder = 5);
-    let held = client.acquire(holder(6), "", SOON, SOON).await;
+    let held = client.acquire(holder(6), "", DEADLINE, DEADLINE).await;
     let after = Duration::from_millis(77);
     assert!(
         matches!(held, Err(WriterError::LeaseHeld { retry_after, .. }) if retry_after == after),
@@ -142,7 +145,7 @@ async fn refusals_that_last_are_told_at_once() {
         from: Offset::new(9),
         epoch: Epoch::new(1),
     };
-    match client.record_lineage(&step, SOON).await {
+    match client.record_lineage(&step, DEADLINE).await {
         Err(WriterError::Refused {
             reason: Reason::Lineage,
             position: Some(p),
@@ -155,8 +158,8 @@ async fn refusals_that_last_are_told_at_once() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_is_left_alone_and_only_such_nodes_are_an_error() {
-    let fake = Fake::cluster(3).await;
+async fn foreign_nodes_are_skipped_unless_all_nodes_are_foreign() {
+    let fake = FakeCluster::cluster(3).await;
     let other = ClusterId::new([0xee; 16]);
     fake.nodes[0].faults().foreign = Some(other);
     fake.change(|s| s.leader = Some(1));
@@ -165,12 +168,12 @@ async fn a_node_of_another_cluster_is_left_alone_and_only_such_nodes_are_an_erro
         ..fake.config()
     };
     let client = Client::new(fake.env.clone(), config);
-    client.acquire(holder(1), "", SOON, SOON).await.unwrap();
-    assert_eq!(client.describe(SOON).await.unwrap().cluster, CLUSTER);
+    client.acquire(holder(1), "", DEADLINE, DEADLINE).await.unwrap();
+    assert_eq!(client.describe(DEADLINE).await.unwrap().cluster, CLUSTER);
     for node in &fake.nodes {
         node.faults().foreign = Some(other);
     }
-    let wrong = client.describe(SOON).await;
+    let wrong = client.describe(DEADLINE).await;
     assert!(
         matches!(
             wrong,
@@ -184,8 +187,8 @@ async fn a_node_of_another_cluster_is_left_alone_and_only_such_nodes_are_an_erro
 }
 
 #[tokio::test]
-async fn status_and_identity_are_told_by_each_node_for_itself() {
-    let mut fake = Fake::cluster(3).await;
+async fn each_node_reports_its_own_status_and_identity() {
+    let mut fake = FakeCluster::cluster(3).await;
     fake.nodes[1].kill().await;
     let client = fake.client();
     let status = client.status().await;
@@ -200,8 +203,8 @@ async fn status_and_identity_are_told_by_each_node_for_itself() {
 }
 
 #[tokio::test]
-async fn reports_go_to_every_node_that_is_there_and_to_one_that_is_back() {
-    let mut fake = Fake::cluster(3).await;
+async fn reports_reach_every_live_node_and_a_restarted_node() {
+    let mut fake = FakeCluster::cluster(3).await;
     fake.nodes[1].kill().await;
     let client = fake.client();
     let report = ReplicaReport {
@@ -224,7 +227,7 @@ async fn reports_go_to_every_node_that_is_there_and_to_one_that_is_back() {
 
 #[tokio::test]
 async fn h26_a_client_is_bound_only_to_a_cluster_that_a_quorum_confirms() {
-    let fake = Fake::cluster(3).await;
+    let fake = FakeCluster::cluster(3).await;
     fake.change(|s| s.write(b"abc"));
     fake.change(|s| s.leader = Some(1));
     // This node was lost, the cluster was recovered without it, and now the node has returned.
@@ -235,35 +238,40 @@ async fn h26_a_client_is_bound_only_to_a_cluster_that_a_quorum_confirms() {
     for _ in 0..20 {
         let (asking, writing, reading) = (fake.client(), fake.client(), fake.client());
         asking.describe_node(&fake.nodes[0].address, true).await.unwrap();
-        writing.acquire(holder(1), "", SOON, SOON).await.unwrap();
+        writing.acquire(holder(1), "", DEADLINE, DEADLINE).await.unwrap();
         reading.tail(Offset::ZERO, false).next().await.unwrap();
         for client in [asking, writing, reading] {
-            assert_eq!(client.describe(SOON).await.unwrap().cluster, CLUSTER);
+            assert_eq!(client.describe(DEADLINE).await.unwrap().cluster, CLUSTER);
         }
     }
 }
 
 #[tokio::test]
 async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_node() {
-    let fake = Fake::cluster(3).await;
+    let fake = FakeCluster::cluster(3).await;
     fake.change(|s| s.leader = Some(1));
     fake.nodes[0].faults().unconfirmed = true;
-    let of_first_node = || {
+    let client_of_first_node = || {
         let config = ClientConfig {
             endpoints: vec![fake.nodes[0].address.clone()],
             ..fake.config()
         };
         Client::new(fake.env.clone(), config)
     };
-    assert_eq!(of_first_node().describe(SOON).await.unwrap().node_name, "n1");
+    assert_eq!(
+        client_of_first_node().describe(DEADLINE).await.unwrap().node_name,
+        "n1"
+    );
     // The address of this node's former leader now belongs to another cluster.
     fake.nodes[0].faults().foreign = Some(ClusterId::new([0xee; 16]));
-    let acquired = of_first_node().acquire(holder(1), "", SOON, SHORT).await;
+    let acquired = client_of_first_node()
+        .acquire(holder(1), "", DEADLINE, SHORT_DEADLINE)
+        .await;
     assert!(
         matches!(acquired, Err(WriterError::Unavailable(_))),
         "{acquired:?}"
     );
-    let described = of_first_node().describe(SHORT).await;
+    let described = client_of_first_node().describe(SHORT_DEADLINE).await;
     assert!(
         matches!(described, Err(ClientError::Unavailable(_))),
         "{described:?}"
@@ -273,7 +281,7 @@ async fn h26_a_leader_hint_binds_a_client_only_to_the_cluster_of_a_configured_no
 #[tokio::test]
 async fn a_node_of_an_earlier_release_is_reported_as_lacking_admin_actions() {
     // The fake has no audit service.
-    let fake = Fake::cluster(3).await;
+    let fake = FakeCluster::cluster(3).await;
     let batch = fake.client().audit().read().await;
     assert!(batch.actions.is_empty() && !batch.is_forbidden);
     assert_eq!(batch.missing.len(), 3);

@@ -69,30 +69,30 @@ impl File {
             // Later errors in a line are consequences of the first.
             by_line.dedup_by_key(|(line, _)| *line);
             let sentence = |(line, why)| {
-                let why = usual_fault(&text, line).unwrap_or_else(|| String::from(why));
+                let why = explain_common_mistake(&text, line).unwrap_or_else(|| String::from(why));
                 format!("line {line} can't be understood: {why}")
             };
             return Err(by_line.into_iter().map(sentence).collect());
         }
-        let mut reading = Reading {
+        let mut parser = FileParser {
             text: &text,
             is_utf8,
             file: File::default(),
             lines: BTreeMap::new(),
             problems: Vec::new(),
         };
-        reading.table(None, root.get_ref());
-        reading.file.entries.sort_by_key(|entry| entry.line);
-        reading.file.tables.sort_by_key(|(_, line)| *line);
-        if reading.problems.is_empty() {
-            Ok(reading.file)
+        parser.parse_table(None, root.get_ref());
+        parser.file.entries.sort_by_key(|entry| entry.line);
+        parser.file.tables.sort_by_key(|(_, line)| *line);
+        if parser.problems.is_empty() {
+            Ok(parser.file)
         } else {
-            Err(reading.problems)
+            Err(parser.problems)
         }
     }
 }
 
-struct Reading<'a> {
+struct FileParser<'a> {
     text: &'a str,
     is_utf8: bool,
     file: File,
@@ -101,8 +101,8 @@ struct Reading<'a> {
     problems: Vec<String>,
 }
 
-impl Reading<'_> {
-    fn table(&mut self, table: Option<&str>, content: &DeTable<'_>) {
+impl FileParser<'_> {
+    fn parse_table(&mut self, table: Option<&str>, content: &DeTable<'_>) {
         for (key, value) in content {
             let line = line_at(self.text, key.span().start);
             let key = key.get_ref().to_lowercase().replace('_', "-");
@@ -116,7 +116,7 @@ impl Reading<'_> {
             match (table, value.get_ref()) {
                 (None, DeValue::Table(content)) if !is_shared(&key) || !self.is_inline(value) => {
                     self.file.tables.push((key.clone(), line));
-                    self.table(Some(&key), content);
+                    self.parse_table(Some(&key), content);
                 }
                 _ => match self.values(value) {
                     Ok(values) => self.file.entries.push(Entry {
@@ -142,7 +142,7 @@ impl Reading<'_> {
                 .iter()
                 .map(|v| self.value(v.get_ref()))
                 .collect::<Result<Vec<_>, _>>()?,
-            one => vec![self.value(one)?],
+            single => vec![self.value(single)?],
         };
         Ok(values.into_iter().filter(|value| !value.is_empty()).collect())
     }
@@ -154,7 +154,7 @@ impl Reading<'_> {
                 .map_err(|_| "is too large a number".to_owned())?
                 .to_string(),
             DeValue::Float(number) => number.as_str().to_owned(),
-            DeValue::Boolean(is) => is.to_string(),
+            DeValue::Boolean(flag) => flag.to_string(),
             DeValue::Datetime(time) => time.to_string(),
             DeValue::Array(_) | DeValue::Table(_) => {
                 return Err("takes a value, or a list of values".to_owned());
@@ -172,10 +172,10 @@ fn line_at(text: &str, position: usize) -> usize {
 }
 
 /// Explains two common mistakes better than the TOML parser does: spaces that TOML does not accept, and text without quotes.
-fn usual_fault(text: &str, line: usize) -> Option<String> {
+fn explain_common_mistake(text: &str, line: usize) -> Option<String> {
     let (key, value) = text.lines().nth(line - 1)?.split_once('=')?;
-    let has_odd_blank = |text: &str| text.trim() != text.trim_matches([' ', '\t']);
-    if has_odd_blank(key) || has_odd_blank(value) {
+    let has_unusual_space = |text: &str| text.trim() != text.trim_matches([' ', '\t']);
+    if has_unusual_space(key) || has_unusual_space(value) {
         return Some(
             "it has a blank of another kind, such as a no-break space; write a plain one".to_owned(),
         );
@@ -183,9 +183,9 @@ fn usual_fault(text: &str, line: usize) -> Option<String> {
     let value = value.split(" #").next().unwrap_or(value).trim();
     let bare = value.trim_matches(['“', '”', '„', '‘', '’']);
     let is_text = !bare.is_empty() && !bare.contains(['"', '\'', '[', '{']);
-    let is_fault = is_text && DeValue::parse(value).is_err();
+    let lacks_quotes = is_text && DeValue::parse(value).is_err();
     let key = key.to_lowercase();
     let is_secret = SECRET_WORDS.iter().any(|word| key.contains(word));
     let shown = if is_secret { "***" } else { bare };
-    is_fault.then(|| format!("text stands in quotes, {shown:?}"))
+    lacks_quotes.then(|| format!("text stands in quotes, {shown:?}"))
 }

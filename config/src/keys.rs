@@ -40,13 +40,13 @@ const SHARED: [&str; 10] = [
 ];
 
 /// The CLI flags that choose how a command works rather than what it does. Only these and the shared flags are keys for the CLI.
-const OF_COMMANDS: [&str; 1] = ["output"];
+const CLI_KEYS: [&str; 1] = ["output"];
 
 /// The flags that are not settings, and so are not keys.
-const NO_KEYS: [&str; 5] = ["help", "version", "config", "check-config", "print-config"];
+const NON_KEY_FLAGS: [&str; 5] = ["help", "version", "config", "check-config", "print-config"];
 
 /// The minimum similarity for one word to count as a typo of another.
-const ALIKE: f64 = 0.7;
+const SIMILARITY_MIN: f64 = 0.7;
 
 impl Program {
     const ALL: [Program; 6] = [
@@ -84,19 +84,19 @@ impl Program {
 
     /// Returns the key for a flag, if it has one.
     pub(crate) fn key(self, arg: &Arg) -> Option<&str> {
-        let long = arg.get_long().filter(|long| !NO_KEYS.contains(long))?;
-        let is_key = self != Program::Cli || is_shared(long) || OF_COMMANDS.contains(&long);
+        let long = arg.get_long().filter(|long| !NON_KEY_FLAGS.contains(long))?;
+        let is_key = self != Program::Cli || is_shared(long) || CLI_KEYS.contains(&long);
         is_key.then_some(long)
     }
 
     /// Returns the default name of a key's environment variable.
     fn variable(self, key: &str) -> String {
-        let of_program = if is_shared(key) {
+        let program_prefix = if is_shared(key) {
             String::new()
         } else {
             format!("{}-", self.table())
         };
-        format!("redoubt-{of_program}{key}")
+        format!("redoubt-{program_prefix}{key}")
             .to_ascii_uppercase()
             .replace('-', "_")
     }
@@ -161,11 +161,11 @@ pub(crate) fn without_empty_variables(command: Command) -> Command {
 }
 
 /// Returns the flags that are keys, each once, in the order of the help.
-pub(crate) fn all(command: &Command, program: Program) -> Vec<&Arg> {
-    let own = command.get_arguments().filter(|arg| program.key(arg).is_some());
-    let of_commands = command.get_subcommands().flat_map(|sub| all(sub, program));
+pub(crate) fn key_flags(command: &Command, program: Program) -> Vec<&Arg> {
+    let direct_flags = command.get_arguments().filter(|arg| program.key(arg).is_some());
+    let subcommand_flags = command.get_subcommands().flat_map(|sub| key_flags(sub, program));
     let mut keys: Vec<&Arg> = Vec::new();
-    for arg in own.chain(of_commands) {
+    for arg in direct_flags.chain(subcommand_flags) {
         if keys.iter().all(|known| known.get_long() != arg.get_long()) {
             keys.push(arg);
         }
@@ -175,7 +175,7 @@ pub(crate) fn all(command: &Command, program: Program) -> Vec<&Arg> {
 
 /// Returns the problems in the part of a file that applies to this program. Each program checks only its own table.
 pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<String> {
-    let keys = all(command, program);
+    let keys = key_flags(command, program);
     let find = |key: &str| keys.iter().find(|arg| is_named(arg, key));
     let mut problems = Vec::new();
     for (table, line) in &file.tables {
@@ -184,15 +184,15 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
         }
     }
     for entry in &file.entries {
-        let is_own = entry.table.as_deref() == Some(program.table());
-        if !is_own && entry.table.is_some() {
+        let is_in_own_table = entry.table.as_deref() == Some(program.table());
+        if !is_in_own_table && entry.table.is_some() {
             continue;
         }
         problems.extend(match find(&entry.key) {
-            Some(arg) if is_own || is_shared(&entry.key) => {
-                repetition(file, entry, arg).or_else(|| refusal(entry, arg))
+            Some(arg) if is_in_own_table || is_shared(&entry.key) => {
+                check_duplicate(file, entry, arg).or_else(|| check_entry(entry, arg))
             }
-            None if !is_own && is_shared(&entry.key) => None,
+            None if !is_in_own_table && is_shared(&entry.key) => None,
             Some(_) => Some(format!(
                 "{:?} in line {} is for {} alone: it belongs below a line [{}]",
                 entry.key,
@@ -203,8 +203,8 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
             None => {
                 let known = keys.iter().filter_map(|arg| arg.get_long());
                 let known = known
-                    .filter(|key| is_own || is_shared(key))
-                    .chain(SHARED.into_iter().filter(|_| !is_own));
+                    .filter(|key| is_in_own_table || is_shared(key))
+                    .chain(SHARED.into_iter().filter(|_| !is_in_own_table));
                 Some(unknown_key(entry, known))
             }
         });
@@ -213,7 +213,7 @@ pub(crate) fn problems(file: &File, command: &Command, program: Program) -> Vec<
 }
 
 /// Reports an entry whose table has already set the same flag under another name.
-fn repetition(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
+fn check_duplicate(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
     let is_same = |other: &&Entry| other.table == entry.table && is_named(arg, &other.key);
     let first = file
         .entries
@@ -227,23 +227,23 @@ fn repetition(file: &File, entry: &Entry, arg: &Arg) -> Option<String> {
 }
 
 fn unknown_key<'a>(entry: &Entry, known: impl Iterator<Item = &'a str>) -> String {
-    let said = format!("unknown key {:?} in line {}", entry.key, entry.line);
+    let message = format!("unknown key {:?} in line {}", entry.key, entry.line);
     match nearest(&entry.key, known) {
-        Some(near) => format!("{said}: did you mean {near:?}?"),
-        None => format!("{said}: --print-config lists all that there are"),
+        Some(suggestion) => format!("{message}: did you mean {suggestion:?}?"),
+        None => format!("{message}: --print-config lists all that there are"),
     }
 }
 
 fn unknown_table(table: &str, line: usize) -> String {
-    let of_binary = Program::ALL.iter().find(|p| p.binary().ends_with(table));
-    let near = of_binary.map(|p| p.table());
-    let near = near.or_else(|| nearest(table, Program::ALL.iter().map(|p| p.table())));
-    let said = format!("unknown table [{table}] in line {line}");
-    match near {
-        Some(near) => format!("{said}: did you mean [{near}]?"),
+    let matching_program = Program::ALL.iter().find(|p| p.binary().ends_with(table));
+    let suggestion = matching_program.map(|p| p.table());
+    let suggestion = suggestion.or_else(|| nearest(table, Program::ALL.iter().map(|p| p.table())));
+    let message = format!("unknown table [{table}] in line {line}");
+    match suggestion {
+        Some(suggestion) => format!("{message}: did you mean [{suggestion}]?"),
         None => {
-            let all = Program::ALL.map(|p| format!("[{}]", p.table()));
-            format!("{said}: there are {}", all.join(", "))
+            let key_flags = Program::ALL.map(|p| format!("[{}]", p.table()));
+            format!("{message}: there are {}", key_flags.join(", "))
         }
     }
 }
@@ -252,23 +252,23 @@ fn nearest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
     let is_far = |known: &str| strsim::damerau_levenshtein(word, known) > 1;
     known
         .map(|known| (strsim::jaro_winkler(word, known), known))
-        .filter(|(alike, known)| *alike > ALIKE || !is_far(known))
+        .filter(|(similarity, known)| *similarity > SIMILARITY_MIN || !is_far(known))
         // Prefer a key that is one typo away, because Jaro-Winkler overrates long common prefixes and underrates short keys.
-        .min_by(|(a, one), (b, other)| is_far(one).cmp(&is_far(other)).then(b.total_cmp(a)))
+        .min_by(|(a, first), (b, other)| is_far(first).cmp(&is_far(other)).then(b.total_cmp(a)))
         .map(|(_, known)| known)
 }
 
 /// Returns the reason that a key's value is invalid, if it is.
-fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
+fn check_entry(entry: &Entry, arg: &Arg) -> Option<String> {
     let Entry {
         key, line, values, ..
     } = entry;
-    let is_one = !matches!(arg.get_action(), ArgAction::Append);
-    if is_one && values.len() > 1 {
+    let takes_one_value = !matches!(arg.get_action(), ArgAction::Append);
+    if takes_one_value && values.len() > 1 {
         return Some(format!("{key:?} in line {line} takes one value, and no list"));
     }
     values.iter().find_map(|value| {
-        let why = refusal_of_value(arg, value).or_else(|| refusal_of_address(arg, value))?;
+        let why = check_value(arg, value).or_else(|| check_address(arg, value))?;
         // A value that the help hides may be secret.
         let value = if arg.is_hide_env_values_set() {
             "what it is".to_owned()
@@ -281,7 +281,7 @@ fn refusal(entry: &Entry, arg: &Arg) -> Option<String> {
 
 /// Checks the form of an address. Otherwise the program would notice the mistake only when it binds or connects. The flag's value name
 /// lists the allowed forms, such as `HOST:PORT|none`.
-fn refusal_of_address(arg: &Arg, value: &str) -> Option<String> {
+fn check_address(arg: &Arg, value: &str) -> Option<String> {
     let forms = arg
         .get_value_names()?
         .first()
@@ -301,7 +301,7 @@ fn refusal_of_address(arg: &Arg, value: &str) -> Option<String> {
 }
 
 /// Checks a value by passing clap a command line with only this flag.
-fn refusal_of_value(arg: &Arg, value: &str) -> Option<String> {
+fn check_value(arg: &Arg, value: &str) -> Option<String> {
     if let ArgAction::SetTrue = arg.get_action() {
         return (!["true", "false"].contains(&value)).then(|| "write true or false".to_owned());
     }

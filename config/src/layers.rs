@@ -23,7 +23,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// The settings from flags and environment variables.
-pub(crate) struct Given {
+pub(crate) struct ExplicitSettings {
     /// The part of the command line that could be parsed.
     matches: ArgMatches,
     command: Command,
@@ -31,22 +31,22 @@ pub(crate) struct Given {
     path: Vec<String>,
 }
 
-impl Given {
-    /// Parses a command line and ignores missing or invalid arguments. The file may supply them, and [`Given::complete`] reports the
+impl ExplicitSettings {
+    /// Parses a command line and ignores missing or invalid arguments. The file may supply them, and [`ExplicitSettings::merge_file`] reports the
     /// remaining errors.
     ///
     /// # Errors
     /// When the command line asks for the help or the version.
-    pub(crate) fn of(command: &Command, line: &[OsString]) -> Result<Given, clap::Error> {
+    pub(crate) fn parse(command: &Command, line: &[OsString]) -> Result<ExplicitSettings, clap::Error> {
         let mut command = command.clone().ignore_errors(true);
         let mut matches = command.try_get_matches_from_mut(line)?;
         let mut path = Vec::new();
-        while let Some((name, of_sub)) = matches.remove_subcommand() {
+        while let Some((name, sub_matches)) = matches.remove_subcommand() {
             command = command.find_subcommand(&name).cloned().unwrap_or(command);
-            matches = of_sub;
+            matches = sub_matches;
             path.push(name);
         }
-        Ok(Given {
+        Ok(ExplicitSettings {
             matches,
             command,
             path,
@@ -64,7 +64,7 @@ impl Given {
             .command
             .get_arguments()
             .find(|arg| arg.get_id() == LOG_LEVEL)?;
-        if self.is_flag(arg) {
+        if self.is_on_command_line(arg) {
             return self.matches.get_one(LOG_LEVEL).copied();
         }
         Level::from_str(variable(arg)?.to_str()?, true).ok()
@@ -72,29 +72,31 @@ impl Given {
 
     /// Returns the path of the configuration file, if one is named.
     pub(crate) fn file(&self) -> Option<PathBuf> {
-        let of_variable = || std::env::var_os(FILE_VARIABLE).filter(|path| !path.is_empty());
+        let from_variable = || std::env::var_os(FILE_VARIABLE).filter(|path| !path.is_empty());
         self.matches
             .get_one("config")
             .cloned()
-            .or_else(|| of_variable().map(PathBuf::from))
+            .or_else(|| from_variable().map(PathBuf::from))
     }
 
     /// Parses the command line again, with the flags that the file adds.
     ///
     /// # Errors
     /// When the combined settings are invalid.
-    pub(crate) fn complete(
+    pub(crate) fn merge_file(
         &self,
         mut command: Command,
         mut line: Vec<OsString>,
         program: Program,
         file: &File,
     ) -> Result<ArgMatches, clap::Error> {
-        let of_command = || self.command.get_arguments();
-        let mut given: Vec<&Arg> = of_command().filter(|arg| self.is_flag(arg)).collect();
-        let (without_effect, variables): (Vec<_>, Vec<_>) = of_command()
-            .filter(|arg| !self.is_flag(arg) && variable(arg).is_some())
-            .partition(|arg| is_off(arg) || self.is_excluded(arg, &given));
+        let command_args = || self.command.get_arguments();
+        let mut explicit: Vec<&Arg> = command_args()
+            .filter(|arg| self.is_on_command_line(arg))
+            .collect();
+        let (without_effect, variables): (Vec<_>, Vec<_>) = command_args()
+            .filter(|arg| !self.is_on_command_line(arg) && variable(arg).is_some())
+            .partition(|arg| is_off(arg) || self.conflicts_with_any(arg, &explicit));
         for arg in &without_effect {
             command = without_variable(command, &self.path, arg.get_id());
         }
@@ -109,16 +111,16 @@ impl Given {
                 added.push(OsString::from_iter([format!("--{long}=").into(), value]));
             }
         }
-        given.extend(variables);
+        explicit.extend(variables);
         for arg in self.command.get_arguments() {
             let Some(entry) = program.key(arg).and_then(|_| entry_for(arg, program, file)) else {
                 continue;
             };
-            let is_given = given
+            let is_given = explicit
                 .iter()
                 .chain(&without_effect)
                 .any(|other| other.get_id() == arg.get_id());
-            if !is_given && !self.is_excluded(arg, &given) {
+            if !is_given && !self.conflicts_with_any(arg, &explicit) {
                 added.extend(flags(arg, entry));
             }
         }
@@ -129,16 +131,17 @@ impl Given {
     }
 
     /// Whether `arg` is on the command line.
-    fn is_flag(&self, arg: &Arg) -> bool {
+    fn is_on_command_line(&self, arg: &Arg) -> bool {
         self.matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
     }
 
-    fn is_excluded(&self, arg: &Arg, by: &[&Arg]) -> bool {
-        let excludes = |one: &Arg, other: &Arg| {
-            let excluded = self.command.get_arg_conflicts_with(one);
+    fn conflicts_with_any(&self, arg: &Arg, others: &[&Arg]) -> bool {
+        let excludes = |first: &Arg, other: &Arg| {
+            let excluded = self.command.get_arg_conflicts_with(first);
             excluded.iter().any(|arg| arg.get_id() == other.get_id())
         };
-        by.iter()
+        others
+            .iter()
             .any(|other| excludes(arg, other) || excludes(other, arg))
     }
 }
@@ -155,19 +158,19 @@ fn is_off(arg: &Arg) -> bool {
 
 /// Returns the file's entry for a flag. The program's own table overrides the shared keys.
 pub(crate) fn entry_for<'a>(arg: &Arg, program: Program, file: &'a File) -> Option<&'a Entry> {
-    let of = |table: Option<&str>| {
+    let find_in_table = |table: Option<&str>| {
         file.entries
             .iter()
             .find(|entry| is_named(arg, &entry.key) && entry.table.as_deref() == table)
     };
-    of(Some(program.table())).or_else(|| of(None))
+    find_in_table(Some(program.table())).or_else(|| find_in_table(None))
 }
 
 /// Converts an entry to flags. A default value yields no flag, so it neither requires nor conflicts with other flags.
 fn flags(arg: &Arg, entry: &Entry) -> Vec<OsString> {
     let defaults = arg.get_default_values();
-    let said = entry.values.iter().map(|value| Some(value.as_str()));
-    if !defaults.is_empty() && said.eq(defaults.iter().map(|default| default.to_str())) {
+    let values = entry.values.iter().map(|value| Some(value.as_str()));
+    if !defaults.is_empty() && values.eq(defaults.iter().map(|default| default.to_str())) {
         return Vec::new();
     }
     let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
@@ -181,9 +184,9 @@ fn flags(arg: &Arg, entry: &Entry) -> Vec<OsString> {
 
 /// Removes the variable from the flag `id`. The flag belongs to the subcommand at `path`, or to a parent if it is global.
 fn without_variable(command: Command, path: &[String], id: &Id) -> Command {
-    let has_it = command.get_arguments().any(|arg| arg.get_id() == id);
+    let has_flag = command.get_arguments().any(|arg| arg.get_id() == id);
     match path {
-        _ if has_it => command.mut_arg(id, |arg| arg.env(Resettable::Reset)),
+        _ if has_flag => command.mut_arg(id, |arg| arg.env(Resettable::Reset)),
         [] => command,
         [name, rest @ ..] => command.mut_subcommand(name, |sub| without_variable(sub, rest, id)),
     }

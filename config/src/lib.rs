@@ -52,13 +52,13 @@ pub const FILE_VARIABLE: &str = "REDOUBT_CONFIG";
 pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
     redoubt_env::close_new_files_to_others();
     match read::<T>(program, std::env::args_os().collect()) {
-        Ok(Asked::Run(args, source)) => Ok((args, source)),
-        Ok(Asked::Print(text)) => {
+        Ok(RequestedAction::Run(args, source)) => Ok((args, source)),
+        Ok(RequestedAction::Print(text)) => {
             // The reader may have closed the pipe, as in `--print-config | head`.
             let _ = std::io::stdout().write_all(text.as_bytes());
             Err(ExitCode::SUCCESS)
         }
-        Err(Refusal::Arguments(error, file)) => {
+        Err(SettingsError::Arguments(error, file)) => {
             print_without_secrets(&error);
             if let Some(file) = file.filter(|_| error.use_stderr()) {
                 let _ = writeln!(
@@ -69,7 +69,7 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
             }
             Err(ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2)))
         }
-        Err(Refusal::File(problems)) => {
+        Err(SettingsError::File(problems)) => {
             for problem in problems {
                 let _ = writeln!(std::io::stderr(), "error: {problem}");
             }
@@ -81,10 +81,10 @@ pub fn arguments<T: Parser>(program: Program) -> Result<(T, Source), ExitCode> {
 /// Prints an error without credentials. clap quotes a value that it rejects, and that value may be a URL with a password.
 fn print_without_secrets(error: &clap::Error) {
     let text = error.to_string();
-    let shown = redact_refusal(&text);
+    let redacted = redact_refusal(&text);
     // If the pipe is closed, the error can't be reported.
-    let _ = if error.use_stderr() && shown != text {
-        std::io::stderr().write_all(shown.as_bytes())
+    let _ = if error.use_stderr() && redacted != text {
+        std::io::stderr().write_all(redacted.as_bytes())
     } else {
         error.print()
     };
@@ -93,21 +93,21 @@ fn print_without_secrets(error: &clap::Error) {
 /// Hides credentials in an error about a rejected value. If a password contains `/`, a URL parser mistakes the text before the `/` for the
 /// host. The error may quote that text, so it is hidden too.
 fn redact_refusal(text: &str) -> String {
-    let false_host = || {
+    let misparsed_host = || {
         let (login, _) = text.split_once("://")?.1.rsplit_once('@')?;
         let (authority, _) = login.split_once(['/', '?', '#'])?;
         authority.rsplit('@').next().filter(|host| !host.is_empty())
     };
-    let shown = redact(text);
-    match false_host() {
-        Some(host) => shown.replace(host, "HOST"),
-        None => shown,
+    let redacted = redact(text);
+    match misparsed_host() {
+        Some(host) => redacted.replace(host, "HOST"),
+        None => redacted,
     }
 }
 
 /// The action that a command line requests.
 #[expect(clippy::large_enum_variant, reason = "there is one, at the start")]
-enum Asked<T> {
+enum RequestedAction<T> {
     /// Run with these settings.
     Run(T, Source),
     /// Print this text and exit.
@@ -115,30 +115,33 @@ enum Asked<T> {
 }
 
 /// The reason that the program can't run.
-enum Refusal {
+enum SettingsError {
     /// clap's error, and the file that may have contributed to it. clap also returns the help and the version as errors.
     Arguments(clap::Error, Option<PathBuf>),
     /// A sentence for each problem in the file.
     File(Vec<String>),
 }
 
-impl From<clap::Error> for Refusal {
-    fn from(error: clap::Error) -> Refusal {
-        Refusal::Arguments(error, None)
+impl From<clap::Error> for SettingsError {
+    fn from(error: clap::Error) -> SettingsError {
+        SettingsError::Arguments(error, None)
     }
 }
 
-fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<Asked<T>, Refusal> {
+fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<RequestedAction<T>, SettingsError> {
     let with_all_variables = command::<T>(program);
     let mut command = keys::without_empty_variables(with_all_variables.clone());
-    let given = layers::Given::of(&command, &line)?;
-    if given.is_on("print-config") {
-        return Ok(Asked::Print(sample::sample(&with_all_variables, program)));
+    let explicit = layers::ExplicitSettings::parse(&command, &line)?;
+    if explicit.is_on("print-config") {
+        return Ok(RequestedAction::Print(sample::sample(
+            &with_all_variables,
+            program,
+        )));
     }
-    let is_check = given.is_on("check-config");
-    let path = given.file();
+    let is_check = explicit.is_on("check-config");
+    let path = explicit.file();
     let file = match &path {
-        Some(path) => read_file(path, &command, program).map_err(Refusal::File)?,
+        Some(path) => read_file(path, &command, program).map_err(SettingsError::File)?,
         None if is_check => {
             let why = format!("name the file to check: --config FILE, or the variable {FILE_VARIABLE}");
             return Err(command.error(ErrorKind::MissingRequiredArgument, why).into());
@@ -147,18 +150,21 @@ fn read<T: Parser>(program: Program, line: Vec<OsString>) -> Result<Asked<T>, Re
     };
     // `--check-config` checks only the file for the CLI, because the CLI's required flags depend on the subcommand.
     if !(is_check && program == Program::Cli) {
-        let args = given
-            .complete(command.clone(), line, program, &file)
+        let args = explicit
+            .merge_file(command.clone(), line, program, &file)
             .and_then(|matches| T::from_arg_matches(&matches).map_err(|e| e.format(&mut T::command())))
-            .map_err(|error| Refusal::Arguments(error, path.clone()))?;
+            .map_err(|error| SettingsError::Arguments(error, path.clone()))?;
         if !is_check {
             let mut source = Source::new(path, program, file, &command);
-            source.fixed_filter = given.log_level().map(Level::directives).or_else(log::rust_log);
-            return Ok(Asked::Run(args, source));
+            source.fixed_filter = explicit.log_level().map(Level::directives).or_else(log::rust_log);
+            return Ok(RequestedAction::Run(args, source));
         }
     }
     let path = path.map(|path| path.display().to_string()).unwrap_or_default();
-    Ok(Asked::Print(format!("{path} is good for {}\n", program.binary())))
+    Ok(RequestedAction::Print(format!(
+        "{path} is good for {}\n",
+        program.binary()
+    )))
 }
 
 fn read_file(path: &Path, command: &Command, program: Program) -> Result<File, Vec<String>> {
@@ -184,7 +190,7 @@ fn command<T: Parser>(program: Program) -> Command {
             .action(ArgAction::SetTrue)
             .help(help)
     };
-    let own = [
+    let config_flags = [
         config,
         flag("check-config", "Check the configuration and exit"),
         flag(
@@ -192,10 +198,10 @@ fn command<T: Parser>(program: Program) -> Command {
             "Print a configuration file with every key, its meaning and its default, and exit",
         ),
     ];
-    let own = own.map(|arg| {
+    let config_flags = config_flags.map(|arg| {
         arg.global(true)
             .help_heading("Configuration (docs/configuration.md)")
     });
     let log_level = (program != Program::Cli).then(Level::flag);
-    keys::with_variables(T::command().args(log_level), program).args(own)
+    keys::with_variables(T::command().args(log_level), program).args(config_flags)
 }

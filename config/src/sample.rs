@@ -9,22 +9,22 @@ const WIDTH: usize = 100;
 
 /// Returns a file that shows the defaults of `program`.
 pub(crate) fn sample(command: &Command, program: Program) -> String {
-    let about = format!(
+    let introduction = format!(
         "Settings of {}. Every key is a flag too (--KEY), and a variable of the environment: a flag wins over a variable, and a variable \
          over this file. A line `#KEY = …` shows the default.",
         program.binary()
     );
-    let (shared, own): (Vec<_>, Vec<_>) = keys::all(command, program)
+    let (shared, program_keys): (Vec<_>, Vec<_>) = keys::key_flags(command, program)
         .into_iter()
         .partition(|arg| arg.get_long().is_some_and(is_shared));
-    let mut text = comment(&about);
+    let mut text = comment(&introduction);
     if !shared.is_empty() {
         text += "\n# For all programs of a host. Keys in a table apply only to that program.\n";
         text.extend(shared.into_iter().map(key));
     }
     text += &format!("\n[{}]\n", program.table());
     let mut heading = None;
-    for arg in own {
+    for arg in program_keys {
         if arg.get_help_heading() != heading {
             heading = arg.get_help_heading();
             let heading = heading.unwrap_or("More");
@@ -37,18 +37,18 @@ pub(crate) fn sample(command: &Command, program: Program) -> String {
 
 fn key(arg: &Arg) -> String {
     let help = arg.get_long_help().or(arg.get_help());
-    let mut said = help.map(ToString::to_string).unwrap_or_default();
-    if !said.ends_with(['.', ']']) {
-        said.push('.');
+    let mut description = help.map(ToString::to_string).unwrap_or_default();
+    if !description.ends_with(['.', ']']) {
+        description.push('.');
     }
     if arg.is_required_set() {
-        said += " Required.";
+        description += " Required.";
     }
     if let Some(variable) = arg.get_env() {
-        said += &format!("\nVariable {}.", variable.to_string_lossy());
+        description += &format!("\nVariable {}.", variable.to_string_lossy());
     }
     let name = arg.get_long().unwrap_or_default();
-    format!("\n{}#{name} = {}\n", comment(&said), default(arg))
+    format!("\n{}#{name} = {}\n", comment(&description), default(arg))
 }
 
 /// Returns the default as TOML. A key without a default gets an empty value.

@@ -77,9 +77,9 @@ impl Service {
                 return;
             }
         };
-        let (live, restart): (Vec<_>, Vec<_>) = self
+        let (reloadable_keys, restart_keys): (Vec<_>, Vec<_>) = self
             .source
-            .changed(&file)
+            .changed_keys(&file)
             .into_iter()
             .partition(|key| key == LOG_LEVEL);
         if self.source.fixed_filter.is_none() {
@@ -88,16 +88,16 @@ impl Service {
                 Ok(()) => tracing::info!("SIGHUP: log-level is {}", level.name()),
                 Err(error) => tracing::error!(%error, "SIGHUP: log-level can't be changed"),
             }
-        } else if !live.is_empty() {
+        } else if !reloadable_keys.is_empty() {
             tracing::warn!("SIGHUP: a flag or a variable overrides log-level in the file");
         }
         let path = path.display();
-        if restart.is_empty() {
+        if restart_keys.is_empty() {
             tracing::info!("SIGHUP: {path} was read again; no key needs a restart");
         } else {
             tracing::warn!(
                 "SIGHUP: {path} was read again; these keys need a restart: {}",
-                restart.join(", ")
+                restart_keys.join(", ")
             );
         }
     }

@@ -38,12 +38,12 @@ impl Source {
             .unwrap_or_default()
     }
 
-    /// Returns the program's keys whose values in `now` differ from those at startup.
-    pub(crate) fn changed(&self, now: &File) -> Vec<String> {
+    /// Returns the program's keys whose values in `new_file` differ from those at startup.
+    pub(crate) fn changed_keys(&self, new_file: &File) -> Vec<String> {
         let values = |arg: &Arg, file| entry_for(arg, self.program, file).map(|entry| &entry.values);
-        keys::all(&self.command, self.program)
+        keys::key_flags(&self.command, self.program)
             .into_iter()
-            .filter(|arg| values(arg, &self.file) != values(arg, now))
+            .filter(|arg| values(arg, &self.file) != values(arg, new_file))
             .filter_map(|arg| arg.get_long().map(str::to_owned))
             .collect()
     }

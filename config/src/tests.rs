@@ -40,7 +40,7 @@ struct Args {
 }
 
 /// Returns the settings from a file and a command line, or all their errors.
-fn taken(file: &str, line: &str) -> Result<Args, String> {
+fn parse_settings(file: &str, line: &str) -> Result<Args, String> {
     let command = command::<Args>(Program::Proxy);
     let file = File::parse(file.as_bytes()).map_err(|e| e.join("\n"))?;
     let problems = keys::problems(&file, &command, Program::Proxy);
@@ -52,9 +52,9 @@ fn taken(file: &str, line: &str) -> Result<Args, String> {
         .chain(line.split_whitespace())
         .map(OsString::from)
         .collect();
-    let given = layers::Given::of(&command, &line).map_err(|e| e.to_string())?;
-    let matches = given
-        .complete(command, line, Program::Proxy, &file)
+    let explicit = layers::ExplicitSettings::parse(&command, &line).map_err(|e| e.to_string())?;
+    let matches = explicit
+        .merge_file(command, line, Program::Proxy, &file)
         .map_err(|e| e.to_string())?;
     Args::from_arg_matches(&matches).map_err(|e| e.to_string())
 }
@@ -74,7 +74,7 @@ fn keys_are_flags_of_every_kind() {
         [replay]
         whatever = "is for replay to check"
     "#;
-    let args = taken(file, "").unwrap();
+    let args = parse_settings(file, "").unwrap();
     assert_eq!(args.endpoints, ["a:1", "b:2"]);
     assert_eq!(
         (&*args.listen, args.tls, args.fast),
@@ -85,33 +85,36 @@ fn keys_are_flags_of_every_kind() {
 }
 
 #[test]
-fn a_flag_wins_over_a_variable_and_that_over_the_file_and_that_over_the_default() {
+fn precedence_is_flag_then_variable_then_file_then_default() {
     let file =
         "endpoints = 'a:1,b:2'\n[proxy]\nlisten = 'file:1'\npackage = 'of the file'\nskip = ['a', 'b']";
-    let args = taken(file, "--listen flag:1 --endpoints c:3 --skip c").unwrap();
+    let args = parse_settings(file, "--listen flag:1 --endpoints c:3 --skip c").unwrap();
     assert_eq!(
         (&*args.listen, args.endpoints, args.skip),
         ("flag:1", vec!["c:3".to_owned()], vec!["c".to_owned()])
     );
     assert_eq!(args.package.as_deref(), Some("redoubt-config"), "the variable's");
     assert_eq!(args.lease_ms, 3000);
-    let args = taken(file, "--package flag").unwrap();
+    let args = parse_settings(file, "--package flag").unwrap();
     assert_eq!((&*args.listen, args.package.as_deref()), ("file:1", Some("flag")));
     assert_eq!(args.endpoints, ["a:1", "b:2"]);
 }
 
 #[test]
-fn a_programs_own_table_wins_over_what_all_share() {
+fn a_programs_table_overrides_the_shared_keys() {
     let file = "endpoints = 'a:1'\n[proxy]\nendpoints = 'b:2'\n[replay]\nendpoints = 'c:3'";
-    assert_eq!(taken(file, "").unwrap().endpoints, ["b:2"]);
+    assert_eq!(parse_settings(file, "").unwrap().endpoints, ["b:2"]);
 }
 
 #[test]
-fn what_a_flag_excludes_is_left_out_of_the_file() {
+fn a_key_that_conflicts_with_a_flag_is_ignored() {
     let file = "endpoints = 'a:1'\n[proxy]\nlisten = 'file:1'";
-    assert_eq!(taken(file, "--into b:1").unwrap().into.as_deref(), Some("b:1"));
+    assert_eq!(
+        parse_settings(file, "--into b:1").unwrap().into.as_deref(),
+        Some("b:1")
+    );
     let both = "endpoints = 'a:1'\n[proxy]\nlisten = 'file:1'\ninto = 'b:1'";
-    let error = taken(both, "").unwrap_err();
+    let error = parse_settings(both, "").unwrap_err();
     assert!(error.contains("cannot be used with"), "{error}");
 }
 
@@ -120,7 +123,7 @@ fn what_a_flag_excludes_is_left_out_of_the_file() {
 #[command(name = "redoubt")]
 struct Commands {
     #[command(subcommand)]
-    command: What,
+    command: TestCommand,
     /// For all of them.
     #[arg(
         long,
@@ -134,7 +137,7 @@ struct Commands {
 }
 
 #[derive(Debug, PartialEq, clap::Subcommand)]
-enum What {
+enum TestCommand {
     Verify {
         #[arg(required_unless_present = "endpoints", conflicts_with = "endpoints")]
         path: Option<String>,
@@ -150,43 +153,43 @@ enum What {
 }
 
 #[test]
-fn a_variable_and_a_key_give_way_to_what_a_command_is_told() {
+fn subcommand_arguments_override_variables_and_keys() {
     let file = File::parse(b"redis-module = 'm'\n[cli]\noutput = 'json'\ninto = 'x'").unwrap();
     let command = command::<Commands>(Program::Cli);
     let problems = keys::problems(&file, &command, Program::Cli);
     assert_eq!(problems.len(), 1, "what a command does is no key: {problems:?}");
-    let taken = |line: &str| {
+    let parse_settings = |line: &str| {
         let line: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let given = layers::Given::of(&command, &line).map_err(|e| e.to_string())?;
-        let matches = given.complete(command.clone(), line, Program::Cli, &file);
+        let explicit = layers::ExplicitSettings::parse(&command, &line).map_err(|e| e.to_string())?;
+        let matches = explicit.merge_file(command.clone(), line, Program::Cli, &file);
         matches
             .and_then(|m| Commands::from_arg_matches(&m))
             .map_err(|e| e.to_string())
     };
-    let verify = |path: Option<&str>, endpoints: &[&str], output: &str| What::Verify {
+    let verify = |path: Option<&str>, endpoints: &[&str], output: &str| TestCommand::Verify {
         path: path.map(str::to_owned),
         endpoints: endpoints.iter().map(ToString::to_string).collect(),
         output: output.to_owned(),
     };
-    let args = taken("redoubt verify").unwrap();
+    let args = parse_settings("redoubt verify").unwrap();
     assert_eq!(args.command, verify(None, &["redoubt-config"], "json"));
     assert_eq!(
         (args.cluster.as_deref(), &*args.redis_module),
         (Some("0.1.0"), &[][..])
     );
-    let args = taken("redoubt --redis-module n verify --output x -- dir").unwrap();
+    let args = parse_settings("redoubt --redis-module n verify --output x -- dir").unwrap();
     assert_eq!(args.command, verify(Some("dir"), &[], "x"));
     assert_eq!((args.cluster, args.redis_module), (None, vec!["n".to_owned()]));
     assert_eq!(
-        taken("redoubt restore").unwrap().command,
-        What::Restore { into: None }
+        parse_settings("redoubt restore").unwrap().command,
+        TestCommand::Restore { into: None }
     );
 }
 
 /// A program whose first variable can't be understood: cargo sets it to a name.
 #[derive(Debug, Parser)]
 #[command(name = "redoubt-proxy")]
-struct Misled {
+struct ArgsWithBadVariable {
     #[arg(long, env = "CARGO_PKG_NAME")]
     number: Option<u32>,
     #[arg(long, env = "CARGO_PKG_VERSION")]
@@ -196,26 +199,26 @@ struct Misled {
 }
 
 #[test]
-fn a_bad_variable_is_told_and_hides_none_behind_it() {
-    let command = command::<Misled>(Program::Proxy);
+fn a_bad_variable_is_reported_and_hides_no_later_variable() {
+    let command = command::<ArgsWithBadVariable>(Program::Proxy);
     let file = File::parse(b"[proxy]\nnumber = 1\nname = 'of the file'").unwrap();
-    let taken = |line: &[&str]| {
+    let parse_settings = |line: &[&str]| {
         let line: Vec<OsString> = line.iter().map(OsString::from).collect();
-        let given = layers::Given::of(&command, &line).unwrap();
-        assert!(!given.is_on("check-config"));
-        let matches = given.complete(command.clone(), line, Program::Proxy, &file);
+        let explicit = layers::ExplicitSettings::parse(&command, &line).unwrap();
+        assert!(!explicit.is_on("check-config"));
+        let matches = explicit.merge_file(command.clone(), line, Program::Proxy, &file);
         matches
-            .and_then(|m| Misled::from_arg_matches(&m))
+            .and_then(|m| ArgsWithBadVariable::from_arg_matches(&m))
             .map_err(|e| e.to_string())
     };
-    let error = taken(&["redoubt-proxy"]).unwrap_err();
+    let error = parse_settings(&["redoubt-proxy"]).unwrap_err();
     assert!(
         error.contains("invalid value 'redoubt-config' for '--number"),
         "{error}"
     );
-    let args = taken(&["redoubt-proxy", "--number", "2"]).unwrap();
+    let args = parse_settings(&["redoubt-proxy", "--number", "2"]).unwrap();
     assert_eq!((args.number, args.name.as_deref()), (Some(2), Some("0.1.0")));
-    let args = taken(&["redoubt-proxy", "--none"]).unwrap();
+    let args = parse_settings(&["redoubt-proxy", "--none"]).unwrap();
     assert_eq!(
         (args.number, args.name.as_deref(), args.none),
         (None, Some("0.1.0"), true)
@@ -223,17 +226,20 @@ fn a_bad_variable_is_told_and_hides_none_behind_it() {
 }
 
 #[test]
-fn a_key_that_says_the_default_or_nothing_is_as_good_as_none() {
+fn a_default_or_empty_key_counts_as_absent() {
     let file = "endpoints = 'a:1'\n[proxy]\nspeed = 100\nlisten = '127.0.0.1:7000'\ntls = false\ntls-ca = ''\nskip = []";
-    assert_eq!(taken(file, "").unwrap(), taken("endpoints = 'a:1'", "").unwrap());
-    assert!(taken(file, "--into b:1").is_ok());
-    let error = taken("endpoints = 'a:1'\n[proxy]\nspeed = 99", "").unwrap_err();
+    assert_eq!(
+        parse_settings(file, "").unwrap(),
+        parse_settings("endpoints = 'a:1'", "").unwrap()
+    );
+    assert!(parse_settings(file, "--into b:1").is_ok());
+    let error = parse_settings("endpoints = 'a:1'\n[proxy]\nspeed = 99", "").unwrap_err();
     assert!(error.contains("--into"), "{error}");
 }
 
 #[test]
-fn what_is_missing_or_wrong_on_the_command_line_is_told_as_without_a_file() {
-    for (line, said) in [
+fn a_file_does_not_change_command_line_errors() {
+    for (line, expected) in [
         ("", "--endpoints"),
         ("--lease-ms 3", "3 is not in 1000..=60000"),
         ("--lease-ms 3s3 --listen a", "no duration"),
@@ -242,14 +248,14 @@ fn what_is_missing_or_wrong_on_the_command_line_is_told_as_without_a_file() {
         ("--listen", "a value is required"),
         ("--help", "Where clients connect"),
     ] {
-        let error = taken("[proxy]\nlisten = 'file:1'", line).unwrap_err();
-        assert!(error.contains(said), "{line}: {error}");
+        let error = parse_settings("[proxy]\nlisten = 'file:1'", line).unwrap_err();
+        assert!(error.contains(expected), "{line}: {error}");
     }
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_told_with_line_and_key() {
-    for (file, said) in [
+fn file_errors_name_the_line_and_the_key() {
+    for (file, expected) in [
         (
             "[proxy]\n\nlsten = 'a'",
             "unknown key \"lsten\" in line 3: did you mean \"listen\"?",
@@ -316,18 +322,18 @@ fn what_is_wrong_with_a_file_is_told_with_line_and_key() {
         ),
         ("[proxy]\nconfig = 'a'", "unknown key \"config\" in line 2"),
     ] {
-        let error = taken(file, "").unwrap_err();
-        assert!(error.starts_with(said), "{file:?}: {error}");
+        let error = parse_settings(file, "").unwrap_err();
+        assert!(error.starts_with(expected), "{file:?}: {error}");
     }
-    let all = taken("[proxy]\nlsten = 1\nlease-ms = 3", "").unwrap_err();
+    let all = parse_settings("[proxy]\nlsten = 1\nlease-ms = 3", "").unwrap_err();
     assert_eq!(all.lines().count(), 2, "everything is told at once: {all}");
 }
 
 #[test]
-fn a_file_is_read_as_people_save_it() {
+fn the_parser_accepts_common_editor_variations() {
     let plain = "# Größe\nendpoints = \"a:1\"\n\n[proxy]\nlease-ms = 2000\n";
-    let meant = File::parse(plain.as_bytes()).unwrap();
-    for (how, bytes) in [
+    let expected_file = File::parse(plain.as_bytes()).unwrap();
+    for (variation, bytes) in [
         ("with a byte order mark", format!("\u{feff}{plain}").into_bytes()),
         (
             "with line ends of Windows",
@@ -355,20 +361,20 @@ fn a_file_is_read_as_people_save_it() {
             plain.chars().map(|c| u8::try_from(c).unwrap()).collect(),
         ),
     ] {
-        assert_eq!(File::parse(&bytes).as_ref(), Ok(&meant), "{how}");
+        assert_eq!(File::parse(&bytes).as_ref(), Ok(&expected_file), "{variation}");
     }
     assert_eq!(File::parse(b""), Ok(File::default()));
     assert_eq!(File::parse(b"\xef\xbb\xbf"), Ok(File::default()));
 }
 
 #[test]
-fn what_can_not_be_read_is_told_with_its_cause() {
+fn an_unparsable_file_is_reported_with_the_cause() {
     let utf16 = |text: &str| {
         text.encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect::<Vec<u8>>()
     };
-    for (bytes, said) in [
+    for (bytes, expected) in [
         (utf16("\u{feff}endpoints = 'a'"), "UTF-16"),
         (utf16("endpoints = 'a'"), "UTF-16"),
         (
@@ -395,15 +401,15 @@ fn what_can_not_be_read_is_told_with_its_cause() {
         ),
     ] {
         let errors = File::parse(&bytes).unwrap_err().join("\n");
-        assert!(errors.contains(said), "{errors}");
+        assert!(errors.contains(expected), "{errors}");
     }
 }
 
 #[test]
-fn the_sample_says_what_holds_without_it() {
+fn the_sample_file_equals_the_defaults() {
     let sample = sample::sample(&command::<Args>(Program::Proxy), Program::Proxy);
-    let without = taken("", "--endpoints a:1").unwrap();
-    assert_eq!(taken(&sample, "--endpoints a:1").unwrap(), without);
+    let without = parse_settings("", "--endpoints a:1").unwrap();
+    assert_eq!(parse_settings(&sample, "--endpoints a:1").unwrap(), without);
     let uncommented: Vec<&str> = sample
         .lines()
         .map(|line| {
@@ -414,12 +420,14 @@ fn the_sample_says_what_holds_without_it() {
         .collect();
     let uncommented = uncommented.join("\n");
     assert!(uncommented.contains("\nlease-ms = 3000\n"), "{uncommented}");
-    assert_eq!(taken(&uncommented, "--endpoints a:1").unwrap(), without);
+    assert_eq!(parse_settings(&uncommented, "--endpoints a:1").unwrap(), without);
 }
 
 #[test]
-fn numbers_without_a_unit_count_what_they_did() {
-    let ms = |text: &str| taken("endpoints = 'a'", &format!("--lease-ms={text}")).map(|args| args.lease_ms);
+fn numbers_are_accepted_with_or_without_a_unit() {
+    let ms = |text: &str| {
+        parse_settings("endpoints = 'a'", &format!("--lease-ms={text}")).map(|args| args.lease_ms)
+    };
     for (text, count) in [("1500", 1500), ("1500ms", 1500), ("2s", 2000), ("1m", 60_000)] {
         assert_eq!(ms(text), Ok(count), "{text}");
     }
@@ -434,8 +442,9 @@ fn numbers_without_a_unit_count_what_they_did() {
     ] {
         assert!(ms(bad).is_err(), "{bad}");
     }
-    let size =
-        |text: &str| taken("endpoints = 'a'", &format!("--part-bytes={text}")).map(|args| args.part_bytes);
+    let size = |text: &str| {
+        parse_settings("endpoints = 'a'", &format!("--part-bytes={text}")).map(|args| args.part_bytes)
+    };
     for (text, bytes) in [
         ("64", 64),
         ("64MiB", 64 << 20),
@@ -460,14 +469,16 @@ fn numbers_without_a_unit_count_what_they_did() {
 }
 
 #[test]
-fn a_changed_file_is_told_by_the_keys_that_need_a_restart() {
+fn a_changed_file_yields_the_keys_that_need_a_restart() {
     let file = |text: &str| File::parse(text.as_bytes()).unwrap();
-    let of = |text: &str| Source::new(None, Program::Proxy, file(text), &command::<Args>(Program::Proxy));
-    let start =
-        of("endpoints = 'a:1'\n[proxy]\nlisten = 'a'\nskip = ['a', 'b']\ntls = true\n[replay]\nname = 'a'");
+    let source_for =
+        |text: &str| Source::new(None, Program::Proxy, file(text), &command::<Args>(Program::Proxy));
+    let start = source_for(
+        "endpoints = 'a:1'\n[proxy]\nlisten = 'a'\nskip = ['a', 'b']\ntls = true\n[replay]\nname = 'a'",
+    );
     let now = "# new\nredis-server = 'x'\n[proxy]\nendpoints = 'a:1'\nlisten = 'b'\nskip = ['a']\nspeed = 100\n[replay]\nname = 'b'";
     assert_eq!(
-        start.changed(&file(now)),
+        start.changed_keys(&file(now)),
         ["listen", "speed", "tls", "skip"].map(str::to_owned)
     );
 }

@@ -243,13 +243,13 @@ pub fn read_password(files: &dyn Files, path: &Path) -> io::Result<String> {
         return Err(io::Error::other("the file has more than one line"));
     }
     if password.trim() != password {
-        warn_of_space(path);
+        warn_about_whitespace(path);
     }
     Ok(password.to_owned())
 }
 
 /// Warns that a secret begins or ends with a space. Warns only once per file, because some files are read for every request.
-fn warn_of_space(path: &Path) {
+fn warn_about_whitespace(path: &Path) {
     static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
     if warned.insert(path.to_owned()) {
@@ -262,7 +262,7 @@ fn warn_of_space(path: &Path) {
 
 /// Whether this kind of error means a lack of space: the volume is full or out of inodes (`ENOSPC`), or a quota is reached (`EDQUOT`). No
 /// other code classifies these errors.
-pub const fn is_no_room(kind: io::ErrorKind) -> bool {
+pub const fn is_out_of_space(kind: io::ErrorKind) -> bool {
     matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
@@ -281,7 +281,7 @@ pub fn set_aside(files: &dyn Files, dir: &Path, file: &dyn File, len: u64) -> io
         .map_err(|refusal| match file.len().and_then(|len| file.set_len(len)) {
             // The truncation failed too. Report that error: a caller continues after a lack of space, but must stop using a file that the
             // disk can't change.
-            Err(failure) if !is_no_room(failure.kind()) => failure,
+            Err(failure) if !is_out_of_space(failure.kind()) => failure,
             _ => refusal,
         })
 }
@@ -295,7 +295,7 @@ pub fn is_unreadable(error: &io::Error) -> bool {
 pub struct RealFiles;
 
 /// The extra time that a sync takes when a test slows the disk down.
-const SLOW_DISK_TURN: std::time::Duration = std::time::Duration::from_millis(700);
+const SLOW_DISK_DELAY: std::time::Duration = std::time::Duration::from_millis(700);
 
 struct RealFile(fs::File);
 struct RealLock(#[expect(dead_code, reason = "held open: closing it releases the lock")] fs::File);
@@ -340,7 +340,7 @@ impl File for RealFile {
             return Ok(());
         }
         if crate::planted::held("slow_disk") {
-            std::thread::sleep(SLOW_DISK_TURN);
+            std::thread::sleep(SLOW_DISK_DELAY);
         }
         self.0.sync_data()
     }
@@ -453,11 +453,11 @@ impl Files for RealFiles {
     }
 
     fn volume(&self, dir: &Path) -> io::Result<Volume> {
-        let told = rustix::fs::statvfs(dir)?;
+        let stats = rustix::fs::statvfs(dir)?;
         let kind = rustix::fs::statfs(dir)?.f_type;
         Ok(Volume {
-            free: told.f_bavail.saturating_mul(told.f_frsize),
-            total: told.f_blocks.saturating_mul(told.f_frsize),
+            free: stats.f_bavail.saturating_mul(stats.f_frsize),
+            total: stats.f_blocks.saturating_mul(stats.f_frsize),
             copies_on_write: copies_on_write(kind as u64),
         })
     }
@@ -473,8 +473,8 @@ impl Files for RealFiles {
             .write(true)
             .open(path)?;
         rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
-        let is = file.metadata()?;
-        Ok((Box::new(RealLock(file)), [is.dev(), is.ino()]))
+        let metadata = file.metadata()?;
+        Ok((Box::new(RealLock(file)), [metadata.dev(), metadata.ino()]))
     }
 }
 
@@ -496,15 +496,15 @@ mod tests {
     }
 
     #[test]
-    fn a_full_volume_and_a_quota_are_both_no_room() {
+    fn a_full_volume_and_a_reached_quota_both_count_as_out_of_space() {
         for errno in [rustix::io::Errno::NOSPC, rustix::io::Errno::DQUOT] {
-            assert!(is_no_room(io::Error::from(errno).kind()), "{errno}");
+            assert!(is_out_of_space(io::Error::from(errno).kind()), "{errno}");
         }
-        assert!(!is_no_room(io::Error::from(rustix::io::Errno::IO).kind()));
+        assert!(!is_out_of_space(io::Error::from(rustix::io::Errno::IO).kind()));
     }
 
     #[test]
-    fn a_volume_tells_its_room() {
+    fn a_volume_reports_its_space() {
         let dir = tempfile::tempdir().unwrap();
         let volume = RealFiles.volume(dir.path()).unwrap();
         assert!(volume.free <= volume.total && volume.total > 0, "{volume:?}");
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_made_with_its_parents_and_again() {
+    fn create_dir_creates_parents_and_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a/b/c");
         RealFiles.create_dir(&deep).unwrap();

@@ -28,7 +28,7 @@ pub use umask::close_new_files_to_others;
 
 use clock::{Clock, RealClock};
 use files::{Files, RealFiles};
-use net::{BoxFuture, Conn, Names, Net};
+use net::{BoxFuture, Conn, NameCache, Net};
 use redoubt_types::{BootTime, WallTime};
 use std::future::Future;
 use std::io;
@@ -57,7 +57,7 @@ impl Env {
         Env {
             clock: Arc::new(RealClock),
             files: Arc::new(RealFiles),
-            net: Arc::new(Names::system()),
+            net: Arc::new(NameCache::system()),
             net_to_nodes: None,
             threads: Arc::default(),
         }
@@ -166,8 +166,8 @@ impl Env {
     }
 
     /// Reports `state` to the service manager that started this program, if there is one.
-    pub fn tell_service_manager(&self, state: ServiceState<'_>) {
-        service_manager::tell(state);
+    pub fn notify_service_manager(&self, state: ServiceState<'_>) {
+        service_manager::notify(state);
     }
 
     /// Returns the file system.
@@ -191,7 +191,7 @@ impl Env {
     /// When the connection fails, or takes longer than `within`.
     pub async fn connect_to_node(&self, address: &str, within: Duration) -> io::Result<Box<dyn Conn>> {
         let connected = self.timeout(within, self.net_to_nodes().connect(address)).await;
-        connected.map_err(|late| io::Error::new(io::ErrorKind::TimedOut, late))?
+        connected.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed))?
     }
 }
 

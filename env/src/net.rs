@@ -8,10 +8,10 @@ mod prepared;
 pub mod tls;
 
 pub use listeners::Listeners;
-pub(crate) use names::Names;
+pub(crate) use names::NameCache;
 pub use prepared::{Prepare, Prepared};
 
-use accepted::Accepted;
+use accepted::AcceptedSocket;
 use redoubt_types::limits::{TCP_KEEPALIVE_EVERY, TCP_KEEPALIVE_IDLE, TCP_KEEPALIVE_PROBES};
 use rustix::net::sockopt;
 use std::future::Future;
@@ -91,7 +91,7 @@ impl Net for RealNet {
 }
 
 /// The machine's network, which also remembers the addresses of host names.
-impl Net for Names {
+impl Net for NameCache {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         if addr.starts_with(UNIX) || addr.parse::<SocketAddr>().is_ok() {
             return RealNet.connect(addr);
@@ -161,7 +161,10 @@ impl Listener for RealListener {
         Box::pin(async move {
             let (stream, peer) = self.0.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(Accepted::new(stream)) as Box<dyn Conn>, peer.to_string()))
+            Ok((
+                Box::new(AcceptedSocket::new(stream)) as Box<dyn Conn>,
+                peer.to_string(),
+            ))
         })
     }
 
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_port_is_refused_if_another_program_has_it_on_any_address_of_the_name() {
+    async fn listening_fails_if_any_address_of_the_name_is_in_use() {
         let other = TcpListener::bind("127.0.78.2:0").await.unwrap();
         let all = addresses(&["127.0.78.1", "127.0.78.2"], other.local_addr().unwrap().port());
         assert_eq!(

@@ -23,8 +23,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_the_limit_then() {
-        let told = raise_open_files().unwrap();
-        assert_eq!(getrlimit(Resource::Nofile).current, told);
+    fn the_returned_limit_is_the_new_soft_limit() {
+        let new_limit = raise_open_files().unwrap();
+        assert_eq!(getrlimit(Resource::Nofile).current, new_limit);
     }
 }

@@ -21,8 +21,8 @@ pub fn held(name: &str) -> bool {
         .iter()
         .find_map(|b| b.strip_prefix(name)?.strip_prefix('='));
     let text = path.and_then(|path| std::fs::read_to_string(path).ok());
-    let me = std::process::id().to_string();
-    let held = text.is_some_and(|ids| ids.is_empty() || ids.split_whitespace().any(|id| id == me));
+    let own_pid = std::process::id().to_string();
+    let held = text.is_some_and(|ids| ids.is_empty() || ids.split_whitespace().any(|id| id == own_pid));
     if held {
         reached();
     }
@@ -54,9 +54,9 @@ fn reached() {
     use std::sync::Once;
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        if let Some(path) = std::env::var_os(REACHED) {
+        if let Some(marker_path) = std::env::var_os(REACHED_MARKER_VAR) {
             // If this write fails, the test that checks for the file fails.
-            let _ = std::fs::write(path, b"");
+            let _ = std::fs::write(marker_path, b"");
         }
     });
 }
@@ -89,12 +89,12 @@ pub const fn held(_name: &str) -> bool {
 }
 
 /// The environment variable that names a marker file. A process creates that file when it reaches a planted bug.
-const REACHED: &str = "REDOUBT_PLANTED_BUGS_REACHED";
+const REACHED_MARKER_VAR: &str = "REDOUBT_PLANTED_BUGS_REACHED";
 
 /// Returns how long a test waits for an event that takes at most `limit` on an idle machine. That is normally six times `limit`. It is just
 /// `limit` when a planted bug may prevent the event.
 pub fn patience(limit: std::time::Duration) -> std::time::Duration {
-    if std::env::var_os(REACHED).is_some() {
+    if std::env::var_os(REACHED_MARKER_VAR).is_some() {
         limit
     } else {
         limit * 6
@@ -123,7 +123,7 @@ pub fn assert_catches(test: &str, bug: &str) {
     let output = std::process::Command::new(exe)
         .args(["--exact", &test, "--nocapture", "--test-threads=1"])
         .env("REDOUBT_PLANTED_BUGS", bug)
-        .env(REACHED, &marker)
+        .env(REACHED_MARKER_VAR, &marker)
         .output();
     let output = match output {
         Ok(output) => output,

@@ -18,24 +18,24 @@ const OFFSETS: [u16; 21] = [
 /// Five blocks interleave in a span of 400 ports. Each block starts 20 ports after the previous block, and uses the gaps that it leaves.
 const SPAN: u16 = 400;
 const STEP: u16 = 20;
-const SHARING: u16 = 5;
+const BLOCKS_PER_SPAN: u16 = 5;
 /// The offset of the port that marks a block as claimed.
-const CLAIM: u16 = 19;
+const CLAIM_OFFSET: u16 = 19;
 /// How many single ports a process gets before it reuses the oldest ones that have no listener.
-const SINGLE_MAX: usize = 400;
+const SINGLE_PORTS_MAX: usize = 400;
 
-struct Taken {
+struct ReservedPorts {
     claims: Vec<TcpListener>,
     /// The ports of this process's blocks that have not been handed out yet.
-    left: Vec<u16>,
+    unused: Vec<u16>,
     /// The ports that have been handed out, oldest first.
-    given: VecDeque<u16>,
+    handed_out: VecDeque<u16>,
 }
 
-static TAKEN: Mutex<Taken> = Mutex::new(Taken {
+static RESERVED: Mutex<ReservedPorts> = Mutex::new(ReservedPorts {
     claims: Vec::new(),
-    left: Vec::new(),
-    given: VecDeque::new(),
+    unused: Vec::new(),
+    handed_out: VecDeque::new(),
 });
 
 /// Returns a base port for a development cluster. This process owns the cluster's ports until it ends.
@@ -43,7 +43,10 @@ static TAKEN: Mutex<Taken> = Mutex::new(Taken {
 /// # Panics
 /// When all blocks are taken.
 pub fn free_base() -> u16 {
-    TAKEN.lock().unwrap_or_else(PoisonError::into_inner).claim()
+    RESERVED
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .claim_block()
 }
 
 /// Returns a port that this process owns until it ends.
@@ -51,22 +54,22 @@ pub fn free_base() -> u16 {
 /// # Panics
 /// When all blocks are taken.
 pub fn free_port() -> u16 {
-    let mut taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     loop {
-        let again = taken.given.len() >= SINGLE_MAX;
-        let next = if again {
-            taken.given.pop_front()
+        let must_reuse = reserved.handed_out.len() >= SINGLE_PORTS_MAX;
+        let next = if must_reuse {
+            reserved.handed_out.pop_front()
         } else {
-            taken.left.pop()
+            reserved.unused.pop()
         };
         let Some(port) = next else {
-            let base = taken.claim();
-            taken
-                .left
+            let base = reserved.claim_block();
+            reserved
+                .unused
                 .extend(OFFSETS.iter().rev().map(|offset| base + offset));
             continue;
         };
-        taken.given.push_back(port);
+        reserved.handed_out.push_back(port);
         if is_free(port) {
             return port;
         }
@@ -81,13 +84,13 @@ pub fn free_address() -> String {
     format!("127.0.0.1:{}", free_port())
 }
 
-impl Taken {
-    fn claim(&mut self) -> u16 {
+impl ReservedPorts {
+    fn claim_block(&mut self) -> u16 {
         let blocks = (FIRST..END)
             .step_by(usize::from(SPAN))
-            .flat_map(|span| (0..SHARING).map(move |i| span + i * STEP));
+            .flat_map(|span| (0..BLOCKS_PER_SPAN).map(move |i| span + i * STEP));
         let (base, claim) = blocks
-            .filter_map(|base| Some((base, TcpListener::bind(("127.0.0.1", base + CLAIM)).ok()?)))
+            .filter_map(|base| Some((base, TcpListener::bind(("127.0.0.1", base + CLAIM_OFFSET)).ok()?)))
             .find(|(base, _)| OFFSETS.iter().all(|offset| is_free(base + offset)))
             .unwrap_or_else(|| panic!("no block of ports is free on loopback from {FIRST} to {END}"));
         self.claims.push(claim);
@@ -107,8 +110,8 @@ mod tests {
     #[test]
     fn no_two_blocks_have_a_port_in_common() {
         let mut seen = BTreeSet::new();
-        for block in 0..SHARING {
-            for offset in OFFSETS.into_iter().chain([CLAIM]) {
+        for block in 0..BLOCKS_PER_SPAN {
+            for offset in OFFSETS.into_iter().chain([CLAIM_OFFSET]) {
                 assert!(seen.insert(block * STEP + offset), "{offset} of block {block}");
             }
         }
@@ -116,9 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn a_port_is_given_once_and_again_only_when_nobody_listens_there() {
+    fn a_port_is_reused_only_when_it_has_no_listener() {
         let mut listeners = Vec::new();
-        for _ in 0..SINGLE_MAX {
+        for _ in 0..SINGLE_PORTS_MAX {
             let port = free_port();
             assert!(
                 port < END && listeners.iter().all(|(p, _)| *p != port),

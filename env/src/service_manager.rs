@@ -30,13 +30,13 @@ impl ServiceState<'_> {
             ServiceState::Ready => "READY=1".to_owned(),
             ServiceState::Stopping => "STOPPING=1".to_owned(),
             // A newline would start another assignment.
-            ServiceState::Doing(what) => format!("STATUS={}", what.replace('\n', " ")),
+            ServiceState::Doing(activity) => format!("STATUS={}", activity.replace('\n', " ")),
         }
     }
 }
 
 /// Reports `state` to the service manager, if there is one. A failure is only logged, because the program works without the report.
-pub(crate) fn tell(state: ServiceState<'_>) {
+pub(crate) fn notify(state: ServiceState<'_>) {
     let Some(socket) = std::env::var_os(SOCKET) else {
         return;
     };
@@ -60,14 +60,14 @@ fn send(socket: &OsStr, message: &str) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn received(by: &UnixDatagram) -> String {
+    fn received(socket: &UnixDatagram) -> String {
         let mut buffer = [0; 100];
-        let length = by.recv(&mut buffer).unwrap();
+        let length = socket.recv(&mut buffer).unwrap();
         String::from_utf8(buffer[..length].to_vec()).unwrap()
     }
 
     #[test]
-    fn a_manager_is_told_at_a_path_and_at_an_abstract_name() {
+    fn a_manager_is_notified_at_a_path_or_an_abstract_name() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_that_is_gone_is_an_error_and_no_more() {
+    fn a_missing_manager_causes_only_an_error() {
         let dir = tempfile::tempdir().unwrap();
         assert!(send(dir.path().join("gone").as_os_str(), "READY=1").is_err());
     }

@@ -28,26 +28,26 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 pub struct SimFiles(Arc<Shared>);
 
 struct Shared {
-    sim: Mutex<Sim>,
+    sim: Mutex<SimState>,
     /// Signals that a sync has begun to wait, or that a waiting sync may continue.
     changed: Condvar,
 }
 
-struct Sim {
+struct SimState {
     disk: Disk,
     faults: Faults,
     /// The number of power cuts and kills so far. Files and locks that were opened at a lower number are invalid.
-    life: u64,
+    generation: u64,
     sync_is_noop: bool,
     is_crowded: bool,
     /// Maps the number of each `HeldSyncs` guard to the number of the first sync that it blocks.
     holds: BTreeMap<u64, u64>,
     next_hold: u64,
     /// The number of blocked syncs.
-    waiting: usize,
+    blocked_syncs: usize,
 }
 
-impl Sim {
+impl SimState {
     fn is_held(&self, sync: u64) -> bool {
         self.holds.values().any(|first| *first <= sync)
     }
@@ -63,7 +63,7 @@ impl HeldSyncs {
     /// Waits until `count` syncs are blocked at the same time.
     pub fn wait_for(&self, count: usize) {
         let mut sim = self.files.sim();
-        while sim.waiting < count {
+        while sim.blocked_syncs < count {
             let woken = self.files.0.changed.wait(sim);
             sim = woken.unwrap_or_else(PoisonError::into_inner);
         }
@@ -90,15 +90,15 @@ impl SimFiles {
     }
 
     fn build(seed: u64, sync_is_noop: bool) -> Self {
-        let sim = Sim {
+        let sim = SimState {
             disk: Disk::default(),
             faults: Faults::new(seed),
-            life: 0,
+            generation: 0,
             sync_is_noop,
             is_crowded: false,
             holds: BTreeMap::new(),
             next_hold: 0,
-            waiting: 0,
+            blocked_syncs: 0,
         };
         SimFiles(Arc::new(Shared {
             sim: Mutex::new(sim),
@@ -106,7 +106,7 @@ impl SimFiles {
         }))
     }
 
-    fn sim(&self) -> MutexGuard<'_, Sim> {
+    fn sim(&self) -> MutexGuard<'_, SimState> {
         self.0.sim.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -118,7 +118,7 @@ impl SimFiles {
     pub fn power_cut(&self, seed: u64) {
         let mut sim = self.sim();
         sim.disk.power_cut(seed);
-        self.next_life(sim);
+        self.next_generation(sim);
     }
 
     /// Simulates a killed process. All open files and locks become invalid. The page cache survives, so nothing is lost and nothing is
@@ -126,11 +126,11 @@ impl SimFiles {
     pub fn kill(&self) {
         let mut sim = self.sim();
         sim.disk.kill();
-        self.next_life(sim);
+        self.next_generation(sim);
     }
 
-    fn next_life(&self, mut sim: MutexGuard<'_, Sim>) {
-        sim.life += 1;
+    fn next_generation(&self, mut sim: MutexGuard<'_, SimState>) {
+        sim.generation += 1;
         sim.faults.power_on();
         self.0.changed.notify_all();
     }

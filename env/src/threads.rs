@@ -107,7 +107,7 @@ mod tests {
         let mut client = std::net::TcpStream::connect(listener.local_addr()).unwrap();
         client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let (mut conn, _) = listener.accept().await.unwrap();
-        let _echo = env.spawn_on(1, async move {
+        let _echo_server = env.spawn_on(1, async move {
             while let Ok(byte) = conn.read_u8().await {
                 conn.write_u8(byte).await.unwrap();
             }

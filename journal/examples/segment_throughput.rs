@@ -31,31 +31,31 @@ fn main() -> Result<(), Box<dyn Error>> {
         "bytes", "depth", "appends/s", "MB/s", "p50 µs", "p99 µs", "p99.9 µs", "most µs"
     );
     for size in SIZES {
-        bare(
+        measure_bare_disk(
             &dir.join(format!("bare-{size}")),
             size,
             Duration::from_secs(seconds),
         )?;
         for depth in DEPTHS {
             let at = dir.join(format!("{size}-{depth}"));
-            run(&at, Options::default(), size, depth, Duration::from_secs(seconds))?;
+            measure_storage(&at, Options::default(), size, depth, Duration::from_secs(seconds))?;
         }
     }
-    for segment_bytes in [64 * MIB, 4 * MIB, MIB] {
-        println!("segments of {} MiB:", segment_bytes / MIB);
+    for editlog_bytes in [64 * MIB, 4 * MIB, MIB] {
+        println!("segments of {} MiB:", editlog_bytes / MIB);
         let options = Options {
-            segment_bytes,
+            segment_bytes: editlog_bytes,
             ..Options::default()
         };
-        let at = dir.join(format!("rolls-{segment_bytes}"));
-        run(&at, options, 4096, 1, Duration::from_secs(3 * seconds))?;
+        let at = dir.join(format!("rolls-{editlog_bytes}"));
+        measure_storage(&at, options, 4096, 1, Duration::from_secs(3 * seconds))?;
     }
     Ok(())
 }
 
-fn print(size: usize, depth: usize, mut micros: Vec<u128>, length: Duration) {
+fn print_row(size: usize, depth: usize, mut micros: Vec<u128>, duration: Duration) {
     micros.sort_unstable();
-    let per_second = micros.len() as f64 / length.as_secs_f64();
+    let per_second = micros.len() as f64 / duration.as_secs_f64();
     let at = |part: f64| micros[((micros.len() - 1) as f64 * part) as usize];
     println!(
         "{size:>8} {depth:>6} {per_second:>12.0} {:>10.1} {:>10} {:>10} {:>10} {:>10}",
@@ -67,7 +67,7 @@ fn print(size: usize, depth: usize, mut micros: Vec<u128>, length: Duration) {
     );
 }
 
-fn bare(dir: &Path, size: usize, length: Duration) -> Result<(), Box<dyn Error>> {
+fn measure_bare_disk(dir: &Path, size: usize, duration: Duration) -> Result<(), Box<dyn Error>> {
     const FILE_BYTES: usize = 64 * 1024 * 1024;
     let env = Env::real();
     env.files().create_dir(dir)?;
@@ -78,7 +78,7 @@ fn bare(dir: &Path, size: usize, length: Duration) -> Result<(), Box<dyn Error>>
     let mut micros = Vec::new();
     let start = env.now();
     let mut now = start;
-    while now.since(start) < length {
+    while now.since(start) < duration {
         let at = micros.len() * size % FILE_BYTES;
         file.write_at(&[IoSlice::new(&payload)], at as u64)?;
         file.sync_data()?;
@@ -86,22 +86,22 @@ fn bare(dir: &Path, size: usize, length: Duration) -> Result<(), Box<dyn Error>>
         micros.push(done.since(now).as_micros());
         now = done;
     }
-    print(size, 0, micros, now.since(start));
+    print_row(size, 0, micros, now.since(start));
     Ok(())
 }
 
-fn run(
+fn measure_storage(
     dir: &Path,
     options: Options,
     size: usize,
     depth: usize,
-    length: Duration,
+    duration: Duration,
 ) -> Result<(), Box<dyn Error>> {
     let env = Env::real();
     let metadata = Arc::new(MapMetadata::default());
     let (storage, recovered) = Storage::open(&env, dir, "bench", options, metadata)?;
     let payload = Bytes::from(vec![0x5a; size]);
-    let (answered, answers) = mpsc::channel::<(BootTime, std::io::Result<()>)>();
+    let (result_sender, results) = mpsc::channel::<(BootTime, std::io::Result<()>)>();
     let mut index = recovered.last.map_or(0, |id| id.index + 1);
     let mut submit = || {
         let id = LogId {
@@ -115,10 +115,10 @@ fn run(
             kind: RecordKind::Normal,
             payload: payload.clone(),
         };
-        let (sent, answered) = (env.now(), answered.clone());
+        let (sent, result_sender) = (env.now(), result_sender.clone());
         let done = move |result| {
             // Results that arrive after the run are not counted.
-            let _ = answered.send((sent, result));
+            let _ = result_sender.send((sent, result));
         };
         storage.append(vec![record], Box::new(done));
     };
@@ -126,14 +126,14 @@ fn run(
     (0..depth).for_each(|_| submit());
     let mut micros = Vec::new();
     let mut now = start;
-    while now.since(start) < length {
-        let (sent, result) = answers.recv()?;
+    while now.since(start) < duration {
+        let (sent, result) = results.recv()?;
         result?;
         submit();
         now = env.now();
         micros.push(now.since(sent).as_micros());
     }
-    print(size, depth, micros, now.since(start));
+    print_row(size, depth, micros, now.since(start));
     let (closed, wait) = mpsc::channel();
     storage.close(Box::new(move |result| {
         // The receiver still exists, because the next statement waits on it.

@@ -1,7 +1,7 @@
 //! One memory budget for all readers of a node.
 //!
-//! Each connection has an [`Account`]. A [`Hold`] charges the account for buffered bytes: records that were read ahead, a response that is
-//! not sent yet, or a request that is not complete yet. A [`Call`] charges the account for the state of an open gRPC call.
+//! Each connection has an [`Account`]. A [`BufferCharge`] charges the account for buffered bytes: records that were read ahead, a response that is
+//! not sent yet, or a request that is not complete yet. A [`CallCharge`] charges the account for the state of an open gRPC call.
 //!
 //! No reader waits for memory, so a stalled reader cannot delay another reader. The budget reacts in three steps instead:
 //!
@@ -64,14 +64,14 @@ pub(crate) struct Account {
 }
 
 /// A charge for buffered bytes. Dropping it ends the charge.
-pub(crate) struct Hold {
+pub(crate) struct BufferCharge {
     account: Arc<Account>,
     number: u64,
     bytes: usize,
 }
 
 /// A charge for an open call. Dropping it ends the charge.
-pub(crate) struct Call {
+pub(crate) struct CallCharge {
     account: Arc<Account>,
     bytes: usize,
 }
@@ -113,19 +113,19 @@ impl Budget {
 
 impl Account {
     /// Whether readers should read less ahead.
-    pub(crate) fn is_tight(&self) -> bool {
+    pub(crate) fn is_half_used(&self) -> bool {
         let ledger = self.budget.ledger();
         ledger.used > ledger.limit / 2
     }
 
     /// Charges for bytes that are about to be read.
-    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<Hold, Exhausted> {
-        self.check_room()?;
+    pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Result<BufferCharge, Exhausted> {
+        self.check_available()?;
         Ok(self.hold(bytes))
     }
 
     /// Charges for bytes that are in memory already.
-    pub(crate) fn hold(self: &Arc<Self>, bytes: usize) -> Hold {
+    pub(crate) fn hold(self: &Arc<Self>, bytes: usize) -> BufferCharge {
         let (mut ledger, bytes) = (self.budget.ledger(), bytes + HOLD_BYTES);
         let number = ledger.next_number();
         if let Some(balance) = ledger.open.get_mut(&self.number) {
@@ -133,7 +133,7 @@ impl Account {
             ledger.holds.insert(number, self.number);
         }
         ledger.charge(self.number, bytes, 0);
-        Hold {
+        BufferCharge {
             account: self.clone(),
             number,
             bytes,
@@ -141,29 +141,29 @@ impl Account {
     }
 
     /// Charges for a new call.
-    pub(crate) fn call(self: &Arc<Self>) -> Result<Call, Exhausted> {
-        self.check_room()?;
-        let mut call = Call {
+    pub(crate) fn call(self: &Arc<Self>) -> Result<CallCharge, Exhausted> {
+        self.check_available()?;
+        let mut call = CallCharge {
             account: self.clone(),
             bytes: 0,
         };
         if let Some(balance) = self.budget.ledger().open.get_mut(&self.number) {
             balance.calls += 1;
         }
-        call.keeps_buffer(0);
+        call.cover_buffer(0);
         Ok(call)
     }
 
-    fn check_room(&self) -> Result<(), Exhausted> {
+    fn check_available(&self) -> Result<(), Exhausted> {
         let ledger = self.budget.ledger();
-        let has_room = ledger.used < ledger.limit && ledger.open.contains_key(&self.number);
-        has_room.then_some(()).ok_or(Exhausted)
+        let has_space = ledger.used < ledger.limit && ledger.open.contains_key(&self.number);
+        has_space.then_some(()).ok_or(Exhausted)
     }
 }
 
-impl Call {
+impl CallCharge {
     /// Raises the charge to cover a buffer of `bytes` that the call keeps until it ends.
-    pub(crate) fn keeps_buffer(&mut self, bytes: usize) {
+    pub(crate) fn cover_buffer(&mut self, bytes: usize) {
         let more = (CALL_BYTES + bytes).saturating_sub(self.bytes);
         if more > 0 {
             self.bytes += more;
@@ -181,7 +181,7 @@ impl Drop for Account {
     }
 }
 
-impl Drop for Hold {
+impl Drop for BufferCharge {
     fn drop(&mut self) {
         let mut ledger = self.account.budget.ledger();
         ledger.holds.remove(&self.number);
@@ -192,7 +192,7 @@ impl Drop for Hold {
     }
 }
 
-impl Drop for Call {
+impl Drop for CallCharge {
     fn drop(&mut self) {
         let mut ledger = self.account.budget.ledger();
         if let Some(balance) = ledger.open.get_mut(&self.account.number) {

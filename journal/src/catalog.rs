@@ -11,7 +11,7 @@
 mod tests;
 mod wire;
 
-pub(crate) use wire::{member_from, member_to, seed_from};
+pub(crate) use wire::{member_from_wire, member_to_wire, seed_from_wire};
 
 use crate::storage::ClusterMembershipSeed;
 use redoubt_types::limits::JOURNALS_MAX;

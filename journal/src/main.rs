@@ -4,11 +4,11 @@ use clap::{Parser, value_parser};
 use redoubt_archive::Archive;
 use redoubt_config::{Program, Service, bytes, duration_shown, seconds, size_shown};
 use redoubt_env::{Env, raise_open_files};
-use redoubt_journal::base::{FoldAfter, Retention};
+use redoubt_journal::base::{CompactionThresholds, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig};
 use redoubt_journal::server::{ConnectionLimits, run_with, with_causes};
 use redoubt_journal::storage::Options;
-use redoubt_metrics::Place;
+use redoubt_metrics::MetricsPort;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use std::path::PathBuf;
@@ -89,10 +89,10 @@ struct Args {
     #[arg(long, value_parser = bytes(value_parser!(u64)), default_value = size_shown(CheckpointEvery::default().bytes))]
     checkpoint_every_bytes: u64,
     /// Compact once this many bytes have been written since the last base. Also accepted as --fold-at-bytes.
-    #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)), default_value = size_shown(FoldAfter::default().bytes))]
+    #[arg(long, alias = "fold-at-bytes", value_parser = bytes(value_parser!(u64)), default_value = size_shown(CompactionThresholds::default().bytes))]
     compact_at_bytes: u64,
     /// Compact once this many editlogs follow the last base, if that comes first. Also accepted as --fold-at-editlogs.
-    #[arg(long, alias = "fold-at-editlogs", default_value_t = FoldAfter::default().editlogs)]
+    #[arg(long, alias = "fold-at-editlogs", default_value_t = CompactionThresholds::default().editlogs)]
     compact_at_editlogs: u64,
     /// How far back a restore can go, in seconds or with a unit. Older bases and their editlogs are kept this long.
     #[arg(long, value_parser = seconds(value_parser!(u64)), default_value = duration_shown(Retention::default().age))]
@@ -187,7 +187,7 @@ async fn run(
         name: args.name,
         address: args.listen,
         peers: args.peers,
-        metrics: args.metrics.map(|address| Place {
+        metrics: args.metrics.map(|address| MetricsPort {
             address,
             token_file: args.metrics_token_file,
             ports: ports.clone(),
@@ -199,7 +199,7 @@ async fn run(
             entries: args.checkpoint_every_entries.max(1),
             bytes: args.checkpoint_every_bytes.max(1),
         },
-        fold_after: FoldAfter {
+        fold_after: CompactionThresholds {
             bytes: args.compact_at_bytes,
             editlogs: args.compact_at_editlogs,
         },

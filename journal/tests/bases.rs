@@ -48,21 +48,21 @@ fn chunks_of(bytes: &[u8], from: u64) -> Chunks {
 async fn write(trio: &mut Trio, sets: usize, per_entry: usize) -> (usize, Vec<u8>) {
     let (leader, grant) = trio.acquire(7).await;
     let (mut stream, mut requests) = (Vec::new(), Vec::new());
-    let groups: Vec<&[u8]> = std::iter::once(SELECT).chain((0..sets).map(|_| SET)).collect();
-    for entry in groups.chunks(per_entry) {
+    let transactions: Vec<&[u8]> = std::iter::once(SELECT).chain((0..sets).map(|_| SET)).collect();
+    for entry in transactions.chunks(per_entry) {
         let payload = entry.concat();
         let chain = Chain::EMPTY.extend(&stream);
         requests.push(append(grant.epoch, REPLID, stream.len() as u64, chain, &payload));
         stream.extend_from_slice(&payload);
     }
-    let answers = send(&trio.nodes[leader], requests).await;
-    assert!(answers.iter().all(|a| outcome(a).is_ok()), "{answers:?}");
+    let responses = send(&trio.nodes[leader], requests).await;
+    assert!(responses.iter().all(|a| outcome(a).is_ok()), "{responses:?}");
     (leader, stream)
 }
 
-/// Returns the base after the first `groups` transactions of the stream.
-fn base(stream: &[u8], groups: usize, rdb: &[u8]) -> Base {
-    let at = SELECT.len() + (groups - 1) * SET.len();
+/// Returns the base after the first `transactions` transactions of the stream.
+fn base(stream: &[u8], transactions: usize, rdb: &[u8]) -> Base {
+    let at = SELECT.len() + (transactions - 1) * SET.len();
     Base {
         name: BaseName {
             at: Offset::new(at as u64),
@@ -70,7 +70,7 @@ fn base(stream: &[u8], groups: usize, rdb: &[u8]) -> Base {
         },
         replid: REPLID.parse().unwrap(),
         chain: Chain::EMPTY.extend(&stream[..at]),
-        groups: groups as u64,
+        groups: transactions as u64,
         db: Db::new(3),
         captured: WallTime::from_ms(1),
         bytes: rdb.len() as u64,
@@ -101,7 +101,7 @@ async fn read(client: &Client, base: &Base) -> Result<Vec<u8>, ClientError> {
 }
 
 /// Waits until every node holds `base` as the journal's current base.
-async fn held_by_all(client: &Client, trio: &Trio, base: &Base) {
+async fn wait_until_all_hold(client: &Client, trio: &Trio, base: &Base) {
     for node in &trio.nodes {
         for attempt in 0.. {
             let d = describe(client, node).await;
@@ -114,7 +114,7 @@ async fn held_by_all(client: &Client, trio: &Trio, base: &Base) {
     }
 }
 
-fn bad_base(result: Result<(), WriterError>, why: &str) {
+fn assert_bad_base(result: Result<(), WriterError>, why: &str) {
     match result {
         Err(WriterError::Refused {
             reason: Reason::BadBase,
@@ -126,7 +126,7 @@ fn bad_base(result: Result<(), WriterError>, why: &str) {
 }
 
 #[tokio::test]
-async fn a_base_that_a_majority_holds_becomes_the_journals_and_the_third_node_gets_it() {
+async fn a_majority_commits_a_base_and_the_third_node_fetches_it() {
     let mut trio = Trio::start().await;
     let (leader, stream) = write(&mut trio, 50, 7).await;
     let (client, bytes) = (client(&trio), rdb(1));
@@ -141,7 +141,7 @@ async fn a_base_that_a_majority_holds_becomes_the_journals_and_the_third_node_ge
         .commit_base(&first, None, DEADLINE)
         .await
         .expect("the success that it was");
-    held_by_all(&client, &trio, &first).await;
+    wait_until_all_hold(&client, &trio, &first).await;
     assert_eq!(read(&client, &first).await.unwrap(), bytes);
     // The second base lies at the tail, and replaces the first.
     let newer = rdb(2);
@@ -154,18 +154,18 @@ async fn a_base_that_a_majority_holds_becomes_the_journals_and_the_third_node_ge
         .commit_base(&second, Some(first.name), DEADLINE)
         .await
         .unwrap();
-    held_by_all(&client, &trio, &second).await;
+    wait_until_all_hold(&client, &trio, &second).await;
     assert_eq!(read(&client, &second).await.unwrap(), newer);
     // Each node still has the base after a restart.
     for i in 0..3 {
         trio.nodes[i].stop().await;
         trio.start_again(i).await;
     }
-    held_by_all(&client, &trio, &second).await;
+    wait_until_all_hold(&client, &trio, &second).await;
 }
 
 #[tokio::test]
-async fn h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds() {
+async fn h19_a_commit_needs_a_true_manifest_and_a_majority() {
     let mut trio = Trio::start().await;
     let (leader, stream) = write(&mut trio, 20, 4).await;
     let (client, bytes) = (client(&trio), rdb(1));
@@ -183,78 +183,85 @@ async fn h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds() {
         }
         result
     };
-    let lies: [(&str, Base); 6] = [
+    let false_manifests: [(&str, Base); 6] = [
         (
             "there is",
             Base {
                 chain: Chain::from_u64(5),
-                ..moved(&good, 0)
+                ..with_key_count(&good, 0)
             },
         ),
         (
             "there is",
             Base {
                 groups: 11,
-                ..moved(&good, 1)
+                ..with_key_count(&good, 1)
             },
         ),
         (
             "there is",
             Base {
                 db: Db::new(0),
-                ..moved(&good, 2)
+                ..with_key_count(&good, 2)
             },
         ),
         (
             "is not of this history",
             Base {
                 replid: RUN_ID.parse().unwrap(),
-                ..moved(&good, 3)
+                ..with_key_count(&good, 3)
             },
         ),
-        ("cut in two", at(&moved(&good, 4), good.at().get() + 3)),
-        ("tail is", at(&moved(&good, 5), stream.len() as u64 + 1)),
+        ("cut in two", at(&with_key_count(&good, 4), good.at().get() + 3)),
+        ("tail is", at(&with_key_count(&good, 5), stream.len() as u64 + 1)),
     ];
-    for (why, lie) in &lies {
+    for (why, false_manifest) in &false_manifests {
         let mut other = bytes.clone();
-        let mark = lie.keys as usize;
+        let mark = false_manifest.keys as usize;
         other[mark] ^= 0xff;
-        let lie = Base {
+        let false_manifest = Base {
             name: BaseName {
                 checksum: BaseChecksum::default().extend(&other).get(),
-                ..lie.name
+                ..false_manifest.name
             },
-            ..lie.clone()
+            ..false_manifest.clone()
         };
         for node in &trio.nodes {
-            put(&client, node, &lie, &other).await.unwrap();
+            put(&client, node, &false_manifest, &other).await.unwrap();
         }
-        bad_base(client.commit_base(&lie, None, DEADLINE).await, why);
+        assert_bad_base(client.commit_base(&false_manifest, None, DEADLINE).await, why);
     }
     // The base names a predecessor that is not the current base.
     let previous = BaseName {
         at: Offset::new(1),
         checksum: 2,
     };
-    bad_base(commit(&good, Some(previous)).await, "it was made from");
+    assert_bad_base(commit(&good, Some(previous)).await, "it was made from");
     // Only the leader holds this base.
     let newer = rdb(9);
-    let lone = base(&stream, 12, &newer);
-    put(&client, &trio.nodes[leader], &lone, &newer).await.unwrap();
-    bad_base(client.commit_base(&lone, None, DEADLINE).await, "no majority");
+    let leader_only = base(&stream, 12, &newer);
+    put(&client, &trio.nodes[leader], &leader_only, &newer)
+        .await
+        .unwrap();
+    assert_bad_base(
+        client.commit_base(&leader_only, None, DEADLINE).await,
+        "no majority",
+    );
     assert_eq!(describe(&client, &trio.nodes[leader]).await.base, None);
     client.commit_base(&good, None, DEADLINE).await.unwrap();
     // Two concurrent compactions both began without a base. The second commits too late.
     let other = (leader + 1) % 3;
-    put(&client, &trio.nodes[other], &lone, &newer).await.unwrap();
-    bad_base(
-        client.commit_base(&lone, None, DEADLINE).await,
+    put(&client, &trio.nodes[other], &leader_only, &newer)
+        .await
+        .unwrap();
+    assert_bad_base(
+        client.commit_base(&leader_only, None, DEADLINE).await,
         "it was made from none",
     );
 }
 
 /// Returns `base` with `n` as its number of keys, so that the test can distinguish it from other bases.
-fn moved(base: &Base, n: u64) -> Base {
+fn with_key_count(base: &Base, n: u64) -> Base {
     Base {
         keys: n,
         ..base.clone()
@@ -272,7 +279,7 @@ fn at(base: &Base, at: u64) -> Base {
 }
 
 #[tokio::test]
-async fn what_is_not_as_its_checksum_says_is_refused_and_a_cut_transfer_goes_on() {
+async fn a_corrupt_upload_is_refused_and_an_interrupted_upload_resumes() {
     let mut trio = Trio::start().await;
     let (leader, stream) = write(&mut trio, 20, 4).await;
     let (client, bytes) = (client(&trio), rdb(1));
@@ -295,10 +302,10 @@ async fn what_is_not_as_its_checksum_says_is_refused_and_a_cut_transfer_goes_on(
     });
     let cut = tokio::time::timeout(Duration::from_secs(1), cut).await;
     assert!(!matches!(cut, Ok(Ok(()))), "{cut:?}");
-    let asked = std::sync::Mutex::new(None);
+    let requested_offset = std::sync::Mutex::new(None);
     for _ in 0..100 {
         let open = |from| {
-            *asked.lock().unwrap() = Some(from);
+            *requested_offset.lock().unwrap() = Some(from);
             chunks_of(&bytes, from)
         };
         match client.put_base(&node.address, &good, open).await {
@@ -313,7 +320,7 @@ async fn what_is_not_as_its_checksum_says_is_refused_and_a_cut_transfer_goes_on(
             Err(other) => panic!("{other}"),
         }
     }
-    assert_eq!(*asked.lock().unwrap(), Some(BASE_CHUNK_BYTES as u64));
+    assert_eq!(*requested_offset.lock().unwrap(), Some(BASE_CHUNK_BYTES as u64));
     let mut reader = client.read_base(&good, bytes.len() as u64 - 5, DEADLINE);
     assert_eq!(reader.next().await.unwrap().unwrap(), bytes[bytes.len() - 5..]);
     assert_eq!(reader.next().await.unwrap(), None);
@@ -328,7 +335,7 @@ fn rdb_file(trio: &Trio, i: usize) -> PathBuf {
 
 /// Every copy is damaged, each in a different chunk. No node may delete its copy while another node needs the intact chunks.
 #[tokio::test]
-async fn a_base_is_whole_again_though_no_copy_was() {
+async fn nodes_repair_a_base_whose_copies_are_all_damaged() {
     let mut trio = Trio::start().await;
     let (_, stream) = write(&mut trio, 20, 4).await;
     let (client, bytes) = (client(&trio), rdb(1));
@@ -356,15 +363,18 @@ async fn a_base_is_whole_again_though_no_copy_was() {
             tokio::time::sleep(Duration::from_millis(25)).await;
         }
     }
-    held_by_all(&client, &trio, &good).await;
+    wait_until_all_hold(&client, &trio, &good).await;
     let status = client.status().await;
-    let fold = status.iter().find_map(|(_, s)| s.as_ref().ok()?.fold.clone());
-    let behind = stream.len() as u64 - good.at().get();
-    assert_eq!(fold.expect("the leader knows").bytes_since_base, behind);
+    let compaction = status.iter().find_map(|(_, s)| s.as_ref().ok()?.fold.clone());
+    let bytes_since_base = stream.len() as u64 - good.at().get();
+    assert_eq!(
+        compaction.expect("the leader knows").bytes_since_base,
+        bytes_since_base
+    );
 }
 
 /// A retention that keeps no history for restores.
-const NO_PAST: Retention = Retention {
+const NO_RETENTION: Retention = Retention {
     age: Duration::ZERO,
     bytes: 0,
 };
@@ -381,21 +391,21 @@ async fn write_large(trio: &mut Trio, stream: &mut Vec<u8>, count: usize) -> usi
         payload.extend_from_slice(b"\r\n");
         let chain = Chain::EMPTY.extend(stream);
         let request = append(grant.epoch, REPLID, stream.len() as u64, chain, &payload);
-        let answers = send(&trio.nodes[leader], vec![request]).await;
-        assert!(answers.iter().all(|a| outcome(a).is_ok()), "{answers:?}");
+        let responses = send(&trio.nodes[leader], vec![request]).await;
+        assert!(responses.iter().all(|a| outcome(a).is_ok()), "{responses:?}");
         stream.extend_from_slice(&payload);
     }
     leader
 }
 
-/// Returns the base at the end of `stream`, which has `groups` transactions.
-fn base_at_end(stream: &[u8], groups: usize, rdb: &[u8]) -> Base {
+/// Returns the base at the end of `stream`, which has `transactions` transactions.
+fn base_at_end(stream: &[u8], transactions: usize, rdb: &[u8]) -> Base {
     Base {
         name: BaseName {
             at: Offset::new(stream.len() as u64),
             checksum: BaseChecksum::default().extend(rdb).get(),
         },
-        groups: groups as u64,
+        groups: transactions as u64,
         db: Db::new(0),
         chain: Chain::EMPTY.extend(stream),
         ..base(SELECT, 1, rdb)
@@ -407,7 +417,7 @@ async fn beginning(client: &Client, node: &RunningNode) -> u64 {
 }
 
 /// Waits until the node has trimmed its log. Returns the new beginning.
-async fn trimmed(client: &Client, node: &RunningNode) -> u64 {
+async fn wait_for_trim(client: &Client, node: &RunningNode) -> u64 {
     for _ in 0..400 {
         let at = beginning(client, node).await;
         if at > 0 {
@@ -420,14 +430,14 @@ async fn trimmed(client: &Client, node: &RunningNode) -> u64 {
 
 fn log_bytes(trio: &Trio, i: usize) -> u64 {
     let all = std::fs::read_dir(trio.dirs[i].path()).unwrap();
-    let of = all
+    let editlogs = all
         .map(|e| e.unwrap())
         .filter(|e| e.file_name().to_string_lossy().starts_with("editlog"));
-    of.map(|e| e.metadata().unwrap().len()).sum()
+    editlogs.map(|e| e.metadata().unwrap().len()).sum()
 }
 
 /// Asserts that every node serves the stream after the base, and refuses offsets before its beginning.
-async fn serves_the_rest(trio: &Trio, client: &Client, at: u64, stream: &[u8]) {
+async fn assert_serves_after_base(trio: &Trio, client: &Client, at: u64, stream: &[u8]) {
     for node in &trio.nodes {
         let rest = cluster::bytes(&cluster::tail(node, at).await);
         // The entry that holds the first byte is sent whole.
@@ -447,8 +457,8 @@ async fn serves_the_rest(trio: &Trio, client: &Client, at: u64, stream: &[u8]) {
 }
 
 #[tokio::test]
-async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_after_a_restart() {
-    let mut trio = Trio::start_with(NO_PAST).await;
+async fn nodes_trim_below_a_base_and_keep_the_rest_across_restarts() {
+    let mut trio = Trio::start_with(NO_RETENTION).await;
     let mut stream = Vec::new();
     write_large(&mut trio, &mut stream, 8).await;
     let (client, bytes) = (client(&trio), rdb(1));
@@ -460,13 +470,13 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
     }
     client.commit_base(&first, None, DEADLINE).await.unwrap();
     for i in 0..3 {
-        let begins = trimmed(&client, &trio.nodes[i]).await;
+        let begins = wait_for_trim(&client, &trio.nodes[i]).await;
         assert!(
             begins <= at && begins > at - 2 * LARGE_BYTES as u64,
             "{begins} of {at}"
         );
     }
-    serves_the_rest(&trio, &client, at, &stream).await;
+    assert_serves_after_base(&trio, &client, at, &stream).await;
     for attempt in 0.. {
         // Before the trim, ten large entries took ten editlogs.
         let left: Vec<_> = (0..3).map(|i| log_bytes(&trio, i)).collect();
@@ -480,9 +490,9 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
         trio.nodes[i].stop().await;
         trio.start_again(i).await;
     }
-    serves_the_rest(&trio, &client, at, &stream).await;
+    assert_serves_after_base(&trio, &client, at, &stream).await;
     write_large(&mut trio, &mut stream, 3).await;
-    serves_the_rest(&trio, &client, at, &stream).await;
+    assert_serves_after_base(&trio, &client, at, &stream).await;
     // The next base trims the log again.
     let newer = rdb(3);
     let second = base_at_end(&stream, 13, &newer);
@@ -493,7 +503,7 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
         .commit_base(&second, Some(first.name), DEADLINE)
         .await
         .unwrap();
-    held_by_all(&client, &trio, &second).await;
+    wait_until_all_hold(&client, &trio, &second).await;
     for i in 0..3 {
         for attempt in 0.. {
             let files: Vec<_> = std::fs::read_dir(trio.dirs[i].path().join("bases"))
@@ -510,7 +520,7 @@ async fn what_a_base_covers_goes_from_every_node_and_what_follows_stays_also_aft
 
 #[tokio::test]
 async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() {
-    let mut trio = Trio::start_with(NO_PAST).await;
+    let mut trio = Trio::start_with(NO_RETENTION).await;
     let (leader, grant) = trio.acquire(7).await;
     let value = "x".repeat(3 * LARGE_BYTES);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
@@ -528,8 +538,8 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
         stream.extend_from_slice(fragment);
     }
     for request in requests {
-        let answers = send(&trio.nodes[leader], vec![request]).await;
-        assert!(answers.iter().all(|a| outcome(a).is_ok()), "{answers:?}");
+        let responses = send(&trio.nodes[leader], vec![request]).await;
+        assert!(responses.iter().all(|a| outcome(a).is_ok()), "{responses:?}");
     }
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream[..3 * set.len()], 3, &bytes);
@@ -538,7 +548,7 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
     }
     client.commit_base(&base, None, DEADLINE).await.unwrap();
     for node in &trio.nodes {
-        assert_eq!(trimmed(&client, node).await, base.at().get());
+        assert_eq!(wait_for_trim(&client, node).await, base.at().get());
     }
 
     // The fragments after the trim point survive a restart, and the writer finishes their transaction.
@@ -556,67 +566,67 @@ async fn h04_a_log_is_trimmed_although_every_file_begins_inside_a_transaction() 
     appender.push(Bytes::copy_from_slice(last), WallTime::from_ms(1));
     appender.next().await.unwrap();
     stream.extend_from_slice(last);
-    serves_the_rest(&trio, &client, base.at().get(), &stream).await;
+    assert_serves_after_base(&trio, &client, base.at().get(), &stream).await;
 }
 
 #[tokio::test]
-async fn a_node_that_was_away_while_the_others_trimmed_gets_their_state_and_the_base() {
-    let mut trio = Trio::start_with(NO_PAST).await;
+async fn a_node_that_missed_a_trim_gets_the_state_and_the_base() {
+    let mut trio = Trio::start_with(NO_RETENTION).await;
     let mut stream = Vec::new();
     let leader = write_large(&mut trio, &mut stream, 2).await;
-    let away = (leader + 1) % 3;
-    trio.nodes[away].stop().await;
+    let stopped_node = (leader + 1) % 3;
+    trio.nodes[stopped_node].stop().await;
     write_large(&mut trio, &mut stream, 6).await;
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream, 8, &bytes);
     write_large(&mut trio, &mut stream, 2).await;
-    for i in (0..3).filter(|i| *i != away) {
+    for i in (0..3).filter(|i| *i != stopped_node) {
         put(&client, &trio.nodes[i], &base, &bytes).await.unwrap();
     }
     client.commit_base(&base, None, DEADLINE).await.unwrap();
-    for i in (0..3).filter(|i| *i != away) {
-        trimmed(&client, &trio.nodes[i]).await;
+    for i in (0..3).filter(|i| *i != stopped_node) {
+        wait_for_trim(&client, &trio.nodes[i]).await;
     }
-    trio.start_again(away).await;
-    held_by_all(&client, &trio, &base).await;
-    serves_the_rest(&trio, &client, base.at().get(), &stream).await;
+    trio.start_again(stopped_node).await;
+    wait_until_all_hold(&client, &trio, &base).await;
+    assert_serves_after_base(&trio, &client, base.at().get(), &stream).await;
     // The node also restarts from its own disk, and then forms a majority with one other node.
-    trio.nodes[away].stop().await;
-    trio.start_again(away).await;
+    trio.nodes[stopped_node].stop().await;
+    trio.start_again(stopped_node).await;
     trio.nodes[leader].stop().await;
     write_large(&mut trio, &mut stream, 2).await;
     trio.start_again(leader).await;
-    held_by_all(&client, &trio, &base).await;
-    serves_the_rest(&trio, &client, base.at().get(), &stream).await;
+    wait_until_all_hold(&client, &trio, &base).await;
+    assert_serves_after_base(&trio, &client, base.at().get(), &stream).await;
 }
 
 #[tokio::test]
 async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
-    let mut trio = Trio::start_with(NO_PAST).await;
+    let mut trio = Trio::start_with(NO_RETENTION).await;
     let mut stream = Vec::new();
     let leader = write_large(&mut trio, &mut stream, 6).await;
     let (client, bytes) = (client(&trio), rdb(1));
     let base = base_at_end(&stream, 6, &bytes);
-    let away = (leader + 1) % 3;
+    let stopped_node = (leader + 1) % 3;
     // Every node has the whole journal.
     for node in &trio.nodes {
         assert!(cluster::bytes(&cluster::tail(node, 0).await) == stream);
     }
-    trio.nodes[away].stop().await;
-    for i in (0..3).filter(|i| *i != away) {
+    trio.nodes[stopped_node].stop().await;
+    for i in (0..3).filter(|i| *i != stopped_node) {
         put(&client, &trio.nodes[i], &base, &bytes).await.unwrap();
     }
     client.commit_base(&base, None, DEADLINE).await.unwrap();
-    for i in (0..3).filter(|i| *i != away) {
-        trimmed(&client, &trio.nodes[i]).await;
+    for i in (0..3).filter(|i| *i != stopped_node) {
+        wait_for_trim(&client, &trio.nodes[i]).await;
         trio.nodes[i].stop().await;
         // Both holders lose the base.
         std::fs::remove_dir_all(trio.dirs[i].path().join("bases")).unwrap();
         trio.start_again(i).await;
     }
-    trio.start_again(away).await;
+    trio.start_again(stopped_node).await;
     for attempt in 0.. {
-        let d = describe(&client, &trio.nodes[away]).await;
+        let d = describe(&client, &trio.nodes[stopped_node]).await;
         if d.base.is_some() {
             break;
         }
@@ -626,10 +636,10 @@ async fn h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold() {
     // Wait long enough for the node to check its bases several times.
     for _ in 0..12 {
         tokio::time::sleep(Duration::from_millis(250)).await;
-        let d = describe(&client, &trio.nodes[away]).await;
+        let d = describe(&client, &trio.nodes[stopped_node]).await;
         assert_eq!((d.beginning, d.holds_base), (Offset::ZERO, false));
     }
-    assert!(cluster::bytes(&cluster::tail(&trio.nodes[away], 0).await) == stream);
+    assert!(cluster::bytes(&cluster::tail(&trio.nodes[stopped_node], 0).await) == stream);
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -641,11 +651,11 @@ fn h19_planted_bugs_are_caught() {
             "h19_trims_without_the_base",
         ),
         (
-            "h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds",
+            "h19_a_commit_needs_a_true_manifest_and_a_majority",
             "h19_any_base",
         ),
         (
-            "h19_a_base_that_lies_is_refused_and_one_that_a_single_node_holds",
+            "h19_a_commit_needs_a_true_manifest_and_a_majority",
             "h19_base_of_one",
         ),
     ] {

@@ -1,7 +1,7 @@
 //! A disk error is fatal: the node stops writing, and exits with the cause. After a restart it has everything that it acknowledged.
 
 use crate::cluster::power::SimNode;
-use crate::cluster::writer::{Written, acquire, bootstrap, journal, load, within};
+use crate::cluster::writer::{Written, acquire, bootstrap, load, read_journal, within};
 use redoubt_env::ports::free_address;
 use redoubt_env::sim_files::{Call, Fault, SimFiles};
 use redoubt_journal::raft::NodeError;
@@ -11,10 +11,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Asserts that the journal holds the bytes that the writer sent. Only an unacknowledged end may be missing.
-async fn compare(addresses: &[String], written: &Written) {
+async fn assert_journal_matches(addresses: &[String], written: &Written) {
     let (_, grant) = within("a writer's return", acquire(addresses, 2)).await.unwrap();
     let tail = grant.position.unwrap().tail as usize;
-    let served = within("a tail", journal(addresses)).await.unwrap();
+    let served = within("a tail", read_journal(addresses)).await.unwrap();
     assert!(
         written.acked > 0 && tail >= written.acked,
         "{tail} of {}",
@@ -37,7 +37,7 @@ async fn a_failed_write_or_sync_ends_the_node() {
         let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();
         let mut written = Written::default();
         let syncs = files.calls(Call::Sync);
-        let breaks = async {
+        let inject_fault = async {
             // After these syncs, the node has filled its editlog with zeros and has acknowledged some appends.
             while files.calls(Call::Sync) < syncs + 10 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -47,17 +47,17 @@ async fn a_failed_write_or_sync_ends_the_node() {
         };
         within(
             "an end of the answers",
-            load(&leader, grant.epoch, &mut written, breaks),
+            load(&leader, grant.epoch, &mut written, inject_fault),
         )
         .await
         .unwrap();
-        let error = within("the node's end", node.ended()).await.unwrap();
+        let error = within("the node's end", node.wait_for_exit()).await.unwrap();
         assert!(matches!(error, NodeError::Storage(_)), "{error:?}");
         let begins = format!("storage failed, nothing is written any more: could not {verb} /data/editlog-");
         assert!(error.to_string().starts_with(&begins), "{error}");
         files.power_cut(7);
         node.boot();
-        compare(&addresses, &written).await;
+        assert_journal_matches(&addresses, &written).await;
         node.power_cut(8);
     }
 }
@@ -69,7 +69,7 @@ fn catches_an_fsync_that_is_tried_again() {
 }
 
 /// Starts a real node process whose files are limited to `blocks` blocks of 512 bytes.
-fn process(dir: &Path, address: &str, blocks: &str) -> Child {
+fn start_node_process(dir: &Path, address: &str, blocks: &str) -> Child {
     // With SIGXFSZ ignored, a write past the limit returns an error and does not kill the process.
     let script = format!("trap '' XFSZ; ulimit -f {blocks}; exec \"$@\"");
     Command::new("sh")
@@ -82,11 +82,11 @@ fn process(dir: &Path, address: &str, blocks: &str) -> Child {
 }
 
 #[tokio::test]
-async fn a_process_whose_disk_takes_no_more_says_so_and_ends_with_an_error() {
+async fn a_node_process_exits_with_an_error_when_a_write_fails() {
     let dir = tempfile::tempdir().unwrap();
     let addresses = [free_address()];
     // The limit is slightly more than the size of a new editlog.
-    let child = process(dir.path(), &addresses[0], "2100");
+    let child = start_node_process(dir.path(), &addresses[0], "2100");
     within("bootstrap", bootstrap(&addresses)).await.unwrap();
     let (leader, grant) = within("a writer", acquire(&addresses, 1)).await.unwrap();
     let mut written = Written::default();
@@ -97,16 +97,16 @@ async fn a_process_whose_disk_takes_no_more_says_so_and_ends_with_an_error() {
     .await
     .unwrap();
     let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    let last = said.lines().last().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    let last = stderr.lines().last().unwrap();
     assert!(
         last.contains("storage failed, nothing is written any more: could not"),
-        "{said}"
+        "{stderr}"
     );
 
-    let mut child = process(dir.path(), &addresses[0], "unlimited");
-    compare(&addresses, &written).await;
+    let mut child = start_node_process(dir.path(), &addresses[0], "unlimited");
+    assert_journal_matches(&addresses, &written).await;
     child.kill().unwrap();
     child.wait().unwrap();
 }

@@ -1,7 +1,7 @@
 //! Acknowledged appends survive a power cut of all nodes at once. A power cut tests fsync, which kill -9 never does.
 
 use crate::cluster::power::SimNode;
-use crate::cluster::writer::{Written, acquire, bootstrap, journal, load, within};
+use crate::cluster::writer::{Written, acquire, bootstrap, load, read_journal, within};
 use redoubt_env::sim_files::SimFiles;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ async fn run(disks: impl Fn(u64) -> SimFiles, seed: u64) -> Result<usize, String
                 written.acked
             ));
         }
-        let served = within("a tail", journal(&addresses)).await?;
+        let served = within("a tail", read_journal(&addresses)).await?;
         if served[..] != written.sent[..tail] {
             return Err(format!(
                 "round {round}: the {tail} bytes there are not those that were sent"
@@ -43,7 +43,7 @@ async fn run(disks: impl Fn(u64) -> SimFiles, seed: u64) -> Result<usize, String
     }
     let served = within("the last tail", async {
         acquire(&addresses, 99).await;
-        journal(&addresses).await
+        read_journal(&addresses).await
     })
     .await?;
     nodes.iter_mut().for_each(|node| node.power_cut(0));
@@ -58,7 +58,7 @@ async fn run(disks: impl Fn(u64) -> SimFiles, seed: u64) -> Result<usize, String
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_power_cut_of_all_nodes() {
+async fn acknowledged_appends_survive_a_power_cut_of_all_nodes() {
     for seed in [1, 2] {
         let kept = run(SimFiles::new, seed).await.unwrap();
         println!(

@@ -4,8 +4,8 @@ use crate::cluster;
 use crate::cluster::{REPLID, RUN_ID, Trio, append, bytes, outcome, send, tail};
 use redoubt_env::Env;
 use redoubt_env::ports::free_address;
-use redoubt_journal::base::{FoldAfter, Retention};
-use redoubt_journal::raft::{CheckpointEvery, MetadataStore, Node, NodeConfig};
+use redoubt_journal::base::{CompactionThresholds, Retention};
+use redoubt_journal::raft::{CheckpointEvery, JournalCopy, MetadataStore, NodeConfig};
 use redoubt_journal::storage::{ClusterMembershipSeed, Options, SeedMember};
 use redoubt_proto::v1;
 use redoubt_types::Chain;
@@ -25,9 +25,9 @@ async fn appends_are_admitted_once_and_served_by_every_node() {
         chain = chain.extend(SET);
         start += SET.len() as u64;
     }
-    let answers = send(&trio.nodes[leader], requests.clone()).await;
-    for (i, answer) in answers.iter().enumerate() {
-        assert_eq!(outcome(answer), Ok(((i as u64 + 1) * SET.len() as u64, false)));
+    let responses = send(&trio.nodes[leader], requests.clone()).await;
+    for (i, response) in responses.iter().enumerate() {
+        assert_eq!(outcome(response), Ok(((i as u64 + 1) * SET.len() as u64, false)));
     }
     // Repeated appends succeed as duplicates, and add nothing.
     let again = send(&trio.nodes[leader], requests).await;
@@ -68,7 +68,7 @@ async fn appends_are_admitted_once_and_served_by_every_node() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_refused_by_name_and_changes_nothing() {
+async fn invalid_requests_are_refused_with_a_reason_and_change_nothing() {
     let trio = Trio::start().await;
     let (leader, grant) = trio.acquire(7).await;
     let node = &trio.nodes[leader];
@@ -141,11 +141,11 @@ async fn what_is_wrong_is_refused_by_name_and_changes_nothing() {
             },
         ),
     ];
-    for (what, reason, request) in broken {
+    for (case_name, reason, request) in broken {
         assert_eq!(
             outcome(&send(node, vec![request]).await[0]),
             Err(reason),
-            "{what}"
+            "{case_name}"
         );
     }
     assert_eq!(
@@ -165,7 +165,7 @@ async fn what_is_wrong_is_refused_by_name_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn h03_an_unfinished_group_is_never_served_and_ends_with_its_writer() {
+async fn h03_an_unfinished_transaction_is_never_served_and_ends_with_its_writer() {
     let trio = Trio::start().await;
     let (leader, _) = trio.acquire(7).await;
     let node = &trio.nodes[leader];
@@ -185,7 +185,7 @@ async fn h03_an_unfinished_group_is_never_served_and_ends_with_its_writer() {
 }
 
 #[tokio::test]
-async fn a_lineage_needs_its_epoch_and_the_tail_and_is_told_to_readers() {
+async fn a_lineage_step_must_start_at_the_tail_and_reaches_readers() {
     let trio = Trio::start().await;
     let (leader, _) = trio.acquire(7).await;
     let node = &trio.nodes[leader];
@@ -248,7 +248,7 @@ async fn a_lineage_needs_its_epoch_and_the_tail_and_is_told_to_readers() {
 /// The leader believes that it still leads, but its voters have voted in a later term. Its tail could be older than what another leader has
 /// acknowledged since.
 #[tokio::test]
-async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothing() {
+async fn h08_a_leader_confirms_no_read_after_votes_in_a_later_term() {
     use redoubt_proto::v1::raft_client::RaftClient;
     const LATER: u64 = 1_000_000;
     let mut trio = Trio::start().await;
@@ -263,18 +263,18 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
         to_node: ids[to],
     };
     let client = |i: usize| RaftClient::connect(format!("http://{}", trio.nodes[i].address));
-    let mut asked = client(leader).await.unwrap();
+    let mut leader_client = client(leader).await.unwrap();
     let read = v1::RaftReadIndexRequest {
         envelope: Some(envelope(voters[0], leader)),
         whole_log: false,
     };
-    let before = asked.read_index(read.clone()).await.unwrap().into_inner();
+    let before = leader_client.read_index(read.clone()).await.unwrap().into_inner();
     let index = before.read.expect("a leader in peace vouches").index;
     let whole = v1::RaftReadIndexRequest {
         whole_log: true,
         ..read.clone()
     };
-    let whole = asked.read_index(whole).await.unwrap().into_inner();
+    let whole = leader_client.read_index(whole).await.unwrap().into_inner();
     assert!(whole.read.is_some_and(|read| read.index >= index), "{whole:?}");
     // Both followers vote for the first follower, as they would for a candidate whose log is ahead of theirs.
     for voter in &voters {
@@ -291,38 +291,45 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
             }),
             leadership_transfer: true,
         };
-        let answer = client(*voter)
+        let response = client(*voter)
             .await
             .unwrap()
             .vote(vote)
             .await
             .unwrap()
             .into_inner();
-        assert_eq!(answer.vote.unwrap().term, LATER, "it did not vote: {answer:?}");
+        assert_eq!(
+            response.vote.unwrap().term,
+            LATER,
+            "it did not vote: {response:?}"
+        );
         let current = v1::RaftCurrentVoteRequest {
             envelope: Some(envelope(leader, *voter)),
         };
-        let answer = client(*voter).await.unwrap().current_vote(current).await.unwrap();
-        assert_eq!(answer.into_inner().vote.unwrap().term, LATER);
+        let response = client(*voter).await.unwrap().current_vote(current).await.unwrap();
+        assert_eq!(response.into_inner().vote.unwrap().term, LATER);
     }
-    let answer = asked.read_index(read).await.unwrap().into_inner();
-    let elected_anew = answer.read.is_some_and(|read| read.term > LATER);
-    assert!(answer.read.is_none() || elected_anew, "{answer:?}");
+    let response = leader_client.read_index(read).await.unwrap().into_inner();
+    let elected_anew = response.read.is_some_and(|read| read.term > LATER);
+    assert!(response.read.is_none() || elected_anew, "{response:?}");
     // A node refuses a request that is meant for another cluster or another node id (H6).
     let mut other = envelope(leader, voters[0]);
     other.to_node += 1;
     let request = v1::RaftCurrentVoteRequest {
         envelope: Some(other),
     };
-    let answer = client(voters[0])
+    let response = client(voters[0])
         .await
         .unwrap()
         .current_vote(request)
         .await
         .unwrap()
         .into_inner();
-    assert!(answer.vote.is_none() && answer.refused.is_some(), "{answer:?}");
-    drop(asked);
+    assert!(
+        response.vote.is_none() && response.refused.is_some(),
+        "{response:?}"
+    );
+    drop(leader_client);
     for node in &mut trio.nodes {
         node.stop().await;
     }
@@ -331,19 +338,19 @@ async fn h08_a_leader_whose_voters_have_voted_in_a_later_term_vouches_for_nothin
 /// When the caller abandons a bootstrap: before it begins, while the seed (the first membership) is written, or this many polls after the
 /// seed is durable.
 #[derive(Clone, Copy, Debug)]
-enum Leaves {
+enum AbandonPoint {
     Before,
     Writing,
     After(u32),
 }
 
-impl Leaves {
-    /// Whether the caller polls again. It has made `polls` polls, and `behind` of them found the seed durable.
-    fn goes_on(self, polls: u32, behind: u32) -> bool {
+impl AbandonPoint {
+    /// Whether the caller polls again. It has made `polls` polls, and `durable_polls` of them found the seed durable.
+    fn polls_again(self, polls: u32, durable_polls: u32) -> bool {
         match self {
-            Leaves::Before => false,
-            Leaves::Writing => polls == 0,
-            Leaves::After(n) => behind <= n,
+            AbandonPoint::Before => false,
+            AbandonPoint::Writing => polls == 0,
+            AbandonPoint::After(n) => durable_polls <= n,
         }
     }
 }
@@ -353,13 +360,13 @@ impl Leaves {
 #[tokio::test]
 async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
     let env = Env::real();
-    let (mut unbegun, mut finished, mut ended) = (0, 0, 0);
+    let (mut not_begun, mut finished, mut ended) = (0, 0, 0);
     let mut completed = false;
     // Polls are counted from the moment when the seed is durable, because writing the seed may take any time. Two cases come earlier: a
     // caller that never polls, and a caller that leaves during the write.
-    for leaves in [Leaves::Before, Leaves::Writing]
+    for abandon_point in [AbandonPoint::Before, AbandonPoint::Writing]
         .into_iter()
-        .chain((0..).map(Leaves::After))
+        .chain((0..).map(AbandonPoint::After))
     {
         if completed {
             break;
@@ -374,14 +381,14 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             storage: Options::default(),
             metadata: MetadataStore::Sled,
             checkpoint_every: CheckpointEvery::default(),
-            fold_after: FoldAfter::default(),
+            fold_after: CompactionThresholds::default(),
             retention: Retention::default(),
             archive: None,
             tls: Default::default(),
             ports: Default::default(),
             limits: Default::default(),
         };
-        let node = Node::open(env.clone(), config()).await.unwrap();
+        let node = JournalCopy::open(env.clone(), config()).await.unwrap();
         let seed = ClusterMembershipSeed {
             cluster: "ab".repeat(16).parse().unwrap(),
             replid: REPLID.parse().unwrap(),
@@ -392,23 +399,23 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
             }],
         };
         {
-            let mut left = std::pin::pin!(node.bootstrap(seed.clone()));
-            let (mut polls, mut behind) = (0, 0);
-            while !completed && leaves.goes_on(polls, behind) {
+            let mut abandoned = std::pin::pin!(node.bootstrap(seed.clone()));
+            let (mut polls, mut durable_polls) = (0, 0);
+            while !completed && abandon_point.polls_again(polls, durable_polls) {
                 if polls > 0 {
                     // Let the awaited work progress, so that this poll sees a later state than the last.
                     tokio::time::sleep(std::time::Duration::from_millis(5)).await;
                 }
-                completed = futures_util::poll!(left.as_mut()).is_ready();
+                completed = futures_util::poll!(abandoned.as_mut()).is_ready();
                 polls += 1;
-                behind += u32::from(node.identity().cluster.is_some());
+                durable_polls += u32::from(node.identity().cluster.is_some());
             }
         }
         let begun = node.identity().cluster.is_some();
         match node.bootstrap(seed.clone()).await {
             Ok(()) => {
-                assert_ne!(node.role(), "not bootstrapped", "{leaves:?}");
-                (unbegun, finished) = (unbegun + usize::from(!begun), finished + usize::from(begun));
+                assert_ne!(node.role(), "not bootstrapped", "{abandon_point:?}");
+                (not_begun, finished) = (not_begun + usize::from(!begun), finished + usize::from(begun));
                 node.shutdown().await;
             }
             Err(why) => {
@@ -416,15 +423,18 @@ async fn h06_a_bootstrap_whose_caller_left_is_finished_or_the_node_ends() {
                 let error = env
                     .timeout(std::time::Duration::from_secs(5), node.failed())
                     .await;
-                assert!(error.unwrap().to_string().contains(&why), "{leaves:?}");
+                assert!(error.unwrap().to_string().contains(&why), "{abandon_point:?}");
                 node.shutdown().await;
                 drop(node);
-                let node = Node::open(env.clone(), config()).await.unwrap();
-                assert_ne!(node.role(), "not bootstrapped", "{leaves:?}");
+                let node = JournalCopy::open(env.clone(), config()).await.unwrap();
+                assert_ne!(node.role(), "not bootstrapped", "{abandon_point:?}");
                 node.shutdown().await;
             }
         }
     }
-    println!("{unbegun} begun anew, {finished} finished, {ended} ended");
-    assert!(unbegun > 0 && finished > 0 && ended > 0, "not every case was met");
+    println!("{not_begun} begun anew, {finished} finished, {ended} ended");
+    assert!(
+        not_begun > 0 && finished > 0 && ended > 0,
+        "not every case was met"
+    );
 }

@@ -19,7 +19,7 @@ const FIRST_ENTRIES: usize = 4;
 #[derive(Default)]
 struct Frames {
     /// Corrupts the greeting. The follower then sees a bad HTTP/2 preface, as an earlier version does.
-    spoils_greeting: bool,
+    corrupts_greeting: bool,
     /// Set to break a connection in the middle of its next large write.
     cuts_next: AtomicBool,
     sent_bytes: AtomicUsize,
@@ -41,28 +41,30 @@ impl Net for Tap {
     }
 }
 
-async fn relay(caller: impl Conn, called: impl Conn, frames: Arc<Frames>) -> io::Result<()> {
+async fn relay(caller: impl Conn, callee: impl Conn, frames: Arc<Frames>) -> io::Result<()> {
     let (mut from_caller, mut to_caller) = tokio::io::split(caller);
-    let (mut from_called, mut to_called) = tokio::io::split(called);
+    let (mut from_callee, mut to_callee) = tokio::io::split(callee);
     let requests = async {
         let first = from_caller.read_u8().await?;
         let is_framed = first == b'r';
-        let is_spoiled = is_framed && frames.spoils_greeting;
-        to_called.write_u8(if is_spoiled { b'x' } else { first }).await?;
+        let is_corrupted = is_framed && frames.corrupts_greeting;
+        to_callee
+            .write_u8(if is_corrupted { b'x' } else { first })
+            .await?;
         let mut bytes = vec![0; 1 << 16];
         while let read @ 1.. = from_caller.read(&mut bytes).await? {
             if is_framed && read > 1000 && frames.cuts_next.swap(false, Ordering::Relaxed) {
-                return to_called.write_all(&bytes[..read / 2]).await;
+                return to_callee.write_all(&bytes[..read / 2]).await;
             }
             let framed_bytes = if is_framed { read } else { 0 };
             frames.sent_bytes.fetch_add(framed_bytes, Ordering::Relaxed);
-            to_called.write_all(&bytes[..read]).await?;
+            to_callee.write_all(&bytes[..read]).await?;
         }
         Ok(())
     };
     tokio::select! {
         biased;
-        ended = tokio::io::copy(&mut from_called, &mut to_caller) => ended.map(drop),
+        ended = tokio::io::copy(&mut from_callee, &mut to_caller) => ended.map(drop),
         ended = requests => ended,
     }
 }
@@ -92,8 +94,11 @@ async fn replicate(frames: Frames) -> Arc<Frames> {
             }
         }
     }
-    let answers = send(&trio.nodes[leader], requests).await;
-    assert_eq!(outcome(answers.last().unwrap()), Ok((stream.len() as u64, false)));
+    let responses = send(&trio.nodes[leader], requests).await;
+    assert_eq!(
+        outcome(responses.last().unwrap()),
+        Ok((stream.len() as u64, false))
+    );
     for node in &trio.nodes {
         assert!(
             bytes(&tail(node, 0).await) == stream,
@@ -122,7 +127,7 @@ async fn both_followers_get_their_entries_in_frames() {
 #[tokio::test]
 async fn a_follower_that_takes_no_frames_gets_its_entries_by_grpc() {
     let frames = Frames {
-        spoils_greeting: true,
+        corrupts_greeting: true,
         ..Frames::default()
     };
     let sent = replicate(frames).await.sent_bytes.load(Ordering::Relaxed);

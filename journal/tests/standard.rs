@@ -18,46 +18,50 @@ async fn channel(address: &str) -> Channel {
 }
 
 #[tokio::test]
-async fn a_node_says_whether_a_quorum_follows() {
+async fn the_health_service_reports_whether_a_quorum_exists() {
     let mut trio = Trio::start().await;
     let mut health = HealthClient::new(channel(&trio.nodes[0].address).await);
-    let of = |service: &str| HealthCheckRequest {
+    let request_for = |service: &str| HealthCheckRequest {
         service: service.to_owned(),
     };
-    let node = health.check(of("")).await.unwrap().into_inner();
+    let node = health.check(request_for("")).await.unwrap().into_inner();
     assert_eq!(node.status(), ServingStatus::Serving);
-    let mut journal = health.watch(of("redoubt.v1.Journal")).await.unwrap().into_inner();
-    let mut until = async |wanted: ServingStatus| {
-        let told = async { while journal.next().await.unwrap().unwrap().status() != wanted {} };
-        tokio::time::timeout(Duration::from_secs(20), told)
+    let mut journal = health
+        .watch(request_for("redoubt.v1.Journal"))
+        .await
+        .unwrap()
+        .into_inner();
+    let mut wait_for_status = async |wanted: ServingStatus| {
+        let status_reached = async { while journal.next().await.unwrap().unwrap().status() != wanted {} };
+        tokio::time::timeout(Duration::from_secs(20), status_reached)
             .await
             .unwrap_or_else(|_| panic!("never {wanted:?}"));
     };
-    until(ServingStatus::Serving).await;
+    wait_for_status(ServingStatus::Serving).await;
     for other in &mut trio.nodes[1..] {
         other.stop().await;
     }
-    until(ServingStatus::NotServing).await;
-    let node = health.check(of("")).await.unwrap().into_inner();
+    wait_for_status(ServingStatus::NotServing).await;
+    let node = health.check(request_for("")).await.unwrap().into_inner();
     assert_eq!(node.status(), ServingStatus::Serving, "it answers all the same");
 }
 
 #[tokio::test]
-async fn a_node_says_what_it_understands() {
+async fn reflection_lists_the_services_of_a_node() {
     let trio = Trio::start().await;
     let mut reflection = ServerReflectionClient::new(channel(&trio.nodes[0].address).await);
-    let asked = [
+    let requests = [
         MessageRequest::ListServices(String::new()),
         MessageRequest::FileContainingSymbol("redoubt.v1.TailRequest".to_owned()),
     ];
-    let asked = asked.map(|request| ServerReflectionRequest {
+    let requests = requests.map(|request| ServerReflectionRequest {
         host: String::new(),
         message_request: Some(request),
     });
-    let answers = reflection
-        .server_reflection_info(futures_util::stream::iter(asked))
+    let responses = reflection
+        .server_reflection_info(futures_util::stream::iter(requests))
         .await;
-    let answers: Vec<_> = answers
+    let responses: Vec<_> = responses
         .unwrap()
         .into_inner()
         .map(|a| a.unwrap().message_response)
@@ -66,9 +70,9 @@ async fn a_node_says_what_it_understands() {
     let [
         Some(MessageResponse::ListServicesResponse(services)),
         Some(MessageResponse::FileDescriptorResponse(files)),
-    ] = &*answers
+    ] = &*responses
     else {
-        panic!("{answers:?}");
+        panic!("{responses:?}");
     };
     let names: Vec<_> = services.service.iter().map(|s| s.name.as_str()).collect();
     assert!(

@@ -8,4 +8,4 @@ mod serve;
 mod token;
 
 pub use page::{Page, Value};
-pub use serve::{Answer, Place, serve, serve_with};
+pub use serve::{JsonResponse, MetricsPort, serve, serve_with};

@@ -98,34 +98,37 @@ impl Page {
         help: &'static str,
         samples: impl IntoIterator<Item = (Labels, Value)>,
     ) {
-        self.family(name, help, false, samples.into_iter().collect());
+        self.add_family(name, help, false, samples.into_iter().collect());
     }
 
-    /// Adds a sample for each state in `all`: 1 for the state `now`, and 0 for the others. So a change of state adds or removes no series.
+    /// Adds a sample for each state in `states`: 1 for the state `current`, and 0 for the others. So a change of state adds or removes no series.
     pub fn state(
         &mut self,
         name: &'static str,
         help: &'static str,
         label: &'static str,
-        all: &[&str],
-        now: &str,
+        states: &[&str],
+        current: &str,
     ) {
-        let samples = all
-            .iter()
-            .map(|one| (vec![(label, (*one).to_owned())], (*one == now).into()));
+        let samples = states.iter().map(|state_name| {
+            (
+                vec![(label, (*state_name).to_owned())],
+                (*state_name == current).into(),
+            )
+        });
         self.gauges(name, help, samples);
     }
 
     /// Adds a value that only grows while the program runs. The name gets the suffix `_total`.
     pub fn counter(&mut self, name: &'static str, help: &'static str, value: u64) {
-        self.family(name, help, true, vec![(Vec::new(), value.into())]);
+        self.add_family(name, help, true, vec![(Vec::new(), value.into())]);
     }
 
-    /// Repeats the metric `name` under its former name `older`, which dashboards may still use.
-    pub fn alias(&mut self, name: &str, older: &'static str) {
+    /// Repeats the metric `name` under its former name `old_name`, which dashboards may still use.
+    pub fn alias(&mut self, name: &str, old_name: &'static str) {
         let family = self.families.iter().find(|family| family.name == name).cloned();
         self.families.extend(family.map(|family| Family {
-            name: older,
+            name: old_name,
             ..family
         }));
     }
@@ -151,7 +154,7 @@ impl Page {
         }
     }
 
-    fn family(
+    fn add_family(
         &mut self,
         name: &'static str,
         help: &'static str,

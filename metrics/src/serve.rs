@@ -29,7 +29,7 @@ const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
 /// The address and the access settings of the metrics port.
 #[derive(Clone, Debug, Default)]
-pub struct Place {
+pub struct MetricsPort {
     /// `host:port`.
     pub address: String,
     /// A file whose only line is the token that a request for `/metrics` must carry. It is read for each request.
@@ -40,70 +40,78 @@ pub struct Place {
 
 /// A program's response to a `GET` of one of its own paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct JsonResponse {
     /// The HTTP status.
     pub status: u16,
     /// The body, a JSON object.
     pub json: String,
 }
 
-/// Listens at `place`, and answers each `GET /metrics` with the result of `page`, until the returned task is dropped.
+/// Listens at `port`, and answers each `GET /metrics` with the result of `page`, until the returned task is dropped.
 ///
 /// # Errors
 /// When the address can't be bound.
-pub async fn serve<F, P>(env: &Env, place: Place, page: F) -> io::Result<Task<()>>
+pub async fn serve<F, P>(env: &Env, port: MetricsPort, page: F) -> io::Result<Task<()>>
 where
     F: Fn() -> P + Send + Sync + 'static,
     P: Future<Output = Page> + Send + 'static,
 {
-    serve_with(env, place, page, |_, _| std::future::ready(None)).await
+    serve_with(env, port, page, |_, _| std::future::ready(None)).await
 }
 
-/// Works like [`serve`], and also passes the path and query of every other request to `more`, which may answer it.
+/// Works like [`serve`], and also passes the path and query of every other request to `extra_routes`, which may answer it.
 ///
 /// # Errors
 /// When the address can't be bound.
-pub async fn serve_with<F, P, M, A>(env: &Env, place: Place, page: F, more: M) -> io::Result<Task<()>>
+pub async fn serve_with<F, P, M, A>(
+    env: &Env,
+    port: MetricsPort,
+    page: F,
+    extra_routes: M,
+) -> io::Result<Task<()>>
 where
     F: Fn() -> P + Send + Sync + 'static,
     P: Future<Output = Page> + Send + 'static,
     M: Fn(String, String) -> A + Send + Sync + 'static,
-    A: Future<Output = Option<Answer>> + Send + 'static,
+    A: Future<Output = Option<JsonResponse>> + Send + 'static,
 {
-    let token = place.token_file.map(|file| Arc::new(Token::new(env, file)));
+    let token = port.token_file.map(|file| Arc::new(Token::new(env, file)));
     if let Some(token) = token.clone() {
-        place
-            .ports
+        port.ports
             .reloads
             .add("the metrics port's credentials", move || token.read_again());
     }
-    let listener = env.net().listen(&place.address).await?;
-    let limits = place.ports.limits(OPEN_MAX, OPEN_MAX / 2);
+    let listener = env.net().listen(&port.address).await?;
+    let limits = port.ports.limits(OPEN_MAX, OPEN_MAX / 2);
     let mut listener = Limited::wrap(env, listener, "metrics", Protocol::Http, limits);
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr());
     // Only a few pages are built at a time. Health checks need no permit, so they never wait for a page.
-    let turns = Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX));
-    let reloads = place.ports.reloads;
+    let page_permits = Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX));
+    let reloads = port.ports.reloads;
     let page = move || {
-        let (turns, page, reloads) = (Arc::clone(&turns), page(), reloads.clone());
+        let (page_permits, page, reloads) = (Arc::clone(&page_permits), page(), reloads.clone());
         async move {
-            let _turn = turns.acquire().await;
+            let _permit = page_permits.acquire().await;
             with_expiries(page.await, &reloads)
         }
     };
-    let (page, more) = (Arc::new(page), Arc::new(more));
+    let (page, extra_routes) = (Arc::new(page), Arc::new(extra_routes));
     let inner = env.clone();
     Ok(env.spawn(async move {
-        let mut asked: Vec<Task<()>> = Vec::new();
+        let mut connection_tasks: Vec<Task<()>> = Vec::new();
         loop {
             let accepted = listener.accept().await;
-            asked.retain(|task| !task.is_finished());
+            connection_tasks.retain(|task| !task.is_finished());
             match accepted {
                 Ok((conn, _peer)) => {
-                    let (env, token, page, more) = (inner.clone(), token.clone(), page.clone(), more.clone());
-                    asked.push(inner.spawn(async move {
+                    let (env, token, page, extra_routes) =
+                        (inner.clone(), token.clone(), page.clone(), extra_routes.clone());
+                    connection_tasks.push(inner.spawn(async move {
                         if env
-                            .timeout(METRICS_DEADLINE, answer(token.as_deref(), conn, &*page, &*more))
+                            .timeout(
+                                METRICS_DEADLINE,
+                                answer(token.as_deref(), conn, &*page, &*extra_routes),
+                            )
                             .await
                             .is_err()
                         {
@@ -140,14 +148,15 @@ fn with_expiries(mut page: Page, reloads: &Reloads) -> Page {
 }
 
 /// Answers one request and closes its connection.
-async fn answer<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
+async fn answer<P: Future<Output = Page>, A: Future<Output = Option<JsonResponse>>>(
     token: Option<&Token>,
     conn: Box<dyn Conn>,
     page: &impl Fn() -> P,
-    more: &impl Fn(String, String) -> A,
+    extra_routes: &impl Fn(String, String) -> A,
 ) {
-    let service =
-        service_fn(|request| async move { Ok::<_, Infallible>(respond(token, &request, page, more).await) });
+    let service = service_fn(|request| async move {
+        Ok::<_, Infallible>(respond(token, &request, page, extra_routes).await)
+    });
     let served = http1::Builder::new()
         .keep_alive(false)
         .max_buf_size(REQUEST_BYTES_MAX)
@@ -160,21 +169,21 @@ async fn answer<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
     }
 }
 
-async fn respond<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
+async fn respond<P: Future<Output = Page>, A: Future<Output = Option<JsonResponse>>>(
     token: Option<&Token>,
     request: &Request<Incoming>,
     page: &impl Fn() -> P,
-    more: &impl Fn(String, String) -> A,
+    extra_routes: &impl Fn(String, String) -> A,
 ) -> Response<String> {
-    let asks = matches!(*request.method(), Method::GET | Method::HEAD);
-    let own = match request.uri().path() {
-        path if asks && path != "/metrics" => {
+    let is_get_or_head = matches!(*request.method(), Method::GET | Method::HEAD);
+    let extra_response = match request.uri().path() {
+        path if is_get_or_head && path != "/metrics" => {
             let query = request.uri().query().unwrap_or_default();
-            more(path.to_owned(), query.to_owned()).await
+            extra_routes(path.to_owned(), query.to_owned()).await
         }
         _ => None,
     };
-    if let Some(Answer { status, json }) = own {
+    if let Some(JsonResponse { status, json }) = extra_response {
         let mut response = Response::new(json + "\n");
         *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let kind = HeaderValue::from_static("application/json");
@@ -185,8 +194,12 @@ async fn respond<P: Future<Output = Page>, A: Future<Output = Option<Answer>>>(
         ("/metrics", &Method::GET | &Method::HEAD)
             if token.is_some_and(|token| !token.admits(request.headers())) =>
         {
-            let how = HeaderValue::from_static("Bearer");
-            (StatusCode::UNAUTHORIZED, (WWW_AUTHENTICATE, how), String::new())
+            let auth_scheme = HeaderValue::from_static("Bearer");
+            (
+                StatusCode::UNAUTHORIZED,
+                (WWW_AUTHENTICATE, auth_scheme),
+                String::new(),
+            )
         }
         ("/metrics", &Method::GET | &Method::HEAD) => {
             let kind = HeaderValue::from_static(prometheus_text::CONTENT_TYPE);
@@ -214,21 +227,21 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    async fn ask(env: &Env, address: &str, request: &str) -> String {
+    async fn send_request(env: &Env, address: &str, request: &str) -> String {
         let mut conn = env.net().connect(address).await.unwrap();
         conn.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        conn.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        conn.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
-    async fn whoever_asks_gets_the_page_of_that_moment() {
+    async fn each_request_gets_a_current_page() {
         let env = Env::real();
         let address = redoubt_env::ports::free_address();
-        let place = Place {
+        let port = MetricsPort {
             address: address.clone(),
-            ..Place::default()
+            ..MetricsPort::default()
         };
         let started = env.now();
         let inner = env.clone();
@@ -240,9 +253,9 @@ mod tests {
                 page
             })
         };
-        let _serving = serve(&env, place.clone(), page).await.unwrap();
+        let _serving = serve(&env, port.clone(), page).await.unwrap();
         let seconds = async || {
-            let answer = ask(&env, &address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
+            let answer = send_request(&env, &address, "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
             assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
             assert!(answer.contains("text/plain; version=0.0.4"), "{answer}");
             let value = answer.rsplit(' ').next().unwrap();
@@ -252,33 +265,33 @@ mod tests {
         let _silent = env.net().connect(&address).await.unwrap();
         let first = seconds().await;
         assert!(seconds().await > first);
-        let other = ask(&env, &address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
+        let other = send_request(&env, &address, "GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
         assert!(other.starts_with("HTTP/1.1 404 "), "{other}");
-        let other = ask(&env, &address, "POST /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
+        let other = send_request(&env, &address, "POST /metrics HTTP/1.1\r\nhost: x\r\n\r\n").await;
         assert!(other.starts_with("HTTP/1.1 405 "), "{other}");
-        assert!(serve(&env, place, || async { Page::of("x") }).await.is_err());
+        assert!(serve(&env, port, || async { Page::of("x") }).await.is_err());
     }
 
     #[tokio::test]
-    async fn with_a_token_only_who_shows_it_is_told() {
+    async fn metrics_require_the_token_if_it_is_configured() {
         let env = Env::real();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), "open-sesame\n").unwrap();
-        let place = Place {
+        let port = MetricsPort {
             address: redoubt_env::ports::free_address(),
             token_file: Some(file.path().to_owned()),
-            ..Place::default()
+            ..MetricsPort::default()
         };
-        let more = |path: String, _: String| {
+        let extra_routes = |path: String, _: String| {
             let json = "{}".to_owned();
-            std::future::ready((path == "/live").then_some(Answer { status: 200, json }))
+            std::future::ready((path == "/live").then_some(JsonResponse { status: 200, json }))
         };
-        let _serving = serve_with(&env, place.clone(), || async { Page::of("x") }, more)
+        let _serving = serve_with(&env, port.clone(), || async { Page::of("x") }, extra_routes)
             .await
             .unwrap();
         let status = async |path: &str, header: &str| {
             let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n{header}\r\n");
-            ask(&env, &place.address, &request).await[9..12].to_owned()
+            send_request(&env, &port.address, &request).await[9..12].to_owned()
         };
         assert_eq!(status("/metrics", "").await, "401");
         assert_eq!(

@@ -39,13 +39,14 @@ impl Token {
     /// Whether a request carries the token. Reads the file first, so a new token needs no signal.
     pub(crate) fn admits(&self, headers: &HeaderMap) -> bool {
         self.refresh();
-        let shown = headers
+        let presented = headers
             .get(AUTHORIZATION)
             .and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
         let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // Compare all bytes, so that the time taken does not reveal how much of the token was right.
-        current.as_ref().zip(shown).is_some_and(|(token, shown)| {
-            token.len() == shown.len() && token.bytes().zip(shown).fold(0, |d, (a, b)| d | (a ^ b)) == 0
+        current.as_ref().zip(presented).is_some_and(|(token, presented)| {
+            token.len() == presented.len()
+                && token.bytes().zip(presented).fold(0, |d, (a, b)| d | (a ^ b)) == 0
         })
     }
 

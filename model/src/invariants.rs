@@ -2,27 +2,27 @@
 //! before a client could notice.
 
 use crate::config::Config;
-use crate::state::{Phase, Progress, State};
+use crate::state::{Phase, Progress, World};
 
 /// Describes the invariant that the step from `before` to `after` breaks, if any.
-pub(crate) fn broken_by_step(before: &State, after: &State) -> Option<String> {
+pub(crate) fn find_step_violation(before: &World, after: &World) -> Option<String> {
     let (old, new) = (before.journal.stream, after.journal.stream);
     (!new.starts_with(old)).then(|| format!("the journal lost bytes: {old:?} became {new:?}"))
 }
 
 /// Describes the invariant that `state` breaks, if any.
-pub(crate) fn broken(state: &State, config: &Config) -> Option<String> {
-    let promise = promise(state, config);
-    promise.or_else(|| {
+pub(crate) fn find_violation(state: &World, config: &Config) -> Option<String> {
+    let violation = check_guarantees(state, config);
+    violation.or_else(|| {
         if config.clients_only {
             None
         } else {
-            inner(state, config)
+            check_internal_invariants(state, config)
         }
     })
 }
 
-fn promise(state: &State, config: &Config) -> Option<String> {
+fn check_guarantees(state: &World, config: &Config) -> Option<String> {
     let journal = state.journal.stream;
     if let Some(write) = (1..=config.writes).find(|write| journal.count(*write) > 1) {
         return Some(format!(
@@ -31,13 +31,13 @@ fn promise(state: &State, config: &Config) -> Option<String> {
         ));
     }
     for (at, request) in state.requests.iter().enumerate() {
-        if request.progress == Progress::PassedOn && request.passed_by >> request.proxy & 1 == 1 {
+        if request.progress == Progress::Forwarded && request.forwarded_by >> request.proxy & 1 == 1 {
             return Some(format!(
                 "request {at} goes in a circle: it comes back to cell {}",
                 request.proxy
             ));
         }
-        let is_lost = matches!(request.progress, Progress::Lost | Progress::SentByEnded);
+        let is_lost = matches!(request.progress, Progress::Lost | Progress::SentByEndedSession);
         if config.is_calm && is_lost {
             return Some(format!("request {at} is never answered, although nothing failed"));
         }
@@ -48,20 +48,20 @@ fn promise(state: &State, config: &Config) -> Option<String> {
         if sees & !journal.effects() != 0 {
             return Some(format!(
                 "the reply to request {at} is dirty: it shows {}, and the journal holds {journal:?}",
-                writes(sees)
+                format_writes(sees)
             ));
         }
         if must_see & !sees != 0 {
             return Some(format!(
                 "the reply to request {at} is stale: it shows {}, and clients knew of {} before",
-                writes(sees),
-                writes(must_see)
+                format_writes(sees),
+                format_writes(must_see)
             ));
         }
         if !(0..=journal.len()).any(|len| journal.prefix(len).effects() == sees) {
             return Some(format!(
                 "the reply to request {at} shows {}, which never was the state",
-                writes(sees)
+                format_writes(sees)
             ));
         }
     }
@@ -69,7 +69,7 @@ fn promise(state: &State, config: &Config) -> Option<String> {
 }
 
 /// Formats a set of writes by the numbers of their requests.
-fn writes(effects: u8) -> String {
+fn format_writes(effects: u8) -> String {
     let names = (0..7)
         .filter(|write| effects >> (write + 1) & 1 == 1)
         .map(|write| match write {
@@ -82,7 +82,7 @@ fn writes(effects: u8) -> String {
     }
 }
 
-fn inner(state: &State, config: &Config) -> Option<String> {
+fn check_internal_invariants(state: &World, config: &Config) -> Option<String> {
     let journal = &state.journal;
     if let Some(at) = state
         .servers

@@ -4,12 +4,12 @@
 
 use crate::config::{Bug, Config};
 use crate::list::List;
-use crate::message::{Body, Message, NOBODY};
+use crate::message::{Body, Message, NO_PROXY};
 use crate::stream::Stream;
 
 /// One step of the lineage: `replid` wrote the stream from `start` on, under `epoch`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub(crate) struct Past {
+pub(crate) struct LineageStep {
     pub(crate) replid: u8,
     pub(crate) start: u8,
     pub(crate) epoch: u8,
@@ -25,7 +25,7 @@ pub(crate) struct Journal {
     pub(crate) is_released: bool,
     /// The admitted bytes.
     pub(crate) stream: Stream,
-    pub(crate) lineage: List<Past, 8>,
+    pub(crate) lineage: List<LineageStep, 8>,
     /// The server process that the last session record names.
     pub(crate) run: u8,
     /// One bit for each proxy that ever held an epoch.
@@ -40,12 +40,12 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(crate) fn last_replid(&self) -> u8 {
-        self.lineage.last().map_or(0, |past| past.replid)
+        self.lineage.last().map_or(0, |step| step.replid)
     }
 
     /// Returns where the bytes of `replid` end: at the start of the next replid, or at the tail.
     pub(crate) fn end_of(&self, replid: u8) -> Option<u8> {
-        let at = self.lineage.iter().position(|past| past.replid == replid)?;
+        let at = self.lineage.iter().position(|step| step.replid == replid)?;
         Some(
             self.lineage
                 .get(at + 1)
@@ -53,9 +53,9 @@ impl Journal {
         )
     }
 
-    /// Whether the leader may propose a claim of the proxy `asking`.
-    pub(crate) fn may_claim(&self, asking: u8) -> bool {
-        self.lease == 0 || self.is_released || (self.holder == asking && asking != NOBODY)
+    /// Whether the leader may propose a claim of the proxy `claimant`.
+    pub(crate) fn may_claim(&self, claimant: u8) -> bool {
+        self.lease == 0 || self.is_released || (self.holder == claimant && claimant != NO_PROXY)
     }
 
     fn is_current(&self, epoch: u8) -> bool {
@@ -93,7 +93,7 @@ impl Journal {
             Body::Granted { .. } | Body::Renewed => true,
             _ => false,
         };
-        let answer = Message {
+        let response = Message {
             proxy: entry.proxy,
             epoch: if matches!(body, Body::Granted { .. }) {
                 self.epoch
@@ -104,18 +104,18 @@ impl Journal {
             covers: if counts { entry.covers } else { 0 },
             body,
         };
-        (answer, renewed)
+        (response, renewed)
     }
 
-    fn acquire(&mut self, asking: u8, is_outdated: bool, config: &Config) -> (Body, bool) {
+    fn acquire(&mut self, claimant: u8, is_outdated: bool, config: &Config) -> (Body, bool) {
         if is_outdated && !config.has(Bug::ClaimIgnoresRenewals) {
             return (Body::Refused, false);
         }
         self.epoch += 1;
-        self.holder = asking;
+        self.holder = claimant;
         self.is_released = false;
-        if asking != NOBODY {
-            self.writers |= 1 << asking;
+        if claimant != NO_PROXY {
+            self.writers |= 1 << claimant;
         }
         self.lease = config.lease;
         let granted = Body::Granted {
@@ -171,8 +171,8 @@ impl Journal {
         self.is_mixed |= self
             .lineage
             .iter()
-            .any(|past| past.epoch == epoch || past.replid == replid);
-        self.lineage.push(Past { replid, start, epoch });
+            .any(|step| step.epoch == epoch || step.replid == replid);
+        self.lineage.push(LineageStep { replid, start, epoch });
         Body::Recorded
     }
 }

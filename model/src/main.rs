@@ -14,11 +14,11 @@ fn usage() {
     println!("\nfaults:");
     Fault::ALL
         .iter()
-        .for_each(|(_, name, what)| println!("  {name:28}{what}"));
+        .for_each(|(_, name, description)| println!("  {name:28}{description}"));
     println!("\nbugs:");
     Bug::ALL
         .iter()
-        .for_each(|(_, name, what)| println!("  {name:28}{what}"));
+        .for_each(|(_, name, description)| println!("  {name:28}{description}"));
 }
 
 fn main() -> ExitCode {
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let mut words = Vec::new();
     for word in std::env::args().skip(1) {
         match word.strip_prefix("states=").map(str::parse) {
-            Some(Ok(most)) => states_max = most,
+            Some(Ok(limit)) => states_max = limit,
             _ => words.push(word),
         }
     }
@@ -42,8 +42,8 @@ fn main() -> ExitCode {
         }
     };
     let outcome = search(&config, states_max);
-    for (what, times) in &outcome.taken {
-        println!("{times:12}  {what}");
+    for (description, times) in &outcome.step_counts {
+        println!("{times:12}  {description}");
     }
     let seen = format!("{} moments, up to {} steps away", outcome.states, outcome.depth);
     match outcome.counterexample {

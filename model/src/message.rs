@@ -3,7 +3,7 @@
 use crate::stream::Stream;
 
 /// Stands for the sender of a message when the sender's process or session has ended. No proxy receives the response.
-pub(crate) const NOBODY: u8 = u8::MAX;
+pub(crate) const NO_PROXY: u8 = u8::MAX;
 
 /// A message, or an entry of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, PartialOrd, Ord, Default)]
@@ -50,7 +50,7 @@ pub(crate) enum Body {
 }
 
 impl Body {
-    pub(crate) fn is_answer(&self) -> bool {
+    pub(crate) fn is_response(&self) -> bool {
         use Body::*;
         matches!(
             self,

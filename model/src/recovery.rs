@@ -4,8 +4,8 @@
 //! exists, not that the cell will take it.
 
 use crate::config::{Config, FAULTS};
-use crate::search::{Seen, fingerprint};
-use crate::state::{Phase, State};
+use crate::search::{FingerprintSet, fingerprint};
+use crate::state::{Phase, World};
 use crate::steps::steps;
 use std::collections::BinaryHeap;
 
@@ -16,19 +16,19 @@ const TRIED_MAX: usize = 60_000;
 pub(crate) struct Recovery {
     cell: usize,
     /// The states from which the cell is known to recover.
-    good: Seen,
+    recoverable: FingerprintSet,
 }
 
 impl Recovery {
-    pub(crate) fn of(cell: usize) -> Self {
+    pub(crate) fn for_cell(cell: usize) -> Self {
         Recovery {
             cell,
-            good: Seen::default(),
+            recoverable: FingerprintSet::default(),
         }
     }
 
     /// Returns a description if the cell can never serve again, or if the search reaches its limit.
-    pub(crate) fn is_stuck(&mut self, from: &State, config: &Config) -> Option<String> {
+    pub(crate) fn is_stuck(&mut self, from: &World, config: &Config) -> Option<String> {
         // A cell whose replay hangs is not required to serve. The other cell is.
         if from.servers[self.cell].is_unfed {
             return None;
@@ -39,12 +39,12 @@ impl Recovery {
         first.faults = [0; FAULTS];
         first.requests.truncate(0);
         let mut tried = vec![(0, first.normalized(&config))];
-        let mut seen = Seen::default();
+        let mut seen = FingerprintSet::default();
         let mut nearest = BinaryHeap::from([(0, 0)]);
         let mut next = Vec::new();
         while let Some((_, at)) = nearest.pop() {
             let state = tried[at].1;
-            if self.serves(&state) || self.good.contains(fingerprint(&state)) {
+            if self.serves(&state) || self.recoverable.contains(fingerprint(&state)) {
                 self.remember(&tried, at);
                 return None;
             }
@@ -68,15 +68,15 @@ impl Recovery {
         ))
     }
 
-    fn remember(&mut self, tried: &[(usize, State)], mut at: usize) {
+    fn remember(&mut self, tried: &[(usize, World)], mut at: usize) {
         while at != 0 {
-            self.good.insert(fingerprint(&tried[at].1));
+            self.recoverable.insert(fingerprint(&tried[at].1));
             at = tried[at].0;
         }
-        self.good.insert(fingerprint(&tried[0].1));
+        self.recoverable.insert(fingerprint(&tried[0].1));
     }
 
-    fn serves(&self, state: &State) -> bool {
+    fn serves(&self, state: &World) -> bool {
         let server = state.servers[self.cell];
         state.proxies.iter().skip(self.cell).step_by(2).any(|proxy| {
             let is_bound = server.is_master && server.run == proxy.run && server.replid == proxy.replid;
@@ -84,7 +84,7 @@ impl Recovery {
         })
     }
 
-    fn nearness(&self, state: &State) -> i32 {
+    fn nearness(&self, state: &World) -> i32 {
         let proxies = state.proxies.iter().skip(self.cell).step_by(2);
         let steps = proxies.map(|proxy| {
             let is_current = proxy.epoch == state.journal.epoch;

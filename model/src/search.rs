@@ -4,9 +4,9 @@
 //! collision would skip a state.
 
 use crate::config::Config;
-use crate::invariants::{broken, broken_by_step};
+use crate::invariants::{find_step_violation, find_violation};
 use crate::recovery::Recovery;
-use crate::state::State;
+use crate::state::World;
 use crate::steps::{Step, steps};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -25,7 +25,7 @@ pub struct Outcome {
     /// Whether the search saw every reachable state.
     pub is_complete: bool,
     /// How often each step was taken.
-    pub taken: BTreeMap<&'static str, u64>,
+    pub step_counts: BTreeMap<&'static str, u64>,
     /// The violation that the search found, if any.
     pub counterexample: Option<Counterexample>,
 }
@@ -34,7 +34,7 @@ pub struct Outcome {
 #[derive(Debug)]
 pub struct Counterexample {
     /// The description of the violation.
-    pub what: String,
+    pub description: String,
     /// The steps from the initial state.
     pub steps: Vec<String>,
     /// The last state, in debug format.
@@ -46,32 +46,32 @@ impl fmt::Display for Counterexample {
         for (number, step) in self.steps.iter().enumerate() {
             writeln!(f, "{:4}. {step}", number + 1)?;
         }
-        write!(f, "{}", self.what)
+        write!(f, "{}", self.description)
     }
 }
 
 /// How a state was reached: its predecessor, and the number of the step from there.
 #[derive(Clone, Copy)]
-struct Way {
+struct Edge {
     from: u32,
     step: u16,
 }
 
 /// Searches until it finds a counterexample, has seen every state, or has seen `states_max` states.
 pub fn search(config: &Config, states_max: usize) -> Outcome {
-    let first = State::new(config).normalized(config);
-    let mut seen = Seen::default();
+    let first = World::new(config).normalized(config);
+    let mut seen = FingerprintSet::default();
     seen.insert(fingerprint(&first));
-    let mut ways = vec![Way { from: 0, step: 0 }];
+    let mut edges = vec![Edge { from: 0, step: 0 }];
     let mut waiting = VecDeque::from([(0, 0, first)]);
     let mut next = Vec::new();
     let cells = 0..usize::from(config.proxies.min(2));
-    let mut recoveries: Vec<_> = cells.map(Recovery::of).collect();
+    let mut recoveries: Vec<_> = cells.map(Recovery::for_cell).collect();
     let mut outcome = Outcome {
         states: 1,
         depth: 0,
         is_complete: false,
-        taken: BTreeMap::new(),
+        step_counts: BTreeMap::new(),
         counterexample: None,
     };
     while let Some((at, depth, state)) = waiting.pop_front() {
@@ -81,26 +81,26 @@ pub fn search(config: &Config, states_max: usize) -> Outcome {
         }
         steps(&state, config, &mut next);
         for (number, step) in next.drain(..).enumerate() {
-            *outcome.taken.entry(step.what).or_default() += 1;
-            let way = Way {
+            *outcome.step_counts.entry(step.description).or_default() += 1;
+            let edge = Edge {
                 from: at,
                 step: number as u16,
             };
-            let mut wrong = broken_by_step(&state, &step.next);
+            let mut violation = find_step_violation(&state, &step.next);
             if seen.insert(fingerprint(&step.next)) {
-                wrong = wrong.or_else(|| broken(&step.next, config));
-                if config.recovers && (ways.len() < RECOVERY_EVERY || ways.len() % RECOVERY_EVERY == 0) {
+                violation = violation.or_else(|| find_violation(&step.next, config));
+                if config.recovers && (edges.len() < RECOVERY_EVERY || edges.len() % RECOVERY_EVERY == 0) {
                     let mut stuck = recoveries
                         .iter_mut()
                         .filter_map(|r| r.is_stuck(&step.next, config));
-                    wrong = wrong.or_else(|| stuck.next());
+                    violation = violation.or_else(|| stuck.next());
                 }
-                waiting.push_back((ways.len() as u32, depth + 1, step.next));
-                ways.push(way);
+                waiting.push_back((edges.len() as u32, depth + 1, step.next));
+                edges.push(edge);
                 outcome.states += 1;
             }
-            if let Some(what) = wrong {
-                outcome.counterexample = Some(retrace(config, &ways, way, what));
+            if let Some(description) = violation {
+                outcome.counterexample = Some(retrace(config, &edges, edge, description));
                 return outcome;
             }
         }
@@ -110,32 +110,32 @@ pub fn search(config: &Config, states_max: usize) -> Outcome {
 }
 
 /// Repeats the steps that led to a state, to describe them.
-fn retrace(config: &Config, ways: &[Way], last: Way, what: String) -> Counterexample {
+fn retrace(config: &Config, edges: &[Edge], last: Edge, description: String) -> Counterexample {
     let mut path = vec![last.step];
     let mut at = last.from as usize;
     while at != 0 {
-        path.push(ways[at].step);
-        at = ways[at].from as usize;
+        path.push(edges[at].step);
+        at = edges[at].from as usize;
     }
-    let mut state = State::new(config).normalized(config);
-    let (mut told, mut next) = (Vec::new(), Vec::new());
+    let mut state = World::new(config).normalized(config);
+    let (mut lines, mut next) = (Vec::new(), Vec::new());
     for number in path.into_iter().rev() {
         steps(&state, config, &mut next);
         let step: Step = next.swap_remove(number as usize);
         let fault = if step.is_fault { " (!)" } else { "" };
-        told.push(format!("{}: {}{fault}", step.who, step.what));
+        lines.push(format!("{}: {}{fault}", step.actor, step.description));
         state = step.next;
         next.clear();
     }
     Counterexample {
-        what,
-        steps: told,
+        description,
+        steps: lines,
         state: format!("{state:?}"),
     }
 }
 
 /// Returns a 64-bit hash of the state.
-pub(crate) fn fingerprint(state: &State) -> u64 {
+pub(crate) fn fingerprint(state: &World) -> u64 {
     let mut mixer = Mixer::default();
     state.hash(&mut mixer);
     mixer.finish()
@@ -199,21 +199,21 @@ impl Hasher for Mixer {
 }
 
 /// A set of fingerprints, stored in a hash table with linear probing.
-pub(crate) struct Seen {
+pub(crate) struct FingerprintSet {
     table: Vec<u64>,
     len: usize,
 }
 
-impl Default for Seen {
+impl Default for FingerprintSet {
     fn default() -> Self {
-        Seen {
+        FingerprintSet {
             table: vec![0; 1 << 16],
             len: 0,
         }
     }
 }
 
-impl Seen {
+impl FingerprintSet {
     /// Adds a fingerprint. Returns whether it was new.
     pub(crate) fn insert(&mut self, fingerprint: u64) -> bool {
         if self.len * 2 > self.table.len() {

@@ -1,9 +1,9 @@
 //! One state of the whole modelled system: servers, proxies, journal, clients, and the messages in flight.
 
 use crate::config::{Bug, Config, FAULTS};
-use crate::journal::{Journal, Past};
+use crate::journal::{Journal, LineageStep};
 use crate::list::List;
-use crate::message::{Body, Message, NOBODY};
+use crate::message::{Body, Message, NO_PROXY};
 use crate::stream::Stream;
 
 /// A redis-server.
@@ -98,16 +98,16 @@ impl Proxy {
 pub(crate) enum Progress {
     #[default]
     NotSent,
-    /// The request waits at the cell `door`, which does not serve.
-    AtDoor,
-    /// The cell `door` forwards the request to `proxy`.
-    PassedOn,
+    /// The request waits at the cell `standby`, which does not serve.
+    AtStandby,
+    /// The cell `standby` forwards the request to `proxy`.
+    Forwarded,
     /// `proxy` has sent the request to its server.
     Sent,
     /// A session sent the request and then ended. A write may still be executed.
-    SentByEnded,
+    SentByEndedSession,
     Executed,
-    /// The server has answered the request's barrier. The client's reply waits until the journal holds everything before `point`.
+    /// The server has answered the request's barrier. The client's reply waits until the journal holds everything before `barrier_offset`.
     Held,
     Released,
     /// The client will never get a reply.
@@ -128,22 +128,22 @@ pub(crate) struct Request {
     pub(crate) progress: Progress,
     pub(crate) proxy: u8,
     /// The number of the standby cell that the client is connected to, plus 1. It is 0 if the client is not connected to a standby.
-    pub(crate) door: u8,
+    pub(crate) standby: u8,
     /// One bit for each cell that forwarded the request.
-    pub(crate) passed_by: u8,
+    pub(crate) forwarded_by: u8,
     /// The server process that the request was sent to.
     pub(crate) run: u8,
     /// The writes that the reply must show: all that any client had seen when the request was sent.
     pub(crate) must_see: u8,
     pub(crate) sees: u8,
-    pub(crate) point: u8,
+    pub(crate) barrier_offset: u8,
     /// Whether, after the barrier's reply, the lease was valid or a quorum confirmed the writer (H14).
     pub(crate) is_confirmed: bool,
 }
 
 /// One state of the world.
 #[derive(Clone, Copy, Hash, Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct World {
     pub(crate) servers: [Server; 2],
     pub(crate) proxies: List<Proxy, 3>,
     pub(crate) journal: Journal,
@@ -156,23 +156,23 @@ pub(crate) struct State {
     /// The number of replids created so far.
     pub(crate) replids: u8,
     /// One bit for each proxy that has adopted the id of another cluster for the life of its process.
-    pub(crate) misbound: u8,
+    pub(crate) wrong_cluster: u8,
     /// How often each fault may still happen.
     pub(crate) faults: [u8; FAULTS],
 }
 
-impl State {
+impl World {
     /// Returns the initial state. Cell 0 serves epoch 1 and cell 1 follows. With `starts_idle`, no cell has ever served.
-    pub(crate) fn new(config: &Config) -> State {
-        let mut state = State {
+    pub(crate) fn new(config: &Config) -> World {
+        let mut state = World {
             faults: config.faults,
             replids: 1,
-            ..State::default()
+            ..World::default()
         };
         (0..config.proxies).for_each(|_| state.proxies.push(Proxy::default()));
         (0..config.writes + config.reads).for_each(|_| state.requests.push(Request::default()));
-        state.journal.holder = NOBODY;
-        state.journal.lineage.push(Past {
+        state.journal.holder = NO_PROXY;
+        state.journal.lineage.push(LineageStep {
             replid: 1,
             start: 0,
             epoch: 0,
@@ -185,7 +185,7 @@ impl State {
         }
         state.replids = 2;
         let journal = &mut state.journal;
-        journal.lineage.push(Past {
+        journal.lineage.push(LineageStep {
             replid: 2,
             start: 0,
             epoch: 1,
@@ -215,7 +215,7 @@ impl State {
     }
 
     /// Counts a proxy's messages of one kind in flight, as requests, entries or responses.
-    pub(crate) fn under_way(&self, proxy: usize, is_kind: impl Fn(&Body) -> bool) -> usize {
+    pub(crate) fn count_in_flight(&self, proxy: usize, is_kind: impl Fn(&Body) -> bool) -> usize {
         let all = self.network.iter().chain(self.log.iter());
         all.filter(|m| m.proxy as usize == proxy && is_kind(&m.body))
             .count()
@@ -224,10 +224,10 @@ impl State {
     /// Closes the client connections of `proxy`. None of its held replies is released.
     pub(crate) fn lose_clients(&mut self, proxy: usize, config: &Config) {
         for request in self.requests.iter_mut().filter(|r| r.proxy as usize == proxy) {
-            let is_sent_again = request.door > 0 && config.has(Bug::ForwardsAgain);
+            let is_sent_again = request.standby > 0 && config.has(Bug::ForwardsAgain);
             request.progress = match request.progress {
-                Progress::Sent | Progress::Executed | Progress::Held if is_sent_again => Progress::AtDoor,
-                Progress::Sent => Progress::SentByEnded,
+                Progress::Sent | Progress::Executed | Progress::Held if is_sent_again => Progress::AtStandby,
+                Progress::Sent => Progress::SentByEndedSession,
                 Progress::Executed | Progress::Held => Progress::Lost,
                 progress => progress,
             };
@@ -240,7 +240,7 @@ impl State {
         self.proxies[proxy] = Proxy::default();
         for message in self.network.iter_mut().chain(self.log.iter_mut()) {
             if message.proxy as usize == proxy {
-                message.proxy = NOBODY;
+                message.proxy = NO_PROXY;
             }
         }
     }
@@ -249,12 +249,16 @@ impl State {
     /// epoch, so it cannot claim a new epoch before the lease has ended.
     pub(crate) fn end_process(&mut self, proxy: usize, config: &Config) {
         self.end_session(proxy, config);
-        self.misbound &= !(1 << proxy);
+        self.wrong_cluster &= !(1 << proxy);
         if self.journal.holder as usize == proxy {
-            self.journal.holder = NOBODY;
+            self.journal.holder = NO_PROXY;
         }
-        for request in self.requests.iter_mut().filter(|r| r.door as usize == proxy + 1) {
-            if matches!(request.progress, Progress::AtDoor | Progress::PassedOn) {
+        for request in self
+            .requests
+            .iter_mut()
+            .filter(|r| r.standby as usize == proxy + 1)
+        {
+            if matches!(request.progress, Progress::AtStandby | Progress::Forwarded) {
                 request.progress = Progress::Lost;
             }
         }
@@ -272,13 +276,13 @@ impl State {
     /// Returns one bit for each request whose reply a quorum round would confirm if it began now.
     pub(crate) fn covered(&self, proxy: usize, config: &Config) -> u8 {
         let counts = |r: &Request| !r.is_confirmed && r.progress.may_be_confirmed(config);
-        let own = |request: &Request| request.proxy as usize == proxy && counts(request);
+        let is_covered = |request: &Request| request.proxy as usize == proxy && counts(request);
         let requests = self.requests.iter().enumerate();
-        requests.fold(0, |all, (at, request)| all | u8::from(own(request)) << at)
+        requests.fold(0, |all, (at, request)| all | u8::from(is_covered(request)) << at)
     }
 
     /// Clears everything that can no longer matter, so that equivalent states become equal.
-    pub(crate) fn normalized(mut self, config: &Config) -> State {
+    pub(crate) fn normalized(mut self, config: &Config) -> World {
         let proxies = self.proxies;
         for request in self.requests.iter_mut() {
             let has_lease = || proxies[request.proxy as usize].lease > 0;
@@ -290,7 +294,7 @@ impl State {
         let waiting = waiting.fold(0, |all, (at, request)| all | u8::from(is_waiting(request)) << at);
         for message in self.network.iter_mut().chain(self.log.iter_mut()) {
             message.covers &= waiting;
-            if message.proxy == NOBODY {
+            if message.proxy == NO_PROXY {
                 (message.lease, message.covers) = (0, 0);
             }
         }
@@ -299,7 +303,7 @@ impl State {
         let oldest = self.journal.epoch + u8::from(self.journal.is_released);
         self.network.retain(|message| {
             let is_old = message.epoch < oldest && !matches!(message.body, Body::Acquire { .. });
-            message.proxy != NOBODY || !(message.body.is_answer() || (is_old && !keeps_old))
+            message.proxy != NO_PROXY || !(message.body.is_response() || (is_old && !keeps_old))
         });
         self.network.sort_unstable();
         if self.log.is_empty() {
@@ -324,7 +328,7 @@ fn forget_details(request: &mut Request) {
     };
     *request = match old.progress {
         Progress::Lost | Progress::NotSent => kept,
-        Progress::SentByEnded => Request {
+        Progress::SentByEndedSession => Request {
             proxy: old.proxy,
             run: old.run,
             ..kept
@@ -334,11 +338,11 @@ fn forget_details(request: &mut Request) {
             sees: old.sees,
             ..kept
         },
-        Progress::AtDoor => Request {
-            door: old.door,
+        Progress::AtStandby => Request {
+            standby: old.standby,
             must_see: old.must_see,
             ..kept
         },
-        Progress::PassedOn | Progress::Sent | Progress::Executed | Progress::Held => old,
+        Progress::Forwarded | Progress::Sent | Progress::Executed | Progress::Held => old,
     };
 }

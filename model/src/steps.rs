@@ -11,12 +11,12 @@ mod takeover;
 
 use crate::config::{Config, Fault};
 use crate::message::{Body, Message};
-use crate::state::{Phase, Proxy, State};
+use crate::state::{Phase, Proxy, World};
 use std::fmt;
 
 /// The actor of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Who {
+pub(crate) enum Actor {
     Time,
     Journal,
     /// The journal, when it handles a message of this proxy.
@@ -26,30 +26,30 @@ pub(crate) enum Who {
     Client(usize),
 }
 
-impl fmt::Display for Who {
+impl fmt::Display for Actor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Who::Time => f.write_str("time"),
-            Who::Journal => f.write_str("journal"),
-            Who::JournalFor(proxy) if *proxy < 3 => write!(f, "journal, for cell {proxy}"),
-            Who::JournalFor(_) => f.write_str("journal, for a cell's past"),
-            Who::Server(at) => write!(f, "server {at}"),
-            Who::Cell(at) => write!(f, "cell {at}"),
-            Who::Client(at) => write!(f, "request {at}"),
+            Actor::Time => f.write_str("time"),
+            Actor::Journal => f.write_str("journal"),
+            Actor::JournalFor(proxy) if *proxy < 3 => write!(f, "journal, for cell {proxy}"),
+            Actor::JournalFor(_) => f.write_str("journal, for a cell's past"),
+            Actor::Server(at) => write!(f, "server {at}"),
+            Actor::Cell(at) => write!(f, "cell {at}"),
+            Actor::Client(at) => write!(f, "request {at}"),
         }
     }
 }
 
 /// A step, and the state after it.
 pub(crate) struct Step {
-    pub(crate) who: Who,
-    pub(crate) what: &'static str,
+    pub(crate) actor: Actor,
+    pub(crate) description: &'static str,
     pub(crate) is_fault: bool,
-    pub(crate) next: State,
+    pub(crate) next: World,
 }
 
 /// Appends all steps from `state`, always in the same order.
-pub(crate) fn steps(state: &State, config: &Config, steps: &mut Vec<Step>) {
+pub(crate) fn steps(state: &World, config: &Config, steps: &mut Vec<Step>) {
     let mut all = Steps { state, config, steps };
     all.time();
     all.journal();
@@ -62,31 +62,31 @@ pub(crate) fn steps(state: &State, config: &Config, steps: &mut Vec<Step>) {
 }
 
 struct Steps<'a> {
-    state: &'a State,
+    state: &'a World,
     config: &'a Config,
     steps: &'a mut Vec<Step>,
 }
 
 impl Steps<'_> {
-    fn add(&mut self, who: Who, what: &'static str, next: State) {
+    fn add(&mut self, actor: Actor, description: &'static str, next: World) {
         self.steps.push(Step {
-            who,
-            what,
+            actor,
+            description,
             is_fault: false,
             next: next.normalized(self.config),
         });
     }
 
     /// Returns a copy of the state with one `fault` used up, or `None` if none is left. The caller applies the fault's effect.
-    fn fault(&self, fault: Fault) -> Option<State> {
+    fn fault(&self, fault: Fault) -> Option<World> {
         let mut next = *self.state;
         let left = &mut next.faults[fault as usize];
         *left = left.checked_sub(1)?;
         Some(next)
     }
 
-    fn add_fault(&mut self, who: Who, what: &'static str, next: State) {
-        self.add(who, what, next);
+    fn add_fault(&mut self, actor: Actor, description: &'static str, next: World) {
+        self.add(actor, description, next);
         self.mark_as_fault();
     }
 
@@ -98,8 +98,8 @@ impl Steps<'_> {
     }
 
     /// Adds a step in which `proxy` sends a request to the journal. `next` already holds the step's other changes.
-    fn send(&mut self, proxy: usize, what: &'static str, mut next: State, body: Body) {
-        let requests = next.network.iter().filter(|m| !m.body.is_answer()).count();
+    fn send(&mut self, proxy: usize, description: &'static str, mut next: World, body: Body) {
+        let requests = next.network.iter().filter(|m| !m.body.is_response()).count();
         if requests >= self.config.messages as usize {
             return;
         }
@@ -115,7 +115,7 @@ impl Steps<'_> {
             },
             body,
         });
-        self.add(Who::Cell(proxy), what, next);
+        self.add(Actor::Cell(proxy), description, next);
     }
 
     /// Advances the clock. All actors share one clock, because the lease's safety margin covers the differences between real clocks.
@@ -142,7 +142,7 @@ impl Steps<'_> {
             *lease = lease.saturating_sub(1);
         }
         if passes {
-            self.add(Who::Time, "passes", next);
+            self.add(Actor::Time, "passes", next);
         }
     }
 }

@@ -7,14 +7,14 @@ use redoubt_model::{Bug, Config, Outcome, search};
 /// The limit on states. Every world here has fewer.
 const STATES_MAX: usize = 4_000_000;
 
-fn searched(world: &str) -> Outcome {
+fn search_world(world: &str) -> Outcome {
     let config = Config::parse(world).unwrap_or_else(|error| panic!("{world}: {error}"));
     search(&config, STATES_MAX)
 }
 
 /// Asserts that the world has no counterexample. Returns the outcome, so that the caller can check which steps happened.
-fn holds(world: &str) -> Outcome {
-    let outcome = searched(world);
+fn assert_holds(world: &str) -> Outcome {
+    let outcome = search_world(world);
     if let Some(counterexample) = &outcome.counterexample {
         panic!("{world}:\n{counterexample}");
     }
@@ -24,87 +24,87 @@ fn holds(world: &str) -> Outcome {
 
 #[test]
 fn two_cells_that_both_want_to_serve_take_turns() {
-    let outcome = holds("epochs=3 messages=1");
-    assert!(outcome.taken["grants an epoch"] > 0 && outcome.taken["refuses a claim"] > 0);
+    let outcome = assert_holds("epochs=3 messages=1");
+    assert!(outcome.step_counts["grants an epoch"] > 0 && outcome.step_counts["refuses a claim"] > 0);
 }
 
 #[test]
-fn nobody_serves_at_first_and_a_proxy_is_killed() {
-    holds("idle=1 reads=0 proxy=1 messages=1");
+fn a_proxy_is_killed_before_any_cell_serves() {
+    assert_holds("idle=1 reads=0 proxy=1 messages=1");
 }
 
 #[test]
 fn the_journals_leader_changes() {
-    holds("leader=1 messages=1");
-    holds("leader=1 lost=1 twice=1 reads=0 messages=1");
+    assert_holds("leader=1 messages=1");
+    assert_holds("leader=1 lost=1 twice=1 reads=0 messages=1");
 }
 
 #[test]
 fn writes_follow_each_other_while_the_writer_changes() {
-    holds("writes=2 reads=0 messages=1");
+    assert_holds("writes=2 reads=0 messages=1");
 }
 
 #[test]
 fn links_are_cut_and_messages_lost() {
-    holds("cut=1 lost=1 reads=0");
-    holds("cut=1 backlog=1 reads=0");
+    assert_holds("cut=1 lost=1 reads=0");
+    assert_holds("cut=1 backlog=1 reads=0");
 }
 
 #[test]
 fn a_server_comes_back_with_less_than_it_had() {
-    holds("server=1 data=1 reads=0 messages=1");
+    assert_holds("server=1 data=1 reads=0 messages=1");
 }
 
 #[test]
 fn a_proxy_is_killed_on_its_way_to_serving() {
-    holds("proxy=1 epochs=3 reads=0 messages=1");
+    assert_holds("proxy=1 epochs=3 reads=0 messages=1");
 }
 
 #[test]
-fn somebody_else_gives_a_server_orders() {
-    holds("elsewhere=1 reads=0 messages=1");
-    holds("promoted=1 reads=0");
+fn an_outsider_sends_replicaof_to_a_server() {
+    assert_holds("elsewhere=1 reads=0 messages=1");
+    assert_holds("promoted=1 reads=0");
 }
 
 #[test]
 fn two_proxies_stand_in_front_of_one_server() {
-    holds("proxies=3 reads=0 messages=1");
+    assert_holds("proxies=3 reads=0 messages=1");
 }
 
 #[test]
 fn a_cell_hands_over() {
-    let outcome = holds("handover=1 messages=1");
-    assert!(outcome.taken["commits a release"] > 0 && outcome.taken["refuses a release"] > 0);
+    let outcome = assert_holds("handover=1 messages=1");
+    assert!(outcome.step_counts["commits a release"] > 0 && outcome.step_counts["refuses a release"] > 0);
 }
 
 #[test]
-fn a_cell_gives_its_lease_back_when_its_server_has_died() {
-    let outcome = holds("server=1 reads=0 messages=1");
-    assert!(outcome.taken["commits a release"] > 0);
+fn a_cell_releases_its_lease_when_its_server_has_died() {
+    let outcome = assert_holds("server=1 reads=0 messages=1");
+    assert!(outcome.step_counts["commits a release"] > 0);
 }
 
 #[test]
-fn a_cell_gives_its_epoch_back_when_its_replica_is_not_fed() {
-    holds("stall=1 epochs=3 reads=0 messages=1 recovers=1");
+fn a_cell_releases_its_epoch_when_its_replica_is_not_fed() {
+    assert_holds("stall=1 epochs=3 reads=0 messages=1 recovers=1");
 }
 
 #[test]
-fn a_handover_in_which_nothing_fails_costs_no_answer_and_no_full_sync() {
-    let outcome = holds("handover=1 calm=1 forwards=1");
-    assert!(outcome.taken["grants an epoch"] > 0);
+fn a_handover_without_faults_loses_no_reply_and_needs_no_full_sync() {
+    let outcome = assert_holds("handover=1 calm=1 forwards=1");
+    assert!(outcome.step_counts["grants an epoch"] > 0);
     let full_sync = "asks its replay, and is given a full sync";
-    assert!(!outcome.taken.contains_key(full_sync));
+    assert!(!outcome.step_counts.contains_key(full_sync));
 }
 
 #[test]
-fn a_master_that_is_paused_at_its_handover_needs_no_full_sync_even_if_its_keys_expire() {
-    let found = searched("handover=1 calm=1 noise=1").counterexample;
-    assert!(found.is_some_and(|found| found.what.contains("needs a full sync")));
-    holds("handover=1 calm=1 noise=1 pauses=1");
+fn pausing_the_master_at_handover_avoids_a_full_sync_when_keys_expire() {
+    let found = search_world("handover=1 calm=1 noise=1").counterexample;
+    assert!(found.is_some_and(|found| found.description.contains("needs a full sync")));
+    assert_holds("handover=1 calm=1 noise=1 pauses=1");
 }
 
 #[test]
-fn whatever_has_failed_each_cell_can_serve_again() {
+fn each_cell_can_serve_again_after_any_fault() {
     for faults in [
         "server=1 data=1",
         "proxy=1 backlog=1",
@@ -113,44 +113,46 @@ fn whatever_has_failed_each_cell_can_serve_again() {
         "leader=1 lost=1",
         "handover=1",
     ] {
-        holds(&format!("recovers=1 reads=0 messages=1 {faults}"));
+        assert_holds(&format!("recovers=1 reads=0 messages=1 {faults}"));
     }
 }
 
 #[test]
 fn clients_come_to_any_cell() {
-    holds("forwards=1 messages=1");
-    holds("forwards=1 handover=1 reads=0");
+    assert_holds("forwards=1 messages=1");
+    assert_holds("forwards=1 handover=1 reads=0");
 }
 
 #[test]
 fn a_takeover_without_progress_leaves_the_lease_to_the_other_cell() {
-    let outcome = holds("hang=1 recovers=1 reads=0 messages=1");
-    assert!(outcome.taken["makes no progress, and gives its epoch back"] > 0);
+    let outcome = assert_holds("hang=1 recovers=1 reads=0 messages=1");
+    assert!(outcome.step_counts["makes no progress, and gives its epoch back"] > 0);
 }
 
 #[test]
 fn strangers_get_no_client_and_bind_no_proxy() {
-    let outcome = holds("stranger=1 forwards=1 reads=0 messages=1");
-    assert!(outcome.taken["comes back, since a stranger can't confirm the holder id"] > 0);
-    holds("other_cluster=1 recovers=1 proxies=1 reads=0 messages=1");
+    let outcome = assert_holds("stranger=1 forwards=1 reads=0 messages=1");
+    assert!(outcome.step_counts["comes back, since a stranger can't confirm the holder id"] > 0);
+    assert_holds("other_cluster=1 recovers=1 proxies=1 reads=0 messages=1");
 }
 
 #[test]
 fn no_cache_outlives_the_lease() {
-    let outcome = holds("caches=1 messages=1");
-    assert!(outcome.taken["is answered from a client's cache"] > 0);
+    let outcome = assert_holds("caches=1 messages=1");
+    assert!(outcome.step_counts["is answered from a client's cache"] > 0);
 }
 
 #[test]
 fn a_promoted_server_has_no_client_of_its_own() {
-    let outcome = holds("direct=1 reads=0 messages=1");
-    assert!(outcome.taken["gets a client of its own"] > 0 && outcome.taken["promotes its server"] > 0);
+    let outcome = assert_holds("direct=1 reads=0 messages=1");
+    assert!(
+        outcome.step_counts["gets a client of its own"] > 0 && outcome.step_counts["promotes its server"] > 0
+    );
 }
 
 /// Worlds with a broken rule, each with words from the expected violation's description. Each expects a violation that clients can see,
 /// unless that would take too long to find.
-const BROKEN: &[(&str, &str)] = &[
+const BROKEN_RULES: &[(&str, &str)] = &[
     (
         "bug=admits_at_proposal lost=1 writes=2 reads=0 clients_only=1",
         "is dirty",
@@ -226,7 +228,7 @@ const BROKEN: &[(&str, &str)] = &[
 ];
 
 /// Worlds that break a redundant rule. The guarantees still hold, because another rule covers the same case.
-const BELTS: &[&str] = &[
+const REDUNDANT_RULES: &[&str] = &[
     "bug=resumes_any_process server=1 reads=0 messages=1",
     "bug=records_after_promotion proxy=1 reads=0",
     "bug=promotes_too_early reads=0",
@@ -236,23 +238,23 @@ const BELTS: &[&str] = &[
 
 #[test]
 fn each_broken_rule_is_found() {
-    for (world, wrong) in BROKEN {
-        let found = searched(world).counterexample;
+    for (world, expected) in BROKEN_RULES {
+        let found = search_world(world).counterexample;
         let found = found.unwrap_or_else(|| panic!("{world}: nothing is wrong"));
-        assert!(found.what.contains(wrong), "{world}:\n{found}");
+        assert!(found.description.contains(expected), "{world}:\n{found}");
     }
 }
 
 #[test]
-fn second_belts_are_worn_with_braces() {
-    BELTS.iter().for_each(|world| drop(holds(world)));
+fn the_guarantees_hold_when_a_redundant_rule_is_broken() {
+    REDUNDANT_RULES.iter().for_each(|world| drop(assert_holds(world)));
 }
 
 #[test]
 fn each_bug_has_its_world() {
     for (_, name, _) in Bug::ALL {
         let planted = format!("bug={name}");
-        let worlds = BROKEN.iter().map(|(world, _)| world).chain(BELTS);
+        let worlds = BROKEN_RULES.iter().map(|(world, _)| world).chain(REDUNDANT_RULES);
         let is_planted = |world: &&str| world.split(' ').any(|word| word == planted);
         assert!(
             worlds.copied().any(|world| is_planted(&world)),

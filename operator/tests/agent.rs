@@ -9,4 +9,4 @@ mod port;
 mod processes;
 mod systemd;
 
-use crate::lab::PATIENCE as SOON;
+use crate::lab::WAIT_TIMEOUT as SOON;

@@ -9,54 +9,60 @@ mod fault;
 mod load;
 mod world;
 
-use crate::lab::{Event, HOSTS, Lab, PATIENCE, setting};
+use crate::lab::{Event, HOSTS, Lab, WAIT_TIMEOUT, number_from_env};
 use address::Delays;
 use load::Load;
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_store::Reader;
-use redoubt_tests::{Dice, client_config, eventually};
+use redoubt_tests::{Random, client_config, eventually};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
-use world::{NODES, World};
+use world::{Deployment, NODES};
 
 #[tokio::test]
-async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
+async fn the_declared_state_returns_after_random_faults_and_no_write_is_lost() {
     let Some(lab) = Lab::enter() else { return };
-    let (rounds, seed) = (setting("OPERATOR_ROUNDS", 4), setting("OPERATOR_SEED", 349));
+    let (rounds, seed) = (
+        number_from_env("OPERATOR_ROUNDS", 4),
+        number_from_env("OPERATOR_SEED", 349),
+    );
     println!("OPERATOR_ROUNDS={rounds} OPERATOR_SEED={seed}");
-    let mut world = World::start(&lab).await;
-    let mut roles = declared::reached(&lab).await;
+    let mut deployment = Deployment::start(&lab).await;
+    let mut roles = declared::wait_until_reached(&lab).await;
     let load = Load::start();
     let mut delays = Delays::default();
     let mut events = BTreeMap::new();
 
     for round in 1..=rounds {
-        let mut dice = Dice::new(Dice::new(seed, round).roll(u64::MAX), 0);
-        let faults = fault::choose(&mut dice, &roles);
+        let mut random = Random::new(Random::new(seed, round).below(u64::MAX), 0);
+        let faults = fault::choose(&mut random, &roles);
         println!("round {round}: {faults:?} with {roles:?}");
         load.progress().await;
         let began = SystemTime::now();
         // Some faults are shorter than any lease, and some last longer than the operator's lease.
-        let lasts = tokio::time::sleep(Duration::from_millis(500 + dice.roll(4000)));
+        let fault_timer = tokio::time::sleep(Duration::from_millis(500 + random.below(4000)));
         for &fault in &faults {
-            world.cause(fault).await;
+            deployment.cause(fault).await;
         }
-        if fault::allow_service(&faults, &roles) {
-            delays.during_fault(began, address::answers(&fault::reachable(&faults)).await);
+        if fault::must_serve_during(&faults, &roles) {
+            delays.during_fault(
+                began,
+                address::wait_until_served(&fault::reachable(&faults)).await,
+            );
         }
-        lasts.await;
+        fault_timer.await;
         for &fault in faults.iter().rev() {
-            world.mend(fault).await;
+            deployment.repair(fault).await;
         }
-        delays.after_mending(SystemTime::now(), address::answers(&HOSTS).await);
+        delays.after_repair(SystemTime::now(), address::wait_until_served(&HOSTS).await);
 
         let cells = roles.cells;
-        roles = declared::reached(&lab).await;
+        roles = declared::wait_until_reached(&lab).await;
         assert_eq!(roles.cells, cells, "a cell was not restarted where it was");
-        world.assert_running();
+        deployment.assert_running();
         load.assert_kept(&roles.cells).await;
-        each_task_has_one_event(&lab, &mut events).await;
+        assert_one_event_per_task(&lab, &mut events).await;
         println!("  declared state after {:.1?}", began.elapsed().unwrap());
     }
     println!(
@@ -69,8 +75,8 @@ async fn shown_1_the_declared_state_returns_after_random_faults_and_no_write_is_
 
 /// Checks that each task has exactly one event. Tasks have consecutive numbers, so a gap means a task without an event. `known` holds the
 /// events of earlier rounds.
-async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
-    let events = eventually("an event for every task", PATIENCE, || async {
+async fn assert_one_event_per_task(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
+    let events = eventually("an event for every task", WAIT_TIMEOUT, || async {
         if let Some(task) = open_task().await? {
             return Err(format!("{task} is open"));
         }
@@ -105,10 +111,13 @@ async fn each_task_has_one_event(lab: &Lab, known: &mut BTreeMap<u64, Event>) {
 
 /// Returns an open task, if there is any. An open task is in the operator's store and has no event yet.
 async fn open_task() -> Result<Option<String>, String> {
-    let config = client_config(NODES.map(|(_, host)| host.at(7100)).into(), "default");
+    let config = client_config(NODES.map(|(_, host)| host.address(7100)).into(), "default");
     let env = Env::real();
     let mut store = Reader::new(&env, &Client::new(env.clone(), config));
-    let entries = store.read(PATIENCE).await.map_err(|error| error.to_string())?;
+    let entries = store
+        .read(WAIT_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
     Ok(entries
         .iter()
         .find_map(|(key, task)| key.starts_with("task/").then(|| task.clone())))

@@ -8,7 +8,7 @@ mod programs;
 mod revival;
 mod tries;
 
-use crate::lab::PATIENCE;
+use crate::lab::WAIT_TIMEOUT;
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags};
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn start(flags: &ExecutorFlags) -> Executor {
 }
 
 /// Returns flags whose timeouts are so long that no try times out during a test.
-fn patient() -> ExecutorFlags {
+fn flags_without_timeouts() -> ExecutorFlags {
     ExecutorFlags {
         command_timeout: Duration::from_secs(3600),
         command_time_limit: Duration::from_secs(3600),
@@ -34,15 +34,15 @@ fn metric(executor: &Executor, name: &str) -> u64 {
     value.expect(&text).parse().unwrap()
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    redoubt_tests::eventually(what, PATIENCE, || async {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    redoubt_tests::eventually(description, WAIT_TIMEOUT, || async {
         condition().then_some(()).ok_or("not yet")
     })
     .await;
 }
 
-async fn finishes<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, work)
+async fn finish_in_time<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_TIMEOUT, work)
         .await
         .expect("the work finishes")
 }

@@ -18,21 +18,21 @@ macro_rules! guides {
     ($($test:ident: $page:literal,)*) => {
         $(#[test]
         fn $test() {
-            follow($page);
+            run_guide($page);
         })*
     };
 }
 
 guides! {
-    design_1_the_guide_to_the_operator_works: "docs/operator.md",
-    design_1_the_guide_to_the_agent_works: "docs/agent.md",
-    design_2_the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
-    design_3_the_guide_to_the_members_file_works: "docs/members-file.md",
-    design_4_the_guide_to_the_executor_works: "docs/executor.md",
+    the_guide_to_the_operator_works: "docs/operator.md",
+    the_guide_to_the_agent_works: "docs/agent.md",
+    the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
+    the_guide_to_the_members_file_works: "docs/members-file.md",
+    the_guide_to_the_executor_works: "docs/executor.md",
 }
 
 /// Runs the script of a page in its own network, mount and PID namespaces.
-pub(crate) fn follow(path: &str) {
+pub(crate) fn run_guide(path: &str) {
     // In this crate, `root()` is the folder `operator`.
     let repository = root().parent().unwrap();
     let page = Page::read(&format!("../{path}"));

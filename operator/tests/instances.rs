@@ -1,6 +1,6 @@
 //! Tests an instance on hosts with agents, from its declaration to its deletion.
 
-use crate::lab::{A1, A2, B1, CLIENT, Event, Host, Lab, PATIENCE, Plan, Process, clusters, output_of};
+use crate::lab::{A1, A2, B1, CLIENT, Event, Host, Lab, Plan, Process, WAIT_TIMEOUT, clusters, output_of};
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncCommands, RedisResult};
 use redoubt_tests::{REDIS_SERVER, Scrape, binary, eventually, try_exec};
@@ -56,7 +56,7 @@ async fn create(lab: &Lab, keys: &str) -> (Process, Process) {
     start_agent(lab, A2).await;
     let agent = start_agent(lab, B1).await;
     let operator = start_operator(lab, "op-1");
-    settled_on_a1(lab).await;
+    wait_settled_on_a1(lab).await;
     (operator, agent)
 }
 
@@ -84,7 +84,7 @@ fn start_operator(lab: &Lab, name: &str) -> Process {
     )
 }
 
-async fn settled_on_a1(lab: &Lab) -> Plan {
+async fn wait_settled_on_a1(lab: &Lab) -> Plan {
     lab.plan_until("a settled master on a1", |plan| {
         plan.settled && plan.master("orders") == Some("a1")
     })
@@ -98,18 +98,18 @@ async fn connect(address: &str) -> RedisResult<MultiplexedConnection> {
 }
 
 async fn write(word: &str) {
-    eventually("a write", PATIENCE, || async {
+    eventually("a write", WAIT_TIMEOUT, || async {
         connect(VIP).await?.sadd::<_, _, ()>("words", word).await
     })
     .await;
 }
 
-async fn wait_for_event(lab: &Lab, what: &str) -> Event {
-    eventually(what, PATIENCE, || async {
+async fn wait_for_event(lab: &Lab, description: &str) -> Event {
+    eventually(description, WAIT_TIMEOUT, || async {
         let events = lab.events().await;
         events
             .iter()
-            .rfind(|event| event.what == what && event.result == "done")
+            .rfind(|event| event.what == description && event.result == "done")
             .cloned()
             .ok_or(format!("{events:#?}"))
     })
@@ -118,13 +118,13 @@ async fn wait_for_event(lab: &Lab, what: &str) -> Event {
 
 async fn roll_out_a_setting(lab: &Lab, keys: &str) {
     declare(lab, &format!("{keys}\nconfig = ['hz 7']"));
-    settled_on_a1(lab).await;
+    wait_settled_on_a1(lab).await;
     for host in [A1, B1] {
         // A cell's server is on loopback, behind its proxy.
         let address = if keys.is_empty() {
             "127.0.0.1:6380".to_owned()
         } else {
-            host.at(6379)
+            host.address(6379)
         };
         let mut server = host.connect(&address).await.unwrap();
         let (hz,): (Vec<String>,) = redis::pipe()
@@ -153,7 +153,7 @@ async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
     assert!(lab.settled().await.instances.is_empty());
     for host in [A1, B1] {
         assert!(!lab.workload_dir(host, "orders").exists());
-        eventually("the end of the address", PATIENCE, || async {
+        eventually("the end of the address", WAIT_TIMEOUT, || async {
             host.virtual_ips().pop().map_or(Ok(()), Err)
         })
         .await;
@@ -171,7 +171,7 @@ async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
             .args(["--dbfilename", base, "--dir"])
             .arg(lab.bases_dir()),
     );
-    let (mut kept, count): (Vec<String>, u64) = eventually("the base to load", PATIENCE, || async {
+    let (mut kept, count): (Vec<String>, u64) = eventually("the base to load", WAIT_TIMEOUT, || async {
         redis::pipe()
             .smembers("words")
             .get("count")
@@ -185,7 +185,7 @@ async fn delete(lab: &Lab, keys: &str, words: &[&str]) {
 }
 
 #[tokio::test]
-async fn design_1_cells_are_created_failed_over_changed_and_deleted() {
+async fn cells_are_created_failed_over_changed_and_deleted() {
     let Some(lab) = Lab::enter() else { return };
     create(&lab, "").await;
     write("before").await;
@@ -196,17 +196,23 @@ async fn design_1_cells_are_created_failed_over_changed_and_deleted() {
     write("during").await;
     A1.heal();
     start_agent(&lab, A1).await;
-    settled_on_a1(&lab).await;
+    wait_settled_on_a1(&lab).await;
 
-    let metrics = Scrape::of("10.77.0.2:9100").await.unwrap();
+    let metrics = Scrape::fetch("10.77.0.2:9100").await.unwrap();
     assert_eq!(metrics.value("redoubt_operator_acting"), 1.0);
     assert!(metrics.value("redoubt_operator_tasks_total") >= 4.0);
 
     let tls = &credentials(&lab, "admin")[..3];
     let mut by_hand = Command::new(binary("redoubt"));
-    by_hand.args(["failover", "--journal", "orders", "--endpoints", &A2.at(7100)]);
+    by_hand.args([
+        "failover",
+        "--journal",
+        "orders",
+        "--endpoints",
+        &A2.address(7100),
+    ]);
     output_of(by_hand.args(tls));
-    eventually("the record of a handover", PATIENCE, || async {
+    eventually("the record of a handover", WAIT_TIMEOUT, || async {
         let events = lab.events().await;
         let is_recorded = events
             .iter()
@@ -214,13 +220,13 @@ async fn design_1_cells_are_created_failed_over_changed_and_deleted() {
         is_recorded.then_some(()).ok_or(format!("{events:#?}"))
     })
     .await;
-    settled_on_a1(&lab).await;
+    wait_settled_on_a1(&lab).await;
 
     roll_out_a_setting(&lab, "").await;
     delete(&lab, "", &["before", "during"]).await;
     let journals = output_of(
         Command::new(binary("redoubt"))
-            .args(["journal", "list", "--endpoints", &A2.at(7100)])
+            .args(["journal", "list", "--endpoints", &A2.address(7100)])
             .args(tls),
     );
     assert!(
@@ -230,15 +236,15 @@ async fn design_1_cells_are_created_failed_over_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn design_1_plain_servers_are_created_failed_over_changed_and_deleted() {
+async fn plain_servers_are_created_failed_over_changed_and_deleted() {
     const PLAIN: &str = "journal = false";
     let Some(lab) = Lab::enter() else { return };
     create(&lab, PLAIN).await;
-    let plan = lab.ask_operator(&["plan"]).await.unwrap();
+    let plan = lab.run_operator_command(&["plan"]).await.unwrap();
     assert!(plan.contains("can lose acknowledged writes"), "{plan}");
     write("before").await;
-    eventually("replication", PATIENCE, || async {
-        connect(&B1.at(6379))
+    eventually("replication", WAIT_TIMEOUT, || async {
+        connect(&B1.address(6379))
             .await?
             .srandmember::<_, String>("words")
             .await
@@ -251,14 +257,14 @@ async fn design_1_plain_servers_are_created_failed_over_changed_and_deleted() {
     A1.heal();
     start_agent(&lab, A1).await;
     wait_for_event(&lab, "demote a1, promote b1").await;
-    settled_on_a1(&lab).await;
+    wait_settled_on_a1(&lab).await;
 
     // A master that was cut off is demoted when it returns.
-    let mut stale = connect(&A1.at(6379)).await.unwrap();
+    let mut stale = connect(&A1.address(6379)).await.unwrap();
     A1.silence();
     write("during").await;
     A1.heal();
-    settled_on_a1(&lab).await;
+    wait_settled_on_a1(&lab).await;
     assert!(stale.sadd::<_, _, ()>("words", "stale").await.is_err());
 
     roll_out_a_setting(&lab, PLAIN).await;
@@ -266,15 +272,15 @@ async fn design_1_plain_servers_are_created_failed_over_changed_and_deleted() {
 }
 
 #[tokio::test]
-async fn design_1_a_task_survives_operator_and_agent_and_is_carried_out_once() {
+async fn a_task_survives_crashes_of_operator_and_agent_and_runs_once() {
     const TASK: &str = "deploy 1 container to b1";
     let Some(lab) = Lab::enter() else { return };
     let (operator, agent) = create(&lab, "").await;
     let earlier = lab.events().await.last().unwrap().task;
 
     // The task stays open while the agent can't store it.
-    let (records, away) = (lab.agent_dir(B1).join("records"), lab.dir().join("away"));
-    fs::rename(&records, &away).unwrap();
+    let (records, moved_records) = (lab.agent_dir(B1).join("records"), lab.dir().join("away"));
+    fs::rename(&records, &moved_records).unwrap();
     declare(&lab, "config = ['hz 7']");
     let is_open = |plan: &Plan| {
         plan.notes
@@ -286,10 +292,10 @@ async fn design_1_a_task_survives_operator_and_agent_and_is_carried_out_once() {
     agent.kill().await;
     assert!(is_open(&lab.plan().await.unwrap()));
 
-    fs::rename(&away, &records).unwrap();
+    fs::rename(&moved_records, &records).unwrap();
     start_agent(&lab, B1).await;
     let successor = start_operator(&lab, "op-2");
-    settled_on_a1(&lab).await;
+    wait_settled_on_a1(&lab).await;
 
     let mut events = lab.events().await;
     events.retain(|event| event.task > earlier && event.what == TASK);
@@ -301,7 +307,7 @@ async fn design_1_a_task_survives_operator_and_agent_and_is_carried_out_once() {
 }
 
 #[tokio::test]
-async fn design_1_what_others_have_is_left_alone() {
+async fn foreign_servers_and_undeclared_instances_are_left_alone() {
     let Some(lab) = Lab::enter() else { return };
     let (operator, _) = create(&lab, "").await;
     lab.spawn(
@@ -309,7 +315,10 @@ async fn design_1_what_others_have_is_left_alone() {
         B1.command(REDIS_SERVER)
             .args(["--port", "7000", "--protected-mode", "no"]),
     );
-    let mut foreign = eventually("a foreign server", PATIENCE, || CLIENT.connect("10.77.0.21:7000")).await;
+    let mut foreign = eventually("a foreign server", WAIT_TIMEOUT, || {
+        CLIENT.connect("10.77.0.21:7000")
+    })
+    .await;
     let () = foreign.set("precious", 1).await.unwrap();
 
     // Remove `orders` from the file. Declare one new instance with the address of `orders`, and another with the foreign server's port.
@@ -328,7 +337,7 @@ async fn design_1_what_others_have_is_left_alone() {
         "another server has its address",
         "cache: start the ended processes on b1",
     ] {
-        eventually(line, PATIENCE, || async {
+        eventually(line, WAIT_TIMEOUT, || async {
             operator.log().find(line).ok_or("not logged")
         })
         .await;

@@ -22,7 +22,7 @@ mod roll_out;
 mod two_clusters;
 mod volume;
 
-use crate::lab::PATIENCE;
+use crate::lab::WAIT_TIMEOUT;
 use redoubt_tests::{binary, eventually};
 use serde_json::Value;
 use std::fmt::Debug;
@@ -37,7 +37,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 /// Runs the calling test again in a private network, with a bridge for the Pods. The inner run gets the scratch directory, the outer
 /// `None`.
-async fn enter() -> Option<PathBuf> {
+async fn enter_network() -> Option<PathBuf> {
     let dir = crate::lab::isolated()?;
     std::os::unix::fs::symlink(format!("{REPOSITORY}/packaging"), dir.join("packaging")).unwrap();
     // Give the bridge a fixed MAC address. Otherwise it would take the address of one of its ports.
@@ -72,13 +72,13 @@ fn command(dir: &Path, program: &str) -> Command {
 
 /// Runs a script, which must succeed.
 async fn shell(dir: &Path, script: &str) -> String {
-    let ran = output(command(dir, "sh").args(["-ec", script])).await;
-    ran.unwrap_or_else(|errors| panic!("{script}\n{errors}"))
+    let result = output(command(dir, "sh").args(["-ec", script])).await;
+    result.unwrap_or_else(|errors| panic!("{script}\n{errors}"))
 }
 
 /// Runs a command. Returns its standard output, or its standard error if it fails.
 async fn output(command: &mut Command) -> Result<String, String> {
-    let ended = tokio::time::timeout(PATIENCE, command.output())
+    let ended = tokio::time::timeout(WAIT_TIMEOUT, command.output())
         .await
         .unwrap()
         .unwrap();
@@ -95,28 +95,32 @@ fn spawn(command: &mut Command, log: &Path) -> Child {
     command.kill_on_drop(true).spawn().unwrap()
 }
 
-/// Calls `look` until its result meets the condition. Prints how long that took.
-async fn until<T: Debug>(what: &str, look: impl AsyncFn() -> T, condition: impl Fn(&T) -> bool) -> T {
+/// Calls `observe` until its result meets the condition. Prints how long that took.
+async fn wait_until<T: Debug>(
+    description: &str,
+    observe: impl AsyncFn() -> T,
+    condition: impl Fn(&T) -> bool,
+) -> T {
     let start = Instant::now();
-    let seen = eventually(what, PATIENCE, || async {
-        let seen = look().await;
-        if condition(&seen) {
-            return Ok(seen);
+    let observed = eventually(description, WAIT_TIMEOUT, || async {
+        let observed = observe().await;
+        if condition(&observed) {
+            return Ok(observed);
         }
         tokio::time::sleep(POLL_PAUSE).await;
-        Err(format!("{seen:?}"))
+        Err(format!("{observed:?}"))
     })
     .await;
-    println!("{:5.1} s  {what}", start.elapsed().as_secs_f64());
-    seen
+    println!("{:5.1} s  {description}", start.elapsed().as_secs_f64());
+    observed
 }
 
-fn text(value: &Value) -> &str {
+fn as_text(value: &Value) -> &str {
     value
         .as_str()
         .unwrap_or_else(|| panic!("{value} is not a string"))
 }
 
-fn each(value: &Value) -> impl Iterator<Item = &Value> {
+fn array_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 /// How long a test waits for a condition. `eventually` waits six times as long. That total must stay below the test runner's limit of ten
 /// minutes, because a test that the runner kills prints no logs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running lab. Its processes end with the test.
 pub(crate) struct Lab {
@@ -81,7 +81,7 @@ impl Lab {
 }
 
 /// The number in an environment variable, or the default.
-pub(crate) fn setting(variable: &str, default: u64) -> u64 {
+pub(crate) fn number_from_env(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |value| value.parse().expect(variable))
 }
 

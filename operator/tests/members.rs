@@ -3,7 +3,7 @@
 mod edits;
 mod service;
 
-use crate::lab::{A1, A2, A3, CLIENT, EAST, Host, Lab, PATIENCE, clusters, output_of};
+use crate::lab::{A1, A2, A3, CLIENT, EAST, Host, Lab, WAIT_TIMEOUT, clusters, output_of};
 use redoubt_agent::Agents;
 use redoubt_env::Env;
 use redoubt_env::planted::patience;
@@ -20,24 +20,24 @@ use std::time::{Duration, Instant};
 const PLAN_PAUSE: Duration = Duration::from_millis(200);
 
 #[tokio::test]
-async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
+async fn two_operators_bootstrap_one_journal_and_a_third_finishes_it() {
     let Some(lab) = Lab::enter() else { return };
     let start = |host: Host, dir: &str| {
         let mut node = host.command(binary("redoubt-journal"));
         lab.spawn(
             host.name,
-            node.args(["--name", host.name, "--listen", &host.at(7100), "--dir", dir]),
+            node.args(["--name", host.name, "--listen", &host.address(7100), "--dir", dir]),
         )
     };
     let text = EAST
-        .map(|host| format!("[members.{host}]\naddress = '{}'\n", host.at(7100)))
+        .map(|host| format!("[members.{host}]\naddress = '{}'\n", host.address(7100)))
         .concat();
     lab.write("members.toml", &text);
     let nodes = EAST.map(|host| start(host, host.name));
     let fresh = || quorum(&lab, Service::Journal, &[]);
     let (mut first, mut second) = (fresh(), fresh());
     let is_step = |plan: &Plan| matches!(plan, Plan::Take { .. });
-    let (plan, _) = tokio::join!(watch(&mut first, is_step), watch(&mut second, is_step));
+    let (plan, _) = tokio::join!(plan_until(&mut first, is_step), plan_until(&mut second, is_step));
     let Plan::Take { step, .. } = plan else {
         unreachable!()
     };
@@ -52,8 +52,8 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
         node.thaw();
     }
     tokio::join!(
-        take(&mut first, &step, Token::NONE),
-        take(&mut second, &step, Token::NONE)
+        take_step(&mut first, &step, Token::NONE),
+        take_step(&mut second, &step, Token::NONE)
     );
     tokio::join!(settle(&mut first), settle(&mut second));
     let founders = service::voters(Service::Journal, &first.endpoints()).await;
@@ -73,16 +73,19 @@ async fn design_3_two_operators_bootstrap_one_journal_and_a_third_finishes_it() 
 
     // Cut the file short. One readable address is enough to find all members.
     lab.write("members.toml", &text[..text.len() / 2]);
-    eventually("all endpoints", PATIENCE, || async {
+    eventually("all endpoints", WAIT_TIMEOUT, || async {
         let mut fourth = fresh();
         assert!(matches!(fourth.plan().await, Plan::Refuse(why) if why.contains("line 4")));
-        ensure(fourth.endpoints() == EAST.map(|host| host.at(7100)), "no quorum")
+        ensure(
+            fourth.endpoints() == EAST.map(|host| host.address(7100)),
+            "no quorum",
+        )
     })
     .await;
 }
 
 #[tokio::test]
-async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
+async fn the_operator_corrects_restarts_and_replaces_journal_nodes() {
     let Some(lab) = Lab::enter() else { return };
     for host in EAST {
         lab.start_agent(host, &[]).await;
@@ -96,24 +99,27 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
     .await;
 
     // The first version of the file gives j3 an address that its host does not have.
-    lab.write("members.toml", &text.replace(&A3.at(7100), &CLIENT.at(7100)));
+    lab.write(
+        "members.toml",
+        &text.replace(&A3.address(7100), &CLIENT.address(7100)),
+    );
     lab.start_operator("op-1", CLIENT, &[]);
     let mut observer = quorum(&lab, Service::Journal, &EAST);
-    watch(&mut observer, |plan| {
+    plan_until(&mut observer, |plan| {
         format!("{plan:?}").contains("assign requested address")
     })
     .await;
     lab.write("members.toml", &text);
     lab.settled().await;
-    let endpoints = EAST.map(|host| host.at(7100));
+    let endpoints = EAST.map(|host| host.address(7100));
     let founders = service::voters(Service::Journal, &endpoints).await;
 
     lab.write("members.toml", &format!("hung-after = '1s'\n{text}"));
     let hung = lab.process(A2, "j2", "node").unwrap();
     hung.freeze();
-    hung.ended().await;
+    hung.wait_for_exit().await;
     lab.write("members.toml", &text);
-    watch(&mut observer, is_settled).await;
+    plan_until(&mut observer, is_settled).await;
     assert_eq!(service::voters(Service::Journal, &endpoints).await, founders);
 
     // Damage j1's copy of the operator's own journal, so that it fails to open. The copy stays closed even after the damage is repaired.
@@ -131,17 +137,17 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
             .find("closed here until the node restarts")
             .ok_or("it is not logged")
     };
-    eventually("the copy's failure", PATIENCE, failure).await;
+    eventually("the copy's failure", WAIT_TIMEOUT, failure).await;
     fs::write(&identity, intact).unwrap();
     let node = lab.process(A1, "j1", "node").unwrap();
-    watch(&mut observer, |plan| {
+    plan_until(&mut observer, |plan| {
         format!("{plan:?}").contains("journal operator is closed on j1")
     })
     .await;
     lab.write("members.toml", &format!("hung-after = '1s'\n{text}"));
-    node.ended().await;
+    node.wait_for_exit().await;
     lab.write("members.toml", &text);
-    watch(&mut observer, is_settled).await;
+    plan_until(&mut observer, is_settled).await;
 
     lab.write("members.toml", &format!("replace-after = '2s'\n{text}"));
     let damaged = lab.process(A3, "j3", "node").unwrap();
@@ -150,9 +156,9 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
     fs::rename(&data, lab.dir().join("lost")).unwrap();
     fs::write(&data, "not a directory").unwrap();
     damaged.kill().await;
-    eventually("a new directory", PATIENCE, || async { fs::read_dir(&data) }).await;
+    eventually("a new directory", WAIT_TIMEOUT, || async { fs::read_dir(&data) }).await;
     lab.write("members.toml", &text);
-    watch(&mut observer, is_settled).await;
+    plan_until(&mut observer, is_settled).await;
     let voters = service::voters(Service::Journal, &endpoints).await;
     assert_eq!(voters[..2], founders[..2]);
     assert_ne!(voters[2].id, founders[2].id);
@@ -171,7 +177,7 @@ async fn design_3_the_operator_corrects_restarts_and_replaces_journal_nodes() {
 }
 
 #[tokio::test]
-async fn design_3_etcd_runs_with_tls_and_a_wiped_founder_makes_no_cluster_by_itself() {
+async fn etcd_runs_with_tls_and_a_wiped_founder_creates_no_new_cluster() {
     let Some(lab) = Lab::enter() else { return };
     lab.start_agent(A1, &[]).await;
     let (certs, ip) = (lab.dir().join("certs"), A1.ip().to_string());
@@ -209,12 +215,12 @@ async fn design_3_etcd_runs_with_tls_and_a_wiped_founder_makes_no_cluster_by_its
             .find("cannot fetch cluster info")
             .ok_or("it is not logged")
     };
-    eventually("etcd's refusal to start", PATIENCE, refusal).await;
+    eventually("etcd's refusal to start", WAIT_TIMEOUT, refusal).await;
     assert!(!data.join("member/wal").exists());
 }
 
 #[tokio::test]
-async fn design_3_a_file_counts_only_once_it_has_read_the_same_twice() {
+async fn the_file_is_used_only_after_two_reads_are_equal() {
     let Some(lab) = Lab::enter() else { return };
     lab.write("members.toml", "count = 3\n");
     let mut quorum = quorum(&lab, Service::Journal, &[]);
@@ -257,21 +263,24 @@ fn is_settled(plan: &Plan) -> bool {
 }
 
 /// Makes plans until a plan meets the condition, and returns that plan.
-async fn watch(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) -> Plan {
+async fn plan_until(quorum: &mut Quorum, mut condition: impl FnMut(&Plan) -> bool) -> Plan {
     let began = Instant::now();
     loop {
         let plan = quorum.plan().await;
         if condition(&plan) {
             return plan;
         }
-        assert!(began.elapsed() < patience(PATIENCE), "the plan is still {plan:?}");
+        assert!(
+            began.elapsed() < patience(WAIT_TIMEOUT),
+            "the plan is still {plan:?}"
+        );
         tokio::time::sleep(PLAN_PAUSE).await;
     }
 }
 
 /// Takes a step, and returns false if it was skipped. A step has one try, so after a timeout the caller must plan again, as an operator
 /// does.
-async fn take(quorum: &mut Quorum, step: &Step, token: Token) -> bool {
+async fn take_step(quorum: &mut Quorum, step: &Step, token: Token) -> bool {
     let result = quorum.perform(step, token).await;
     println!("{step}: {result:?}");
     assert!(!matches!(result, Err(Failure::Refused(_))));
@@ -282,11 +291,11 @@ async fn take(quorum: &mut Quorum, step: &Step, token: Token) -> bool {
 async fn settle(quorum: &mut Quorum) -> Vec<String> {
     let mut steps = Vec::new();
     for task in 1..20 {
-        let plan = watch(quorum, |plan| matches!(plan, Plan::Settled | Plan::Take { .. })).await;
+        let plan = plan_until(quorum, |plan| matches!(plan, Plan::Settled | Plan::Take { .. })).await;
         let Plan::Take { step, .. } = plan else {
             return steps;
         };
-        if take(quorum, &step, Token { epoch: 1, task }).await {
+        if take_step(quorum, &step, Token { epoch: 1, task }).await {
             steps.push(step.to_string());
         }
     }

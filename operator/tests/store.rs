@@ -60,7 +60,7 @@ async fn leader(nodes: &NodeSet) -> usize {
 }
 
 async fn delete(nodes: &NodeSet) {
-    let number = eventually("a listed journal", SOON, || nodes.listed(0, JOURNAL))
+    let number = eventually("a listed journal", SOON, || nodes.listed_journal(0, JOURNAL))
         .await
         .number;
     let client = nodes.client(JOURNAL);
@@ -69,14 +69,14 @@ async fn delete(nodes: &NodeSet) {
         .await
         .unwrap();
     eventually("the deletion", SOON, || async {
-        let listed = join_all((0..3).map(|node| nodes.listed(node, JOURNAL))).await;
+        let listed = join_all((0..3).map(|node| nodes.listed_journal(node, JOURNAL))).await;
         ensure(listed.iter().all(Result::is_err), "it is listed")
     })
     .await;
 }
 
 #[tokio::test]
-async fn one_operator_acts_and_the_next_finds_all_its_commits() {
+async fn only_the_lease_holder_acts_and_its_successor_finds_all_commits() {
     let (_nodes, client, mut reader) = start().await;
     assert!(reader.read(SOON).await.unwrap().is_empty());
     let first = acquire(&client, LONG).await;
@@ -120,9 +120,9 @@ fn a_paused_holder_is_fenced_only_if_another_took_over() {
             .build()
             .unwrap()
     };
-    let (world, holder) = (runtime(), runtime());
-    let _entered = world.enter();
-    let (nodes, client, mut reader) = world.block_on(start());
+    let (nodes_runtime, holder) = (runtime(), runtime());
+    let _entered = nodes_runtime.enter();
+    let (nodes, client, mut reader) = nodes_runtime.block_on(start());
     let paused = holder.block_on(acquire(&nodes.client("default"), SHORT));
     std::thread::sleep(SHORT);
     assert!(!paused.is_valid());
@@ -135,19 +135,19 @@ fn a_paused_holder_is_fenced_only_if_another_took_over() {
     });
 
     let began = Instant::now();
-    let next = world.block_on(acquire(&client, SHORT));
+    let next = nodes_runtime.block_on(acquire(&client, SHORT));
     println!("takeover of a lease of {SHORT:?}: {:?}", began.elapsed());
     assert!(!paused.is_valid());
     let late = holder.block_on(paused.commit(vec![set("master", "b1")]));
     assert!(matches!(late, Err(StoreError::Lost(_))), "{late:?}");
     assert_eq!(
-        *world.block_on(reader.read(SOON)).unwrap(),
+        *nodes_runtime.block_on(reader.read(SOON)).unwrap(),
         entries(&[("master", "a1")])
     );
 
     let epoch = next.epoch();
     drop(next);
-    assert!(world.block_on(acquire(&client, SHORT)).epoch() > epoch);
+    assert!(nodes_runtime.block_on(acquire(&client, SHORT)).epoch() > epoch);
 }
 
 #[tokio::test]
@@ -238,7 +238,13 @@ async fn renewals_alone_do_not_make_the_journal_grow() {
         );
         let renewals = (0..100).map(|_| journal.renew(writer.epoch.unwrap(), writer.holder.unwrap(), SOON));
         assert!(join_all(renewals).await.iter().all(Result::is_ok));
-        let now = nodes.listed(0, JOURNAL).await.unwrap().copy.unwrap().disk_bytes;
+        let now = nodes
+            .listed_journal(0, JOURNAL)
+            .await
+            .unwrap()
+            .copy
+            .unwrap()
+            .disk_bytes;
         trims += u32::from(now < size);
         size = now;
         // Nodes rarely check a journal that has only renewals. A change of its quota triggers a check at once.
@@ -299,7 +305,7 @@ async fn the_usual_commands_and_a_stock_server_read_the_store() {
         ..previous.clone()
     };
     let journal = nodes.client(JOURNAL);
-    journal.give_base(&base, &file, None, drop).await.unwrap();
+    journal.upload_base(&base, &file, None, drop).await.unwrap();
     journal
         .commit_base(&base, Some(previous.name), SOON)
         .await

@@ -7,7 +7,7 @@ mod host;
 mod sentinels;
 mod workloads;
 
-use crate::lab::{CLIENT, EAST, Host, Lab, PATIENCE, Process, output_of};
+use crate::lab::{CLIENT, EAST, Host, Lab, Process, WAIT_TIMEOUT, output_of};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{binary, ensure, eventually};
 use std::ffi::OsStr;
@@ -21,7 +21,7 @@ const ENDPOINTS: &str = "10.77.0.21:7100,10.77.0.22:7100,10.77.0.23:7100";
 const LONGER_THAN_A_LIFETIME: Duration = Duration::from_millis(3500);
 
 /// The flag that makes both addresses follow `master`.
-fn following(master: &str) -> String {
+fn virtual_ip_flag(master: &str) -> String {
     format!("--virtual-ip={master}=10.77.0.100/24,{master}=fd77::100/64")
 }
 
@@ -45,14 +45,14 @@ fn start(lab: &Lab, host: Host, role: &str, program: impl AsRef<OsStr>, words: &
 }
 
 fn start_node(lab: &Lab, host: Host) -> Process {
-    let words = format!("--name {host} --listen {} --dir node-{host}", host.at(7100));
+    let words = format!("--name {host} --listen {} --dir node-{host}", host.address(7100));
     start(lab, host, "node", binary("redoubt-journal"), &words)
 }
 
 async fn start_journal(lab: &Lab) -> [Process; 3] {
     let nodes = crate::lab::WEST.map(|host| start_node(lab, host));
     for endpoint in ENDPOINTS.split(',') {
-        eventually("a node's start", PATIENCE, || CLIENT.tcp(endpoint)).await;
+        eventually("a node's start", WAIT_TIMEOUT, || CLIENT.tcp(endpoint)).await;
     }
     redoubt("bootstrap");
     nodes
@@ -79,21 +79,21 @@ async fn call(connection: &mut MultiplexedConnection, words: &str) -> redis::Red
 
 /// Sends a command from the client's host until it succeeds, and returns the reply.
 async fn reply(address: &str, words: &str) -> String {
-    let ask = || async { call(&mut CLIENT.connect(address).await?, words).await };
-    eventually(words, PATIENCE, ask).await
+    let send_command = || async { call(&mut CLIENT.connect(address).await?, words).await };
+    eventually(words, WAIT_TIMEOUT, send_command).await
 }
 
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    eventually(what, PATIENCE, || async {
+async fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    eventually(description, WAIT_TIMEOUT, || async {
         condition().then_some(()).ok_or("it is not so")
     })
     .await;
 }
 
 /// Waits until exactly these hosts have both addresses, and prints how long that took.
-async fn held_by(expected: &[Host], after: &str) {
+async fn wait_until_held_by(expected: &[Host], cause: &str) {
     let began = Instant::now();
-    eventually(after, PATIENCE, || async {
+    eventually(cause, WAIT_TIMEOUT, || async {
         let found = EAST.map(|host| (host, host.virtual_ips()));
         let is_right = |(host, held): &(Host, Vec<String>)| match expected.contains(host) {
             true => *held == ["10.77.0.100/32", "fd77::100/128"],
@@ -102,7 +102,7 @@ async fn held_by(expected: &[Host], after: &str) {
         ensure(found.iter().all(is_right), format!("{found:?}"))
     })
     .await;
-    println!("{after}: held by {expected:?} after {:.2?}", began.elapsed());
+    println!("{cause}: held by {expected:?} after {:.2?}", began.elapsed());
 }
 
 /// Makes the client's neighbour cache map both addresses to `host`. The entries get `state`, such as `stale` or `permanent`.
@@ -117,8 +117,8 @@ fn point_client_at(host: Host, state: &str) {
 
 /// Waits until the client's neighbour cache maps both addresses to `host`. The client sends nothing meanwhile, so only an announcement can
 /// update the cache.
-async fn announced_by(host: Host) {
-    until("an announcement", || {
+async fn wait_for_announcement(host: Host) {
+    wait_until("an announcement", || {
         IPS.map(|ip| CLIENT.neighbour(ip)) == [Some(host); 2]
     })
     .await;
@@ -130,7 +130,7 @@ struct Monitor(Process);
 impl Monitor {
     async fn start(lab: &Lab, host: Host) -> Monitor {
         let monitor = start(lab, host, "monitor", "ip", "monitor address");
-        until("a renewal", || monitor.log().contains(IPS[0])).await;
+        wait_until("a renewal", || monitor.log().contains(IPS[0])).await;
         Monitor(monitor)
     }
 

@@ -8,26 +8,26 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 
 /// A codec like [`ProstCodec`] that reserves space for the whole message before encoding it. Otherwise the buffer grows by doubling, which
 /// copies a large message once more.
-pub struct RoomyCodec<T, U>(PhantomData<(T, U)>);
+pub struct PreallocatingCodec<T, U>(PhantomData<(T, U)>);
 
-impl<T, U> Default for RoomyCodec<T, U> {
+impl<T, U> Default for PreallocatingCodec<T, U> {
     fn default() -> Self {
-        RoomyCodec(PhantomData)
+        PreallocatingCodec(PhantomData)
     }
 }
 
-impl<T, U> Codec for RoomyCodec<T, U>
+impl<T, U> Codec for PreallocatingCodec<T, U>
 where
     T: Message + Send + 'static,
     U: Message + Default + Send + 'static,
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = RoomyEncoder<T>;
+    type Encoder = PreallocatingEncoder<T>;
     type Decoder = ProstDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        RoomyEncoder(PhantomData)
+        PreallocatingEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -35,10 +35,10 @@ where
     }
 }
 
-/// The encoder of [`RoomyCodec`].
-pub struct RoomyEncoder<T>(PhantomData<T>);
+/// The encoder of [`PreallocatingCodec`].
+pub struct PreallocatingEncoder<T>(PhantomData<T>);
 
-impl<T: Message> Encoder for RoomyEncoder<T> {
+impl<T: Message> Encoder for PreallocatingEncoder<T> {
     type Item = T;
     type Error = Status;
 

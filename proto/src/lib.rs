@@ -28,7 +28,7 @@ pub const ADMIN_USER_AGENT: &str = "redoubt-admin";
 mod codec;
 mod convert;
 
-pub use codec::{RoomyCodec, RoomyEncoder};
+pub use codec::{PreallocatingCodec, PreallocatingEncoder};
 pub use convert::{
     InvalidField, base, base_from, base_name, base_name_from, cluster_id, epoch, holder, lineage_from,
     lineage_step, lineage_step_from, lineage_to, node_id, quota, quota_from, replid, run_id,

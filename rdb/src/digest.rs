@@ -46,14 +46,14 @@ impl fmt::Display for Digest {
 
 /// Hashes a sequence of fields.
 #[derive(Clone)]
-pub(crate) struct Sip(SipHasher24);
+pub(crate) struct FieldHasher(SipHasher24);
 
-impl Sip {
+impl FieldHasher {
     /// Starts a hash. `tag` identifies the kind of item that is hashed.
-    pub(crate) fn new(tag: u8) -> Sip {
-        let mut sip = SipHasher24::new_with_key(KEY);
-        sip.write(&[tag]);
-        Sip(sip)
+    pub(crate) fn new(tag: u8) -> FieldHasher {
+        let mut hasher = SipHasher24::new_with_key(KEY);
+        hasher.write(&[tag]);
+        FieldHasher(hasher)
     }
 
     /// Hashes bytes of a string whose length was already hashed.
@@ -92,12 +92,12 @@ impl Sip {
 
 /// The sum of the digests of unordered parts, and their number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Bag {
+pub(crate) struct UnorderedSum {
     pub(crate) sum: Digest,
     pub(crate) count: u64,
 }
 
-impl Bag {
+impl UnorderedSum {
     /// Adds a part.
     pub(crate) fn add(&mut self, part: Digest) {
         self.sum = self.sum.and(part);
@@ -105,8 +105,8 @@ impl Bag {
     }
 
     /// Writes the number and the sum into the hash of the value that has these parts.
-    pub(crate) fn write_to(&self, sip: &mut Sip) {
-        sip.number(self.count);
-        sip.digest(self.sum);
+    pub(crate) fn write_to(&self, hasher: &mut FieldHasher) {
+        hasher.number(self.count);
+        hasher.digest(self.sum);
     }
 }

@@ -96,7 +96,7 @@ pub(crate) enum Fault {
     /// A complete value has no elements. Old server versions wrote such keys, so servers skip them when they load a file.
     Empty,
     /// A packed encoding is inconsistent. Servers load it without checking.
-    Odd(&'static str),
+    Inconsistent(&'static str),
     /// See [`RdbError::Broken`].
     Broken(&'static str),
     /// See [`RdbError::TooLarge`].
@@ -115,7 +115,7 @@ impl Fault {
                 what: "a key holds nothing",
                 at,
             },
-            Fault::Broken(what) | Fault::Odd(what) => RdbError::Broken { what, at },
+            Fault::Broken(what) | Fault::Inconsistent(what) => RdbError::Broken { what, at },
             Fault::TooLarge { bytes, bytes_max } => RdbError::TooLarge { bytes, bytes_max, at },
             Fault::UnknownType(type_byte) => RdbError::UnknownType {
                 version,

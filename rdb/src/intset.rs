@@ -20,12 +20,12 @@ pub(crate) fn members(bytes: &[u8]) -> Result<impl Iterator<Item = i64>, Fault> 
         rest.chunks_exact(size).map(move |bytes| {
             let mut all = [0; 8];
             all[..size].copy_from_slice(bytes);
-            let spare = 64 - 8 * size as u32;
-            i64::from_le_bytes(all) << spare >> spare
+            let unused_bits = 64 - 8 * size as u32;
+            i64::from_le_bytes(all) << unused_bits >> unused_bits
         })
     };
     if !members().is_sorted_by(|a, b| a < b) {
-        return Err(Fault::Odd("an intset is not in order"));
+        return Err(Fault::Inconsistent("an intset is not in order"));
     }
     Ok(members())
 }
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn members_of_each_size() {
+    fn members_of_each_size_are_read() {
         assert_eq!(read(b"\x02\0\0\0\x02\0\0\0\xff\xff\x05\0"), Some(vec![-1, 5]));
         assert_eq!(
             read(b"\x04\0\0\0\x01\0\0\0\0\0\0\x80"),
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_ones_are_refused() {
+    fn broken_intsets_are_refused() {
         for bad in [
             &b"\x02\0\0\0\x02\0\0\0\x05\0\xff\xff"[..],
             b"\x02\0\0\0\x02\0\0\0\x05\0\x05\0",

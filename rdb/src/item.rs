@@ -55,7 +55,7 @@ impl KeyItem<'_> {
             return None;
         }
         let (mut lexer, mut input) = (Lexer::default(), Input::new(self.value));
-        Some(lexer.whole(&mut input).ok()??.to_vec())
+        Some(lexer.whole_string(&mut input).ok()??.to_vec())
     }
 
     /// Whether it is a hash whose fields may expire.
@@ -94,7 +94,7 @@ pub fn empty_dump(version: u32) -> Vec<u8> {
 }
 
 /// Receives the items of the file as the reader reads them.
-pub(crate) trait Watch {
+pub(crate) trait ItemObserver {
     /// Receives raw bytes of a value or a function library.
     fn raw(&mut self, bytes: &[u8]) -> Result<(), Fault>;
     /// Reports that the raw bytes so far were a complete function library.
@@ -102,15 +102,15 @@ pub(crate) trait Watch {
     /// Reports that the raw bytes so far were this key's complete value. The first `metadata_bytes` of them are its module metadata.
     fn key(&mut self, seen: &KeySeen<'_>, type_byte: u8, magic: Magic, version: u32, metadata_bytes: usize);
     /// Reports that the raw bytes so far were an empty value, which is skipped.
-    fn nothing(&mut self);
+    fn empty_value(&mut self);
     /// Reports that the reader has read a module's global data, which belongs to no key.
     fn module_aux(&mut self);
 }
 
 /// Reports keys and buffers nothing.
-pub(crate) struct Keys<F>(pub(crate) F);
+pub(crate) struct KeyReporter<F>(pub(crate) F);
 
-impl<F: FnMut(&KeySeen<'_>)> Watch for Keys<F> {
+impl<F: FnMut(&KeySeen<'_>)> ItemObserver for KeyReporter<F> {
     fn raw(&mut self, _: &[u8]) -> Result<(), Fault> {
         Ok(())
     }
@@ -123,25 +123,25 @@ impl<F: FnMut(&KeySeen<'_>)> Watch for Keys<F> {
         (self.0)(seen);
     }
 
-    fn nothing(&mut self) {}
+    fn empty_value(&mut self) {}
 
     fn module_aux(&mut self) {}
 }
 
 /// Reports every item, and buffers one value at a time.
-pub(crate) struct Items<F> {
+pub(crate) struct ItemReporter<F> {
     pub(crate) held: Vec<u8>,
     pub(crate) each: F,
 }
 
-impl<F> Items<F> {
+impl<F> ItemReporter<F> {
     fn clear(&mut self) {
         self.held.clear();
         self.held.shrink_to(KEPT_BYTES_MAX);
     }
 }
 
-impl<F: FnMut(Item<'_>)> Watch for Items<F> {
+impl<F: FnMut(Item<'_>)> ItemObserver for ItemReporter<F> {
     fn raw(&mut self, bytes: &[u8]) -> Result<(), Fault> {
         let held = (self.held.len() + bytes.len()) as u64;
         if held > HELD_BYTES_MAX {
@@ -156,7 +156,7 @@ impl<F: FnMut(Item<'_>)> Watch for Items<F> {
 
     fn function(&mut self) -> Result<(), Fault> {
         let (mut lexer, mut input) = (Lexer::default(), Input::new(&self.held));
-        let code = lexer.whole(&mut input)?;
+        let code = lexer.whole_string(&mut input)?;
         (self.each)(Item::Function(code.ok_or(Fault::Broken("a library is cut"))?));
         self.clear();
         Ok(())
@@ -177,7 +177,7 @@ impl<F: FnMut(Item<'_>)> Watch for Items<F> {
         self.clear();
     }
 
-    fn nothing(&mut self) {
+    fn empty_value(&mut self) {
         self.clear();
     }
 
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dump_is_that_of_a_server() {
+    fn a_dump_equals_the_dump_of_a_real_server() {
         // DUMP of SET k hello on Redis 7.0.
         assert_eq!(dump(b"", 0, b"\x05hello", 10), b"\x00\x05hello\n\x00cr\xdfve4 \n");
     }

@@ -4,7 +4,7 @@
 //! no split. Only strings that are requested whole (key names, packed encodings, aux fields) are buffered, up to [`HELD_BYTES_MAX`]. Other
 //! strings are passed on in pieces. A length that the file declares never determines the size of an allocation.
 
-use crate::digest::Sip;
+use crate::digest::FieldHasher;
 use crate::error::Fault;
 use crate::lzf::Lzf;
 use crate::number::Decimal;
@@ -26,7 +26,7 @@ impl<'a> Input<'a> {
     }
 
     /// Returns the number of consumed bytes.
-    pub(crate) fn taken(&self) -> usize {
+    pub(crate) fn consumed(&self) -> usize {
         self.at
     }
 
@@ -36,7 +36,7 @@ impl<'a> Input<'a> {
     }
 
     /// Takes up to `n` bytes.
-    pub(crate) fn up_to(&mut self, n: u64) -> &'a [u8] {
+    pub(crate) fn take_up_to(&mut self, n: u64) -> &'a [u8] {
         let rest = self.rest();
         let n = usize::try_from(n).map_or(rest.len(), |n| n.min(rest.len()));
         self.at += n;
@@ -52,7 +52,7 @@ pub(crate) trait Sink {
     fn piece(&mut self, bytes: &[u8]);
 }
 
-impl Sink for Sip {
+impl Sink for FieldHasher {
     fn begin(&mut self, bytes: u64) -> Result<(), Fault> {
         self.number(bytes);
         Ok(())
@@ -64,9 +64,9 @@ impl Sink for Sip {
 }
 
 /// A sink that discards the string.
-pub(crate) struct Nowhere;
+pub(crate) struct DiscardSink;
 
-impl Sink for Nowhere {
+impl Sink for DiscardSink {
     fn begin(&mut self, _: u64) -> Result<(), Fault> {
         Ok(())
     }
@@ -101,7 +101,7 @@ enum Length {
 
 /// The reader's position within a string.
 #[derive(Default)]
-enum Text {
+enum StringState {
     #[default]
     Head,
     Number(usize),
@@ -114,23 +114,23 @@ enum Text {
 /// Reads primitives. The caller must finish one primitive before it starts the next.
 #[derive(Default)]
 pub(crate) struct Lexer {
-    small: [u8; 16],
+    field_buffer: [u8; 16],
     filled: usize,
-    text: Text,
+    string_state: StringState,
     held: Vec<u8>,
 }
 
 impl Lexer {
     /// Reads `n` bytes, at most 16, into the front of an array. The rest of the array is meaningless.
     fn gather(&mut self, n: usize, input: &mut Input<'_>) -> Option<[u8; 16]> {
-        let piece = input.up_to((n - self.filled) as u64);
-        self.small[self.filled..self.filled + piece.len()].copy_from_slice(piece);
+        let piece = input.take_up_to((n - self.filled) as u64);
+        self.field_buffer[self.filled..self.filled + piece.len()].copy_from_slice(piece);
         self.filled += piece.len();
         if self.filled < n {
             return None;
         }
         self.filled = 0;
-        Some(self.small)
+        Some(self.field_buffer)
     }
 
     /// Reads `N` bytes, at most 16.
@@ -152,7 +152,7 @@ impl Lexer {
         let first = match (self.filled, input.rest().first()) {
             (0, None) => return Ok(None),
             (0, Some(first)) => *first,
-            _ => self.small[0],
+            _ => self.field_buffer[0],
         };
         let size = match (first >> 6, first) {
             (0 | 3, _) => 1,
@@ -186,23 +186,23 @@ impl Lexer {
     /// Passes a string to `sink` in pieces. Returns `true` when the string has ended.
     pub(crate) fn string(&mut self, input: &mut Input<'_>, sink: &mut impl Sink) -> Result<bool, Fault> {
         loop {
-            match &mut self.text {
-                Text::Head => {
+            match &mut self.string_state {
+                StringState::Head => {
                     let Some(length) = self.length_or_encoding(input)? else {
                         return Ok(false);
                     };
-                    self.text = match length {
+                    self.string_state = match length {
                         Length::Plain(bytes) => {
                             sink.begin(bytes)?;
-                            Text::Raw(bytes)
+                            StringState::Raw(bytes)
                         }
-                        Length::Encoded(size @ 0..=2) => Text::Number(1 << size),
-                        Length::Encoded(3) => Text::PackedLength,
+                        Length::Encoded(size @ 0..=2) => StringState::Number(1 << size),
+                        Length::Encoded(3) => StringState::PackedLength,
                         Length::Encoded(_) => return Err(Fault::Broken("a string has an unknown encoding")),
                     };
                 }
-                Text::Raw(left) => {
-                    let piece = input.up_to(*left);
+                StringState::Raw(left) => {
+                    let piece = input.take_up_to(*left);
                     sink.piece(piece);
                     *left -= piece.len() as u64;
                     if *left > 0 {
@@ -210,7 +210,7 @@ impl Lexer {
                     }
                     break;
                 }
-                Text::Number(size) => {
+                StringState::Number(size) => {
                     let size = *size;
                     let Some(all) = self.gather(size, input) else {
                         return Ok(false);
@@ -225,22 +225,22 @@ impl Lexer {
                     sink.piece(text.as_bytes());
                     break;
                 }
-                Text::PackedLength => {
+                StringState::PackedLength => {
                     let Some(packed) = self.length(input)? else {
                         return Ok(false);
                     };
-                    self.text = Text::PlainLength(packed);
+                    self.string_state = StringState::PlainLength(packed);
                 }
-                Text::PlainLength(packed) => {
+                StringState::PlainLength(packed) => {
                     let packed = *packed;
                     let Some(plain) = self.length(input)? else {
                         return Ok(false);
                     };
                     sink.begin(plain)?;
-                    self.text = Text::Packed(Box::new(Lzf::new(packed, plain)));
+                    self.string_state = StringState::Packed(Box::new(Lzf::new(packed, plain)));
                 }
-                Text::Packed(lzf) => {
-                    let piece = input.up_to(lzf.packed_left());
+                StringState::Packed(lzf) => {
+                    let piece = input.take_up_to(lzf.packed_left());
                     lzf.unpack(piece, sink)?;
                     if lzf.packed_left() > 0 {
                         return Ok(false);
@@ -250,13 +250,16 @@ impl Lexer {
                 }
             }
         }
-        self.text = Text::Head;
+        self.string_state = StringState::Head;
         Ok(true)
     }
 
     /// Returns a whole string, once all of it has arrived.
-    pub(crate) fn whole<'s, 'a: 's>(&'s mut self, input: &mut Input<'a>) -> Result<Option<&'s [u8]>, Fault> {
-        if let Some(bytes) = self.uncut(input) {
+    pub(crate) fn whole_string<'s, 'a: 's>(
+        &'s mut self,
+        input: &mut Input<'a>,
+    ) -> Result<Option<&'s [u8]>, Fault> {
+        if let Some(bytes) = self.borrow_short_string(input) {
             return Ok(Some(bytes));
         }
         let mut held = std::mem::take(&mut self.held);
@@ -266,8 +269,8 @@ impl Lexer {
     }
 
     /// The fast path for the usual case: a short, plain string that is wholly in the input.
-    fn uncut<'a>(&self, input: &mut Input<'a>) -> Option<&'a [u8]> {
-        if self.filled > 0 || !matches!(self.text, Text::Head) {
+    fn borrow_short_string<'a>(&self, input: &mut Input<'a>) -> Option<&'a [u8]> {
+        if self.filled > 0 || !matches!(self.string_state, StringState::Head) {
             return None;
         }
         let (skip, bytes) = match *input.rest() {

@@ -47,5 +47,5 @@ pub use name::KeyName;
 pub use reader::{RdbReader, newest, reads_files_of};
 pub use sketch::{Difference, Differing, Sketch};
 pub use summary::{KeySeen, Kind, Magic, Summary, Unread};
-pub use transfer::{Taken, Transfer, TransferError};
+pub use transfer::{ConsumedInput, Transfer, TransferError};
 pub use write::{empty_rdb, single_key_rdb, strings_rdb};

@@ -8,9 +8,9 @@
 //! | 1 | 0xff |
 //!
 //! The reader cross-checks all redundant fields: the forward and backward lengths, and the count. A server checks only the total length and
-//! the last byte when it loads a listpack, so any other mismatch is only [`Fault::Odd`].
+//! the last byte when it loads a listpack, so any other mismatch is only [`Fault::Inconsistent`].
 
-use crate::digest::Sip;
+use crate::digest::FieldHasher;
 use crate::error::Fault;
 use crate::number::{Decimal, score};
 
@@ -23,10 +23,10 @@ pub(crate) enum Item<'a> {
 
 impl Item<'_> {
     /// Hashes the element as a string.
-    pub(crate) fn write_to(self, sip: &mut Sip) {
+    pub(crate) fn write_to(self, hasher: &mut FieldHasher) {
         match self {
-            Item::Bytes(bytes) => sip.str(bytes),
-            Item::Number(n) => sip.str(Decimal::new(n).as_bytes()),
+            Item::Bytes(bytes) => hasher.str(bytes),
+            Item::Number(n) => hasher.str(Decimal::new(n).as_bytes()),
         }
     }
 
@@ -97,7 +97,7 @@ impl<'a> Listpack<'a> {
     }
 
     fn step(&mut self) -> Result<Option<Item<'a>>, Fault> {
-        const CUT: Fault = Fault::Odd("a listpack's element does not end in it");
+        const TRUNCATED: Fault = Fault::Inconsistent("a listpack's element does not end in it");
         if self.ended {
             return Ok(None);
         }
@@ -105,18 +105,20 @@ impl<'a> Listpack<'a> {
             self.ended = true;
             return match self.left {
                 None | Some(0) => Ok(None),
-                Some(_) => Err(Fault::Odd("a listpack has fewer elements than it says")),
+                Some(_) => Err(Fault::Inconsistent("a listpack has fewer elements than it says")),
             };
         }
         if let Some(left) = &mut self.left {
             *left = left
                 .checked_sub(1)
-                .ok_or(Fault::Odd("a listpack has more elements than it says"))?;
+                .ok_or(Fault::Inconsistent("a listpack has more elements than it says"))?;
         }
         let begin = self.rest.len();
-        let item = element(&mut self.rest)?.ok_or(CUT)?;
-        if !back_length(begin - self.rest.len(), &mut self.rest) {
-            return Err(Fault::Odd("a listpack's element has another length backwards"));
+        let item = element(&mut self.rest)?.ok_or(TRUNCATED)?;
+        if !check_back_length(begin - self.rest.len(), &mut self.rest) {
+            return Err(Fault::Inconsistent(
+                "a listpack's element has another length backwards",
+            ));
         }
         Ok(Some(item))
     }
@@ -147,12 +149,16 @@ fn element<'a>(rest: &mut &'a [u8]) -> Result<Option<Item<'a>>, Fault> {
         0xf2 => take(rest).map(|n| Item::Number(int24(*n))),
         0xf3 => take(rest).map(|n| Item::Number(i32::from_le_bytes(*n).into())),
         0xf4 => take(rest).map(|n| Item::Number(i64::from_le_bytes(*n))),
-        _ => return Err(Fault::Odd("a listpack's element has an unknown encoding")),
+        _ => {
+            return Err(Fault::Inconsistent(
+                "a listpack's element has an unknown encoding",
+            ));
+        }
     })
 }
 
 /// Consumes an element's backward length, and returns whether it equals `bytes`.
-fn back_length(bytes: usize, rest: &mut &[u8]) -> bool {
+fn check_back_length(bytes: usize, rest: &mut &[u8]) -> bool {
     let size = match bytes {
         0..=127 => 1,
         128..16_383 => 2,
@@ -253,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_twice_must_agree() {
+    fn redundant_fields_must_agree() {
         let good = write(&[Item::Bytes(b"abc"), Item::Number(1)]);
         assert!(read(&good).is_ok());
         for (at, what) in [
@@ -272,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_backwards_at_their_limits() {
+    fn backward_lengths_are_read_at_their_size_limits() {
         for bytes in [
             125, 126, 127, 128, 16_379, 16_380, 16_381, 16_382, 16_383, 2_097_145, 2_097_146, 2_097_147,
         ] {
@@ -282,22 +288,22 @@ mod tests {
     }
 
     #[test]
-    fn more_elements_than_can_be_counted() {
+    fn more_elements_than_the_header_can_count_are_read() {
         let items = vec![Item::Number(5); 70_000];
         assert_eq!(read(&write(&items)).unwrap().len(), 70_000);
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(strings: Vec<Vec<u8>>, numbers in proptest::collection::vec(number(), 0..40)) {
+        fn elements_survive_a_round_trip(strings: Vec<Vec<u8>>, numbers in proptest::collection::vec(number(), 0..40)) {
             let items: Vec<_> = strings.iter().map(|s| Item::Bytes(s)).chain(numbers.into_iter().map(Item::Number)).collect();
             let bytes = write(&items);
             prop_assert_eq!(read(&bytes).unwrap(), items);
         }
 
         #[test]
-        fn any_bytes_end(mut bytes: Vec<u8>, honest: bool) {
-            if honest && bytes.len() >= 4 {
+        fn reading_any_bytes_terminates(mut bytes: Vec<u8>, has_true_length: bool) {
+            if has_true_length && bytes.len() >= 4 {
                 let total = (bytes.len() as u32).to_le_bytes();
                 bytes[..4].copy_from_slice(&total);
             }

@@ -14,10 +14,10 @@ const WINDOW_BYTES: usize = 1 << 13;
 /// Output is passed to the sink once it exceeds this size.
 const PORTION_BYTES: usize = 8 * WINDOW_BYTES;
 
-enum State {
+enum LzfState {
     Control,
     Literals(usize),
-    Longer(usize),
+    ExtraLength(usize),
     Distance { bytes: usize, high: usize },
 }
 
@@ -25,10 +25,10 @@ enum State {
 pub(crate) struct Lzf {
     packed_left: u64,
     plain_left: u64,
-    state: State,
-    /// Recent output. The sink has received the bytes before `handed`, which stay here as the window for copies.
+    state: LzfState,
+    /// Recent output. The sink has received the bytes before `delivered`, which stay here as the window for copies.
     plain: Vec<u8>,
-    handed: usize,
+    delivered: usize,
 }
 
 impl Lzf {
@@ -37,9 +37,9 @@ impl Lzf {
         Lzf {
             packed_left: packed,
             plain_left: plain,
-            state: State::Control,
+            state: LzfState::Control,
             plain: Vec::new(),
-            handed: 0,
+            delivered: 0,
         }
     }
 
@@ -53,59 +53,59 @@ impl Lzf {
         self.packed_left -= packed.len() as u64;
         while let Some((&byte, rest)) = packed.split_first() {
             self.state = match self.state {
-                State::Control if byte < 32 => State::Literals(usize::from(byte) + 1),
-                State::Control => {
+                LzfState::Control if byte < 32 => LzfState::Literals(usize::from(byte) + 1),
+                LzfState::Control => {
                     let (bytes, high) = (usize::from(byte >> 5) + 2, usize::from(byte & 31) << 8);
                     if bytes == 9 {
-                        State::Longer(high)
+                        LzfState::ExtraLength(high)
                     } else {
-                        State::Distance { bytes, high }
+                        LzfState::Distance { bytes, high }
                     }
                 }
-                State::Longer(high) => State::Distance {
+                LzfState::ExtraLength(high) => LzfState::Distance {
                     bytes: usize::from(byte) + 9,
                     high,
                 },
-                State::Distance { bytes, high } => {
+                LzfState::Distance { bytes, high } => {
                     self.copy(bytes, (high | usize::from(byte)) + 1)?;
-                    State::Control
+                    LzfState::Control
                 }
-                State::Literals(left) => {
+                LzfState::Literals(left) => {
                     let (piece, rest) = packed.split_at(left.min(packed.len()));
-                    self.claim(piece.len())?;
+                    self.count_output(piece.len())?;
                     self.plain.extend_from_slice(piece);
                     packed = rest;
                     self.state = match left - piece.len() {
-                        0 => State::Control,
-                        left => State::Literals(left),
+                        0 => LzfState::Control,
+                        left => LzfState::Literals(left),
                     };
-                    self.hand_on(PORTION_BYTES, sink);
+                    self.flush_to_sink(PORTION_BYTES, sink);
                     continue;
                 }
             };
             packed = rest;
-            self.hand_on(PORTION_BYTES, sink);
+            self.flush_to_sink(PORTION_BYTES, sink);
         }
-        self.hand_on(0, sink);
+        self.flush_to_sink(0, sink);
         Ok(())
     }
 
     /// Checks that the string ends here.
     pub(crate) fn end(&self) -> Result<(), Fault> {
-        if self.plain_left > 0 || !matches!(self.state, State::Control) {
+        if self.plain_left > 0 || !matches!(self.state, LzfState::Control) {
             return Err(Fault::Broken("a compressed string is shorter than it says"));
         }
         Ok(())
     }
 
-    fn claim(&mut self, bytes: usize) -> Result<(), Fault> {
+    fn count_output(&mut self, bytes: usize) -> Result<(), Fault> {
         let left = self.plain_left.checked_sub(bytes as u64);
         self.plain_left = left.ok_or(Fault::Broken("a compressed string is longer than it says"))?;
         Ok(())
     }
 
     fn copy(&mut self, bytes: usize, distance: usize) -> Result<(), Fault> {
-        self.claim(bytes)?;
+        self.count_output(bytes)?;
         let begin = self.plain.len().checked_sub(distance);
         let begin = begin.ok_or(Fault::Broken("a compressed string refers to before its begin"))?;
         // A copy may overlap its own output, which then repeats.
@@ -119,13 +119,13 @@ impl Lzf {
     }
 
     /// Passes the pending output to `sink` if it exceeds `bytes`, and discards output that has left the window.
-    fn hand_on(&mut self, bytes: usize, sink: &mut impl Sink) {
-        if self.plain.len() - self.handed > bytes {
-            sink.piece(&self.plain[self.handed..]);
+    fn flush_to_sink(&mut self, bytes: usize, sink: &mut impl Sink) {
+        if self.plain.len() - self.delivered > bytes {
+            sink.piece(&self.plain[self.delivered..]);
             if self.plain.len() > PORTION_BYTES {
                 self.plain.drain(..self.plain.len() - WINDOW_BYTES);
             }
-            self.handed = self.plain.len();
+            self.delivered = self.plain.len();
         }
     }
 }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     /// A simple reference decoder.
-    fn simple(packed: &[u8]) -> Option<Vec<u8>> {
+    fn reference_output(packed: &[u8]) -> Option<Vec<u8>> {
         let (mut at, mut out) = (0, Vec::new());
         while at < packed.len() {
             let control = usize::from(packed[at]);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn literals_and_copies_that_reach_into_themselves() {
+    fn literals_and_overlapping_copies_are_unpacked() {
         assert_eq!(
             unpack(b"\x01ab\x80\x01\x00c", 9, 1).unwrap(),
             b"abababab".iter().chain(b"c").copied().collect::<Vec<_>>()
@@ -191,7 +191,7 @@ mod tests {
         for i in 0..4 {
             packed[33 + 3 * i] = 0xe0;
         }
-        let plain = simple(&packed).unwrap();
+        let plain = reference_output(&packed).unwrap();
         let (mut lzf, mut out) = (Lzf::new(packed.len() as u64, plain.len() as u64), Vec::new());
         lzf.unpack(&packed, &mut out).unwrap();
         assert!(
@@ -204,10 +204,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_unpack_as_the_simple_way_does(packed in proptest::collection::vec(prop_oneof![0u8..4, any::<u8>()], 0..200), cut in 1usize..20) {
-            let simple = simple(&packed);
-            let plain = simple.as_ref().map_or(u64::MAX, |p| p.len() as u64);
-            prop_assert_eq!(unpack(&packed, plain, cut).ok(), simple);
+        fn any_bytes_unpack_as_with_the_reference_decoder(packed in proptest::collection::vec(prop_oneof![0u8..4, any::<u8>()], 0..200), cut in 1usize..20) {
+            let reference_output = reference_output(&packed);
+            let plain = reference_output.as_ref().map_or(u64::MAX, |p| p.len() as u64);
+            prop_assert_eq!(unpack(&packed, plain, cut).ok(), reference_output);
         }
     }
 }

@@ -12,17 +12,17 @@ pub struct KeyName {
     db: Db,
     shown: String,
     /// The name's full length, if it is shortened.
-    cut: Option<u64>,
+    shortened: Option<u64>,
 }
 
 impl KeyName {
     /// Creates the display name of the key `name` in `db`.
     pub fn new(db: Db, name: &[u8]) -> Self {
-        Self::cut(db, &name[..name.len().min(SHOWN_BYTES_MAX)], name.len() as u64)
+        Self::shortened(db, &name[..name.len().min(SHOWN_BYTES_MAX)], name.len() as u64)
     }
 
     /// Creates a display name from the `front` of a name that has `bytes` bytes in total.
-    pub(crate) fn cut(db: Db, front: &[u8], bytes: u64) -> Self {
+    pub(crate) fn shortened(db: Db, front: &[u8], bytes: u64) -> Self {
         let mut shown = String::new();
         for chunk in front.utf8_chunks() {
             shown.extend(chunk.valid().chars().flat_map(char::escape_debug));
@@ -31,13 +31,17 @@ impl KeyName {
             }
         }
         let cut = (bytes > front.len() as u64).then_some(bytes);
-        KeyName { db, shown, cut }
+        KeyName {
+            db,
+            shown,
+            shortened: cut,
+        }
     }
 }
 
 impl fmt::Display for KeyName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.cut {
+        match self.shortened {
             Some(bytes) => write!(f, "\"{}…\" ({bytes} bytes)", self.shown)?,
             None => write!(f, "\"{}\"", self.shown)?,
         }

@@ -5,9 +5,9 @@
 
 pub(crate) mod parse;
 
-use crate::digest::{Digest, Sip};
+use crate::digest::{Digest, FieldHasher};
 use crate::error::{Fault, RdbError};
-use crate::item::{Item, Items, Keys, Watch};
+use crate::item::{Item, ItemObserver, ItemReporter, KeyReporter};
 use crate::lexer::{Input, Lexer};
 use crate::name::KeyName;
 use crate::summary::{KeySeen, Kind, Magic, Summary, Unread};
@@ -43,14 +43,14 @@ pub fn reads_files_of(dump: &[u8]) -> Result<(), RdbError> {
         ..VALKEY_SINCE => Magic::Redis,
         _ => Magic::Valkey,
     };
-    match known(magic, version) {
+    match is_supported(magic, version) {
         true => Ok(()),
         false => Err(RdbError::UnknownVersion { magic, version }),
     }
 }
 
 /// Whether a version is supported: from the oldest that servers load, to the newest that the tested servers write.
-fn known(magic: Magic, version: u32) -> bool {
+fn is_supported(magic: Magic, version: u32) -> bool {
     let oldest = match magic {
         Magic::Redis => 1,
         Magic::Valkey => VALKEY_SINCE,
@@ -69,7 +69,7 @@ enum Stage {
     Freq,
     ExpireMs,
     ExpireSeconds,
-    Function(Sip),
+    Function(FieldHasher),
     ModuleAux(ModuleData),
     /// Reading the number of the key's module metadata entries.
     KeyMetaCount,
@@ -162,8 +162,8 @@ impl RdbReader {
     /// # Errors
     /// In the same cases as [`feed`](Self::feed).
     pub fn feed_with(&mut self, bytes: &[u8], seen: impl FnMut(&KeySeen<'_>)) -> Result<(), RdbError> {
-        let taken = self.take(bytes, &mut Keys(seen))?;
-        self.nothing_behind(taken, bytes)
+        let taken = self.consume(bytes, &mut KeyReporter(seen))?;
+        self.check_no_trailing_bytes(taken, bytes)
     }
 
     /// Consumes all of `bytes`, and calls `each` for every item, in a form that can be written to another server. A value is buffered
@@ -172,16 +172,16 @@ impl RdbReader {
     /// # Errors
     /// In the same cases as [`feed`](Self::feed).
     pub fn feed_items(&mut self, bytes: &[u8], each: impl FnMut(Item<'_>)) -> Result<(), RdbError> {
-        let mut items = Items {
+        let mut items = ItemReporter {
             held: std::mem::take(&mut self.held),
             each,
         };
-        let taken = self.take(bytes, &mut items);
+        let taken = self.consume(bytes, &mut items);
         self.held = items.held;
-        self.nothing_behind(taken?, bytes)
+        self.check_no_trailing_bytes(taken?, bytes)
     }
 
-    fn nothing_behind(&mut self, taken: usize, bytes: &[u8]) -> Result<(), RdbError> {
+    fn check_no_trailing_bytes(&mut self, taken: usize, bytes: &[u8]) -> Result<(), RdbError> {
         if taken < bytes.len() {
             let error = RdbError::BytesBehind {
                 at: self.summary.bytes,
@@ -210,22 +210,22 @@ impl RdbReader {
         bytes: &[u8],
         seen: impl FnMut(&KeySeen<'_>),
     ) -> Result<usize, RdbError> {
-        self.take(bytes, &mut Keys(seen))
+        self.consume(bytes, &mut KeyReporter(seen))
     }
 
-    fn take(&mut self, bytes: &[u8], watch: &mut dyn Watch) -> Result<usize, RdbError> {
+    fn consume(&mut self, bytes: &[u8], observer: &mut dyn ItemObserver) -> Result<usize, RdbError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
         let mut input = Input::new(bytes);
-        let ended = self.advance(&mut input, watch);
-        self.summary.bytes += input.taken() as u64;
+        let ended = self.advance(&mut input, observer);
+        self.summary.bytes += input.consumed() as u64;
         let ended = ended.map_err(|stop| match stop {
-            Stop::Fault(fault) => self.error(fault),
-            Stop::Error(error) => error,
+            ReadFailure::Fault(fault) => self.error(fault),
+            ReadFailure::Error(error) => error,
         });
         self.failed = ended.clone().err();
-        ended.map(|()| input.taken())
+        ended.map(|()| input.consumed())
     }
 
     /// Adds the position to a fault, and the key if a value was being read.
@@ -261,13 +261,13 @@ impl RdbReader {
 }
 
 /// The reason that reading failed.
-enum Stop {
+enum ReadFailure {
     Fault(Fault),
     Error(RdbError),
 }
 
-impl From<Fault> for Stop {
-    fn from(fault: Fault) -> Stop {
-        Stop::Fault(fault)
+impl From<Fault> for ReadFailure {
+    fn from(fault: Fault) -> ReadFailure {
+        ReadFailure::Fault(fault)
     }
 }

@@ -12,7 +12,7 @@
 //! differ, and some keys when many do.
 
 use crate::KeySeen;
-use crate::digest::{Digest, Sip};
+use crate::digest::{Digest, FieldHasher};
 use crate::name::KeyName;
 use redoubt_types::Db;
 use std::fmt;
@@ -84,9 +84,9 @@ fn words(db: Db, name: &[u8]) -> [u64; WORDS] {
 
 /// Returns a key's bucket. It depends only on the words that can be recovered.
 fn bucket(words: &[u64; WORDS]) -> usize {
-    let mut sip = Sip::new(b'B');
-    words.iter().for_each(|word| sip.number(*word));
-    let [high, low, ..] = sip.finish().to_bytes();
+    let mut hasher = FieldHasher::new(b'B');
+    words.iter().for_each(|word| hasher.number(*word));
+    let [high, low, ..] = hasher.finish().to_bytes();
     usize::from(u16::from_be_bytes([high, low])) % BUCKETS
 }
 
@@ -107,17 +107,17 @@ impl Sketch {
         }
     }
 
-    /// Returns up to `most` keys in which `other` differs, and the number of buckets that differ.
-    pub fn differing(&self, other: &Sketch, most: usize) -> (Vec<Differing>, usize) {
+    /// Returns up to `keys_max` keys in which `other` differs, and the number of buckets that differ.
+    pub fn differing(&self, other: &Sketch, keys_max: usize) -> (Vec<Differing>, usize) {
         let pairs = || self.0.iter().zip(&other.0).enumerate();
-        let found = pairs().filter_map(|(at, (own, their))| lone(at, own, their));
+        let found = pairs().filter_map(|(at, (own, their))| recover_differing_key(at, own, their));
         let buckets = pairs().filter(|(_, (own, their))| own != their).count();
-        (found.take(most).collect(), buckets)
+        (found.take(keys_max).collect(), buckets)
     }
 }
 
 /// Returns the key in which two buckets differ, if they differ in exactly one.
-fn lone(at: usize, own: &Bucket, their: &Bucket) -> Option<Differing> {
+fn recover_differing_key(at: usize, own: &Bucket, their: &Bucket) -> Option<Differing> {
     let how = match their.keys.wrapping_sub(own.keys).cast_signed() {
         0 => Difference::Value,
         -1 => Difference::Missing,
@@ -147,7 +147,7 @@ fn lone(at: usize, own: &Bucket, their: &Bucket) -> Option<Differing> {
     let name: Vec<u8> = words[1..].iter().flat_map(|word| word.to_le_bytes()).collect();
     let known = usize::try_from(bytes).map_or(NAME_BYTES_MAX, |n| n.min(NAME_BYTES_MAX));
     Some(Differing {
-        key: KeyName::cut(db, &name[..known], bytes),
+        key: KeyName::shortened(db, &name[..known], bytes),
         how,
     })
 }
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn of(n: u128) -> Digest {
+    fn digest_from(n: u128) -> Digest {
         Digest::from_bytes(n.to_be_bytes())
     }
 
@@ -173,14 +173,14 @@ mod tests {
     fn sketch(keys: &Keys) -> Sketch {
         let mut sketch = Sketch::default();
         for ((db, name), value) in keys {
-            sketch.add_key(Db::new(*db), name, of(*value));
+            sketch.add_key(Db::new(*db), name, digest_from(*value));
         }
         sketch
     }
 
     proptest! {
         #[test]
-        fn one_key_is_named_among_any(
+        fn a_single_differing_key_is_always_named(
             mut keys in proptest::collection::btree_map((0..4_u32, proptest::collection::vec(any::<u8>(), 0..64)), any::<u128>(), 1..200),
             pick: proptest::sample::Index, other: u128,
         ) {
@@ -204,12 +204,12 @@ mod tests {
     }
 
     #[test]
-    fn of_many_some_are_named_and_none_that_is_not_there() {
+    fn with_many_differences_only_differing_keys_are_named() {
         let value = |n: u32| {
             u128::from_be_bytes({
-                let mut sip = Sip::new(b't');
-                sip.number(n.into());
-                sip.finish().to_bytes()
+                let mut hasher = FieldHasher::new(b't');
+                hasher.number(n.into());
+                hasher.finish().to_bytes()
             })
         };
         let keys = |from: u32| -> Keys {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_is_told_by_its_front() {
+    fn a_long_name_is_reported_by_its_beginning() {
         let long = "long ".repeat(100).into_bytes();
         let one = Keys::from([((7, long.clone()), 5)]);
         let (found, _) = sketch(&one).differing(&sketch(&Keys::new()), 1);

@@ -34,7 +34,7 @@ pub struct Transfer {
 
 /// The part of the input that one call consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct ConsumedInput {
     /// The number of bytes to remove from the front of the input.
     pub used: usize,
     /// The range of those bytes that belongs to the RDB.
@@ -56,7 +56,7 @@ impl Transfer {
     ///
     /// # Errors
     /// When the header or the RDB is invalid ([`TransferError`]).
-    pub fn feed(&mut self, input: &[u8]) -> Result<Taken, TransferError> {
+    pub fn feed(&mut self, input: &[u8]) -> Result<ConsumedInput, TransferError> {
         self.feed_with(input, |_| {})
     }
 
@@ -68,11 +68,11 @@ impl Transfer {
         &mut self,
         input: &[u8],
         seen: impl FnMut(&KeySeen<'_>),
-    ) -> Result<Taken, TransferError> {
+    ) -> Result<ConsumedInput, TransferError> {
         let mut used = 0;
         while !self.begun {
             let Some(byte) = input.get(used) else {
-                return Ok(Taken {
+                return Ok(ConsumedInput {
                     used,
                     rdb: used..used,
                 });
@@ -80,26 +80,29 @@ impl Transfer {
             used += 1;
             match byte {
                 b'\n' if self.header.is_empty() => {}
-                b'\n' => self.begin()?,
+                b'\n' => self.parse_header()?,
                 _ if self.header.len() == HEADER_BYTES_MAX => return Err(self.no_rdb()),
                 byte => self.header.push(*byte),
             }
         }
         if self.is_whole() {
-            return Ok(Taken {
+            return Ok(ConsumedInput {
                 used,
                 rdb: used..used,
             });
         }
         // The mark and the stream follow the RDB. The reader stops before them, and returns how much it consumed.
         let left = self.length.map_or(u64::MAX, |length| length - self.read);
-        let most = usize::try_from(left)
+        let bytes_max = usize::try_from(left)
             .unwrap_or(usize::MAX)
             .min(input.len() - used);
-        let rdb = used..used + self.reader.feed_until_end_with(&input[used..used + most], seen)?;
+        let rdb = used..used
+            + self
+                .reader
+                .feed_until_end_with(&input[used..used + bytes_max], seen)?;
         self.checksum = self.checksum.extend(&input[rdb.clone()]);
         self.read += rdb.len() as u64;
-        Ok(Taken { used: rdb.end, rdb })
+        Ok(ConsumedInput { used: rdb.end, rdb })
     }
 
     /// Returns the RDB's summary and the checksum of its bytes.
@@ -110,13 +113,13 @@ impl Transfer {
         Ok((self.reader.finish()?, self.checksum.get()))
     }
 
-    fn begin(&mut self) -> Result<(), TransferError> {
+    fn parse_header(&mut self) -> Result<(), TransferError> {
         let text = std::str::from_utf8(&self.header).unwrap_or_default().trim_end();
-        let said = match text.strip_prefix("$EOF:") {
+        let announced_length = match text.strip_prefix("$EOF:") {
             Some(mark) => (mark.len() == MARK_BYTES).then_some(None),
             None => text.strip_prefix('$').and_then(|n| n.parse().ok()).map(Some),
         };
-        self.length = said.ok_or_else(|| self.no_rdb())?;
+        self.length = announced_length.ok_or_else(|| self.no_rdb())?;
         self.begun = true;
         Ok(())
     }
@@ -138,9 +141,9 @@ mod tests {
         let (mut transfer, mut at, mut end, mut rdb) = (Transfer::default(), 0, 0, Vec::new());
         while !transfer.is_whole() && end < bytes.len() {
             end = (end + step).min(bytes.len());
-            let taken = transfer.feed(&bytes[at..end])?;
-            rdb.extend_from_slice(&bytes[at..end][taken.rdb]);
-            at += taken.used;
+            let consumed = transfer.feed(&bytes[at..end])?;
+            rdb.extend_from_slice(&bytes[at..end][consumed.rdb]);
+            at += consumed.used;
         }
         let (summary, _) = transfer.finish()?;
         assert_eq!(summary.bytes, EMPTY.len() as u64);
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rdb_is_told_from_what_is_around_it() {
+    fn the_rdb_is_separated_from_its_header_and_the_following_bytes() {
         let mark = [b'm'; MARK_BYTES];
         let marked = [b"\n\n$EOF:", &mark[..], b"\r\n", EMPTY, &mark[..], b"*1\r\n"].concat();
         let counted = [b"$18\r\n", EMPTY, b"*1\r\n"].concat();
@@ -159,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_rdb_is_refused() {
+    fn input_without_a_whole_rdb_is_refused() {
         for bytes in [&b"-ERR no\r\n"[..], b"$EOF:short\r\n", b"$x\r\n", &[b'a'; 100]] {
             assert!(matches!(transfer(bytes, 5), Err(TransferError::NoRdb(_))));
         }

@@ -10,7 +10,7 @@
 //!
 //! It ignores encodings, the order of unordered elements, compression, and how a list or a stream is divided into nodes.
 //!
-//! Some values can't be interpreted, and only their existence counts ([`Found`]). These are the values of other modules, and inconsistent
+//! Some values can't be interpreted, and only their existence counts ([`ValueDigests`]). These are the values of other modules, and inconsistent
 //! packed values that a server loads without checking.
 
 mod array;
@@ -26,15 +26,15 @@ mod vectorset;
 pub(crate) use fields::each_field;
 pub(crate) use module::ModuleData;
 
-use crate::digest::{Bag, Digest, Sip};
+use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 use crate::{Kind, Magic};
 use array::Array;
-use flat::{Flat, Shape};
-use hll::Text;
-use nodes::Nodes;
-use packed::{Form, Packed};
+use flat::{ElementLayout, FlatValue};
+use hll::StringValue;
+use nodes::Quicklist;
+use packed::{PackedEncoding, PackedValue};
 use stream::Stream;
 
 /// The tag that is hashed first for each kind of item. These bytes must never change.
@@ -44,9 +44,9 @@ mod tag {
     pub(super) const MEMBER: u8 = b'm';
     pub(super) const FIELD: u8 = b'f';
     pub(super) const SCORED: u8 = b'z';
-    pub(super) const BAG: u8 = b'b';
+    pub(super) const UNORDERED: u8 = b'b';
     pub(super) const STREAM: u8 = b'x';
-    pub(super) const GROUP: u8 = b'g';
+    pub(super) const CONSUMER_GROUP: u8 = b'g';
     pub(super) const PENDING: u8 = b'p';
     pub(super) const OWNED: u8 = b'o';
     pub(super) const CONSUMER: u8 = b'c';
@@ -61,16 +61,16 @@ mod tag {
 
 /// The digests of a value that was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct ValueDigests {
     /// The digest of everything that is written, except for encodings. It can differ between servers with equal data.
     pub(crate) written: Digest,
     /// The digest of the logical content, which is equal on servers with equal data. `None` if the value can't be interpreted.
     pub(crate) meaning: Option<Digest>,
 }
 
-impl From<Digest> for Found {
-    fn from(digest: Digest) -> Found {
-        Found {
+impl From<Digest> for ValueDigests {
+    fn from(digest: Digest) -> ValueDigests {
+        ValueDigests {
             written: digest,
             meaning: Some(digest),
         }
@@ -78,15 +78,15 @@ impl From<Digest> for Found {
 }
 
 /// Returns the digest of unordered parts.
-fn of_bag(bag: &Bag) -> Digest {
-    let mut sip = Sip::new(tag::BAG);
-    bag.write_to(&mut sip);
-    sip.finish()
+fn unordered_digest(parts: &UnorderedSum) -> Digest {
+    let mut hasher = FieldHasher::new(tag::UNORDERED);
+    parts.write_to(&mut hasher);
+    hasher.finish()
 }
 
 /// Returns the result for an inconsistent value, whose bytes have the digest `written`.
-fn unread(written: Digest) -> Found {
-    Found {
+fn uninterpreted(written: Digest) -> ValueDigests {
+    ValueDigests {
         written,
         meaning: None,
     }
@@ -99,10 +99,10 @@ fn score_bits(score: f64) -> u64 {
 
 /// A value that is being read.
 pub(crate) enum Value {
-    Text(Text),
-    Flat(Flat),
-    Packed(Packed),
-    Nodes(Nodes),
+    Text(StringValue),
+    Flat(FlatValue),
+    Packed(PackedValue),
+    Nodes(Quicklist),
     Stream(Box<Stream>),
     Array(Box<Array>),
     Module(ModuleData),
@@ -111,30 +111,30 @@ pub(crate) enum Value {
 impl Value {
     /// Starts a value of the type that `type_byte` denotes in a file of `magic`.
     pub(crate) fn new(type_byte: u8, magic: Magic, version: u32) -> Result<(Kind, Value), Fault> {
-        let flat = |shape| Value::Flat(Flat::new(shape));
-        let packed = |form| Value::Packed(Packed::new(form));
+        let flat = |shape| Value::Flat(FlatValue::new(shape));
+        let packed = |form| Value::Packed(PackedValue::new(form));
         // Field expiries came with version 12 in Redis and version 80 in Valkey, which use the same numbers.
         let fields_expire = magic == Magic::Redis && version >= 12;
         Ok(match type_byte {
-            0 => (Kind::String, Value::Text(Text::new())),
-            1 => (Kind::List, flat(Shape::List)),
-            2 => (Kind::Set, flat(Shape::Set)),
-            3 => (Kind::Zset, flat(Shape::ZsetText)),
-            4 => (Kind::Hash, flat(Shape::Hash)),
-            5 => (Kind::Zset, flat(Shape::ZsetBinary)),
+            0 => (Kind::String, Value::Text(StringValue::new())),
+            1 => (Kind::List, flat(ElementLayout::List)),
+            2 => (Kind::Set, flat(ElementLayout::Set)),
+            3 => (Kind::Zset, flat(ElementLayout::ZsetText)),
+            4 => (Kind::Hash, flat(ElementLayout::Hash)),
+            5 => (Kind::Zset, flat(ElementLayout::ZsetBinary)),
             7 => (Kind::Module, Value::Module(ModuleData::new())),
-            9 => (Kind::Hash, packed(Form::HashZipmap)),
-            10 => (Kind::List, packed(Form::ListZiplist)),
-            11 => (Kind::Set, packed(Form::SetIntset)),
-            12 => (Kind::Zset, packed(Form::ZsetZiplist)),
-            13 => (Kind::Hash, packed(Form::HashZiplist)),
-            14 => (Kind::List, Value::Nodes(Nodes::ziplists())),
+            9 => (Kind::Hash, packed(PackedEncoding::HashZipmap)),
+            10 => (Kind::List, packed(PackedEncoding::ListZiplist)),
+            11 => (Kind::Set, packed(PackedEncoding::SetIntset)),
+            12 => (Kind::Zset, packed(PackedEncoding::ZsetZiplist)),
+            13 => (Kind::Hash, packed(PackedEncoding::HashZiplist)),
+            14 => (Kind::List, Value::Nodes(Quicklist::ziplists())),
             15 => (Kind::Stream, Value::Stream(Box::new(Stream::new(1)))),
-            16 => (Kind::Hash, packed(Form::HashListpack)),
-            17 => (Kind::Zset, packed(Form::ZsetListpack)),
-            18 => (Kind::List, Value::Nodes(Nodes::listpacks())),
+            16 => (Kind::Hash, packed(PackedEncoding::HashListpack)),
+            17 => (Kind::Zset, packed(PackedEncoding::ZsetListpack)),
+            18 => (Kind::List, Value::Nodes(Quicklist::listpacks())),
             19 => (Kind::Stream, Value::Stream(Box::new(Stream::new(2)))),
-            20 => (Kind::Set, packed(Form::SetListpack)),
+            20 => (Kind::Set, packed(PackedEncoding::SetListpack)),
             21 => (Kind::Stream, Value::Stream(Box::new(Stream::new(3)))),
             26 if magic == Magic::Redis && version >= 13 => {
                 (Kind::Stream, Value::Stream(Box::new(Stream::new(4))))
@@ -145,12 +145,24 @@ impl Value {
             28 if magic == Magic::Redis && version >= 14 => {
                 (Kind::Array, Value::Array(Box::new(Array::new())))
             }
-            22 if magic == Magic::Valkey => (Kind::Hash, flat(Shape::HashTimesBehind)),
+            22 if magic == Magic::Valkey => (Kind::Hash, flat(ElementLayout::HashTrailingExpiry)),
             // Release candidates of Redis 7.4 wrote types 22 and 23.
-            22 if fields_expire => (Kind::Hash, flat(Shape::HashTimes { relative: false })),
-            23 if fields_expire => (Kind::Hash, packed(Form::HashListpackTimes { least: false })),
-            24 if fields_expire => (Kind::Hash, flat(Shape::HashTimes { relative: true })),
-            25 if fields_expire => (Kind::Hash, packed(Form::HashListpackTimes { least: true })),
+            22 if fields_expire => (
+                Kind::Hash,
+                flat(ElementLayout::HashLeadingExpiry { relative: false }),
+            ),
+            23 if fields_expire => (
+                Kind::Hash,
+                packed(PackedEncoding::HashListpackTimes { has_earliest: false }),
+            ),
+            24 if fields_expire => (
+                Kind::Hash,
+                flat(ElementLayout::HashLeadingExpiry { relative: true }),
+            ),
+            25 if fields_expire => (
+                Kind::Hash,
+                packed(PackedEncoding::HashListpackTimes { has_earliest: true }),
+            ),
             other => return Err(Fault::UnknownType(other)),
         })
     }
@@ -160,14 +172,14 @@ impl Value {
         &mut self,
         lexer: &mut Lexer,
         input: &mut Input<'_>,
-    ) -> Result<Option<Found>, Fault> {
+    ) -> Result<Option<ValueDigests>, Fault> {
         match self {
             Value::Text(text) => Ok(lexer.string(input, text)?.then(|| text.finish())),
-            Value::Flat(value) => Ok(value.advance(lexer, input)?.map(Found::from)),
+            Value::Flat(value) => Ok(value.advance(lexer, input)?.map(ValueDigests::from)),
             Value::Packed(value) => value.advance(lexer, input),
             Value::Nodes(value) => value.advance(lexer, input),
             Value::Stream(value) => value.advance(lexer, input),
-            Value::Array(value) => Ok(value.advance(lexer, input)?.map(Found::from)),
+            Value::Array(value) => Ok(value.advance(lexer, input)?.map(ValueDigests::from)),
             Value::Module(value) => value.advance(lexer, input),
         }
     }

@@ -18,7 +18,7 @@ pub(crate) struct Ziplist<'a> {
     /// The position of the last element, according to the header.
     tail: usize,
     /// The position of the previous element.
-    before: usize,
+    previous_at: usize,
     left: Option<u16>,
     ended: bool,
 }
@@ -42,20 +42,20 @@ impl<'a> Ziplist<'a> {
             rest,
             bytes: bytes.len(),
             tail: u32::from_le_bytes(*tail) as usize,
-            before: HEAD_BYTES,
+            previous_at: HEAD_BYTES,
             left: (count < u16::MAX).then_some(count),
             ended: false,
         })
     }
 
     fn step(&mut self) -> Result<Option<Item<'a>>, Fault> {
-        const CUT: Fault = Fault::Broken("a ziplist's element does not end in it");
+        const TRUNCATED: Fault = Fault::Broken("a ziplist's element does not end in it");
         if self.ended {
             return Ok(None);
         }
         if let [0xff] = self.rest {
             self.ended = true;
-            if self.tail != self.before {
+            if self.tail != self.previous_at {
                 return Err(Fault::Broken("a ziplist's last element is not where it says"));
             }
             return match self.left {
@@ -69,16 +69,16 @@ impl<'a> Ziplist<'a> {
                 .ok_or(Fault::Broken("a ziplist has more elements than it says"))?;
         }
         let begin = self.bytes - self.rest.len();
-        let before = match take::<1>(&mut self.rest).ok_or(CUT)? {
-            [0xfe] => u32::from_le_bytes(*take(&mut self.rest).ok_or(CUT)?) as usize,
+        let previous_len = match take::<1>(&mut self.rest).ok_or(TRUNCATED)? {
+            [0xfe] => u32::from_le_bytes(*take(&mut self.rest).ok_or(TRUNCATED)?) as usize,
             [0xff] => return Err(Fault::Broken("a ziplist ends before its end")),
             [n] => usize::from(*n),
         };
-        if before != begin - self.before {
+        if previous_len != begin - self.previous_at {
             return Err(Fault::Broken("a ziplist's element has another length backwards"));
         }
-        self.before = begin;
-        element(&mut self.rest)?.ok_or(CUT).map(Some)
+        self.previous_at = begin;
+        element(&mut self.rest)?.ok_or(TRUNCATED).map(Some)
     }
 }
 
@@ -119,14 +119,14 @@ impl<'a> Iterator for Ziplist<'a> {
 /// Encodes a ziplist as a server does, for tests.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn write(items: &[Item<'_>]) -> Vec<u8> {
-    let (mut out, mut before, mut tail) = (vec![0; HEAD_BYTES], 0, HEAD_BYTES);
+    let (mut out, mut previous_len, mut tail) = (vec![0; HEAD_BYTES], 0, HEAD_BYTES);
     for item in items {
         tail = out.len();
-        if before < 254 {
-            out.push(before as u8);
+        if previous_len < 254 {
+            out.push(previous_len as u8);
         } else {
             out.push(0xfe);
-            out.extend_from_slice(&(before as u32).to_le_bytes());
+            out.extend_from_slice(&(previous_len as u32).to_le_bytes());
         }
         match *item {
             Item::Bytes(bytes) => {
@@ -149,7 +149,7 @@ pub(crate) fn write(items: &[Item<'_>]) -> Vec<u8> {
                 n => out.extend([0xe0].into_iter().chain(n.to_le_bytes())),
             },
         }
-        before = out.len() - tail;
+        previous_len = out.len() - tail;
     }
     out.push(0xff);
     let total = (out.len() as u32).to_le_bytes();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_twice_must_agree() {
+    fn redundant_fields_must_agree() {
         let good = write(&[Item::Bytes(b"abc"), Item::Number(1)]);
         assert!(read(&good).is_ok());
         for at in [0, 4, 8, 10, 11, 15, good.len() - 1] {
@@ -189,7 +189,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(strings: Vec<Vec<u8>>, numbers: Vec<i64>, shift in 0u32..64) {
+        fn elements_survive_a_round_trip(strings: Vec<Vec<u8>>, numbers: Vec<i64>, shift in 0u32..64) {
             let long = vec![b'x'; 20_000];
             let items: Vec<_> = strings.iter().map(|s| Item::Bytes(s)).chain([Item::Bytes(&long), Item::Bytes(&long[..300])])
                 .chain(numbers.into_iter().map(|n| Item::Number(n >> shift))).collect();
@@ -198,8 +198,8 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_end(mut bytes: Vec<u8>, honest: bool) {
-            if honest && bytes.len() >= 4 {
+        fn reading_any_bytes_terminates(mut bytes: Vec<u8>, has_true_length: bool) {
+            if has_true_length && bytes.len() >= 4 {
                 let total = (bytes.len() as u32).to_le_bytes();
                 bytes[..4].copy_from_slice(&total);
             }

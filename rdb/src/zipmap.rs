@@ -11,15 +11,15 @@
 use crate::error::Fault;
 use crate::listpack::{Item, take, take_slice};
 
-const CUT: Fault = Fault::Broken("a zipmap's element does not end in it");
+const TRUNCATED: Fault = Fault::Broken("a zipmap's element does not end in it");
 
 /// Returns the names and values, alternating.
 pub(crate) fn elements(bytes: &[u8]) -> Result<impl Iterator<Item = Result<Item<'_>, Fault>>, Fault> {
-    let (count, mut rest) = bytes.split_first().ok_or(CUT)?;
+    let (count, mut rest) = bytes.split_first().ok_or(TRUNCATED)?;
     let mut all = Vec::new();
     while rest != [0xff] {
-        all.push(Ok(Item::Bytes(element(&mut rest, false).ok_or(CUT)?)));
-        all.push(Ok(Item::Bytes(element(&mut rest, true).ok_or(CUT)?)));
+        all.push(Ok(Item::Bytes(element(&mut rest, false).ok_or(TRUNCATED)?)));
+        all.push(Ok(Item::Bytes(element(&mut rest, true).ok_or(TRUNCATED)?)));
     }
     if *count < 254 && usize::from(*count) != all.len() / 2 {
         return Err(Fault::Broken("a zipmap has other fields than it says"));

@@ -1,7 +1,7 @@
 //! Tests equal data that servers serialize differently, and irregular files that servers still load. A file's `meaning` is the digest of
 //! its logical content.
 
-use crate::common::{Answer, Server, read, until};
+use crate::common::{Reply, Server, read, wait_until};
 use redoubt_rdb::Sketch;
 
 const WITH_VECTORS: [&str; 2] = ["redis-8.2.3", "redis-8.6.2"];
@@ -23,7 +23,7 @@ fn counting_a_hyperloglog_changes_no_meaning() {
 }
 
 /// Writes vectors of every quantization, with and without attributes and a projection.
-fn vectors(server: &Server) {
+fn fill_vectors(server: &Server) {
     let mut c = server.client();
     for i in 0..200 {
         let vector = format!("VALUES 4 {} {} {} 1", i % 7, i * i % 11, i % 13);
@@ -37,14 +37,14 @@ fn vectors(server: &Server) {
 }
 
 #[test]
-fn a_vector_set_is_its_elements_and_not_the_graph_that_finds_them() {
+fn a_vector_sets_meaning_ignores_its_search_graph() {
     for name in WITH_VECTORS {
         let (one, other) = (
             Server::start(name, None, None, &[]),
             Server::start(name, None, None, &[]),
         );
-        vectors(&one);
-        vectors(&other);
+        fill_vectors(&one);
+        fill_vectors(&other);
         let (first, second) = (one.save(), other.save());
         let (a, b) = (read(&first, 1 << 20), read(&second, 7));
         assert_ne!(a.digest, b.digest, "{name} makes the same graph twice");
@@ -69,7 +69,7 @@ fn a_vector_set_is_its_elements_and_not_the_graph_that_finds_them() {
 }
 
 /// Returns `rdb` with its only occurrence of `from` replaced by `to`, and with a zero checksum.
-fn changed(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
+fn replace_bytes(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
     let at: Vec<_> = rdb
         .windows(from.len())
         .enumerate()
@@ -84,7 +84,7 @@ fn changed(rdb: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 /// Release candidates of Redis 5.0 wrote streams with a wrong length. Later servers load them and keep the wrong length, except Valkey 9.1,
 /// which refuses the file.
 #[test]
-fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
+fn a_streams_wrong_length_is_kept_as_servers_keep_it() {
     for name in ["redis-7.0", "redis-7.4.1", "redis-8.6.2", "valkey-8.1.8"] {
         let server = Server::start(name, None, None, &[]);
         let mut c = server.client();
@@ -94,7 +94,7 @@ fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
         c.run("XGROUP CREATE stream g 0");
         let right = server.save();
         // These bytes are the stream's length, last id and first id.
-        let wrong = changed(
+        let wrong = replace_bytes(
             &right,
             &[3, 3, 0x40, 77, 1, 0x40, 77],
             &[5, 3, 0x40, 77, 1, 0x40, 77],
@@ -102,7 +102,7 @@ fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
         let summary = read(&wrong, 3);
         assert_ne!(summary.meaning, read(&right, 1 << 20).meaning, "{name}");
         let loaded = Server::start(name, Some(&wrong), None, &[]);
-        assert_eq!(loaded.client().run("XLEN stream"), Answer::Number(5), "{name}");
+        assert_eq!(loaded.client().run("XLEN stream"), Reply::Number(5), "{name}");
         assert_eq!(read(&loaded.save(), 1 << 20).meaning, summary.meaning, "{name}");
     }
 }
@@ -110,7 +110,7 @@ fn a_stream_whose_length_is_wrong_is_what_servers_say_it_is() {
 /// In the file, a module's metadata precedes its key. No module that writes metadata is available here, so the test builds the bytes as
 /// Redis' source describes them. The server confirms that they are valid by loading the file.
 #[test]
-fn what_modules_keep_of_a_key_is_passed_by() {
+fn a_keys_module_metadata_does_not_change_the_meaning() {
     let name = "redis-8.6.2";
     let server = Server::start(name, None, None, &[]);
     let mut c = server.client();
@@ -130,9 +130,9 @@ fn what_modules_keep_of_a_key_is_passed_by() {
         &[1, 7, 0],
     ]
     .concat();
-    let rdb = changed(&plain, key, &[&metadata[..], key].concat());
+    let rdb = replace_bytes(&plain, key, &[&metadata[..], key].concat());
     let loaded = Server::start(name, Some(&rdb), None, &[]);
-    assert_eq!(loaded.client().run("GET key"), Answer::Text(b"value".to_vec()));
+    assert_eq!(loaded.client().run("GET key"), Reply::Text(b"value".to_vec()));
     for cut in [1, 5, 1 << 20] {
         let (with, without) = (read(&rdb, cut), read(&plain, cut));
         assert_eq!((with.keys, with.unread.keys), (2, 1));
@@ -158,18 +158,18 @@ fn what_modules_keep_of_a_key_is_passed_by() {
 
 /// A replica holds the same data as its master, and so do their RDB files. A sketch of each file is enough to name a key that differs.
 #[test]
-fn a_replica_means_what_its_master_does_and_a_key_that_differs_is_named() {
+fn a_replica_matches_its_master_and_a_differing_key_is_named() {
     for name in ["redis-7.0", "redis-8.6.2", "valkey-9.1.2"] {
         let master = Server::start(name, None, None, &[]);
         let port = master.port.to_string();
         let replica = Server::start(name, None, Some(0), &["--replicaof", "127.0.0.1", &port]);
         let mut c = master.client();
-        crate::common::fill::common(&mut c);
+        crate::common::fill::common_data(&mut c);
         c.run("PFCOUNT hll:large");
         c.run("SET last 1");
         let mut r = replica.client();
-        until("the replica has all", || {
-            r.ask(&["GET", "last"]) == Answer::Text(b"1".to_vec())
+        wait_until("the replica has all", || {
+            r.try_call(&["GET", "last"]) == Reply::Text(b"1".to_vec())
         });
         // This changes the cached count on the replica only.
         r.run("PFCOUNT hll:small");
@@ -180,16 +180,16 @@ fn a_replica_means_what_its_master_does_and_a_key_that_differs_is_named() {
                 .unwrap();
             sketch
         };
-        let theirs = sketch(&replica.save());
+        let replica_sketch = sketch(&replica.save());
         assert_eq!(
-            sketch(&master.save()).differing(&theirs, 9),
+            sketch(&master.save()).differing(&replica_sketch, 9),
             (Vec::new(), 0),
             "{name}"
         );
         c.run("SELECT 3");
         c.run("APPEND here x");
-        let (found, places) = sketch(&master.save()).differing(&theirs, 9);
-        assert_eq!((found.len(), places), (1, 1), "{name}");
+        let (found, buckets) = sketch(&master.save()).differing(&replica_sketch, 9);
+        assert_eq!((found.len(), buckets), (1, 1), "{name}");
         assert_eq!(
             found[0].to_string(),
             "key \"here\" of database 3 has another value, type or time to live",

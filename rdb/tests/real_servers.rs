@@ -4,7 +4,7 @@
 use crate::common::{Server, VERSIONS, fill, filled, read};
 
 /// Asserts that the meaning is the same with default and with other encoding thresholds, also after a load under different thresholds.
-fn same_in_any_encoding(name: &str) {
+fn assert_same_in_any_encoding(name: &str) {
     let rdb = filled(name, None).save();
     let summary = read(&rdb, 64 * 1024);
     let other = filled(name, Some(0)).save();
@@ -31,8 +31,8 @@ fn same_in_any_encoding(name: &str) {
         );
     }
     assert_same(name, &rdb, &other);
-    for (from, small) in [(&rdb, Some(0)), (&rdb, Some(20)), (&other, None)] {
-        let again = Server::start(name, Some(from), small, &[]).save();
+    for (from, packed_max) in [(&rdb, Some(0)), (&rdb, Some(20)), (&other, None)] {
+        let again = Server::start(name, Some(from), packed_max, &[]).save();
         assert_same(name, &rdb, &again);
     }
 }
@@ -44,12 +44,12 @@ fn assert_same(name: &str, one: &[u8], other: &[u8]) {
         assert_eq!((a.keys, a.expires, a.functions), (b.keys, b.expires, b.functions));
         return;
     }
-    let differ = differing(one, other);
+    let differ = differing_keys(one, other);
     panic!("{name}: {:?} and {:?} differ in {differ:?}", a.server, b.server);
 }
 
 /// Returns the keys that differ.
-fn differing(one: &[u8], other: &[u8]) -> Vec<String> {
+fn differing_keys(one: &[u8], other: &[u8]) -> Vec<String> {
     let keys = |rdb: &[u8]| {
         let mut keys = std::collections::BTreeMap::new();
         let mut reader = redoubt_rdb::RdbReader::new();
@@ -71,37 +71,37 @@ fn differing(one: &[u8], other: &[u8]) -> Vec<String> {
 
 #[test]
 fn redis_6_2_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-6.2.5");
+    assert_same_in_any_encoding("redis-6.2.5");
 }
 
 #[test]
 fn redis_7_0_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-7.0");
+    assert_same_in_any_encoding("redis-7.0");
 }
 
 #[test]
 fn redis_7_2_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-7.2.4");
+    assert_same_in_any_encoding("redis-7.2.4");
 }
 
 #[test]
 fn redis_7_4_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-7.4.1");
+    assert_same_in_any_encoding("redis-7.4.1");
 }
 
 #[test]
 fn redis_8_2_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-8.2.3");
+    assert_same_in_any_encoding("redis-8.2.3");
 }
 
 #[test]
 fn redis_8_6_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-8.6.2");
+    assert_same_in_any_encoding("redis-8.6.2");
 }
 
 #[test]
 fn redis_8_8_is_the_same_in_any_encoding() {
-    same_in_any_encoding("redis-8.8.0");
+    assert_same_in_any_encoding("redis-8.8.0");
 }
 
 #[test]
@@ -139,20 +139,20 @@ fn each_change_of_an_array_or_a_released_entry_gives_another_digest() {
 
 #[test]
 fn valkey_8_1_is_the_same_in_any_encoding() {
-    same_in_any_encoding("valkey-8.1.8");
+    assert_same_in_any_encoding("valkey-8.1.8");
 }
 
 #[test]
 fn valkey_9_1_is_the_same_in_any_encoding() {
-    same_in_any_encoding("valkey-9.1.2");
+    assert_same_in_any_encoding("valkey-9.1.2");
 }
 
 #[test]
-fn servers_since_7_0_say_the_same_of_the_same() {
+fn servers_since_7_0_give_equal_data_the_same_meaning() {
     let mut first: Option<Vec<u8>> = None;
     for name in VERSIONS.into_iter().filter(|name| fill::has_functions(name)) {
         let server = Server::start(name, None, None, &[]);
-        fill::common(&mut server.client());
+        fill::common_data(&mut server.client());
         fill::functions(&mut server.client());
         let rdb = server.save();
         assert_same(name, first.as_ref().unwrap_or(&rdb), &rdb);
@@ -197,7 +197,7 @@ const NOT_REPLICATED: [&str; 4] = [
 ];
 
 #[test]
-fn whatever_a_client_could_see_changed_gives_another_digest() {
+fn every_change_that_a_client_can_see_changes_the_digest() {
     let name = "redis-7.4.1";
     let filled = || {
         let server = Server::start(name, None, None, &[]);
@@ -242,7 +242,7 @@ fn whatever_a_client_could_see_changed_gives_another_digest() {
 }
 
 #[test]
-fn what_is_cut_or_damaged_is_refused() {
+fn a_truncated_or_damaged_file_is_refused() {
     let rdb = filled("redis-7.4.1", None).save();
     let refused = |bytes: &[u8]| {
         let mut reader = redoubt_rdb::RdbReader::new();

@@ -27,10 +27,10 @@ const STORED: [(&str, &[u8], &str); 4] = [
 ];
 
 #[test]
-fn a_stored_digest_is_still_right() {
+fn digests_equal_those_of_the_first_release() {
     for (name, rdb, digest) in STORED {
-        for cut in [1, rdb.len()] {
-            assert_eq!(read(rdb, cut).digest.to_string(), digest, "{name}");
+        for chunk_bytes in [1, rdb.len()] {
+            assert_eq!(read(rdb, chunk_bytes).digest.to_string(), digest, "{name}");
         }
     }
 }

@@ -19,12 +19,12 @@ pub(crate) struct Command<'a> {
 }
 
 /// Returns all commands in the reply, each followed by its subcommands. Skips entries that can't be parsed.
-pub(crate) fn commands(answer: &Value) -> impl Iterator<Item = Command<'_>> {
-    let commands = answer.as_array().unwrap_or_default();
+pub(crate) fn commands(reply: &Value) -> impl Iterator<Item = Command<'_>> {
+    let commands = reply.as_array().unwrap_or_default();
     commands
         .iter()
         .flat_map(|command| std::iter::once(command).chain(subcommands_of(command)))
-        .filter_map(Command::of)
+        .filter_map(Command::parse)
 }
 
 fn subcommands_of(command: &Value) -> &[Value] {
@@ -33,7 +33,7 @@ fn subcommands_of(command: &Value) -> &[Value] {
 }
 
 impl<'a> Command<'a> {
-    fn of(command: &'a Value) -> Option<Self> {
+    fn parse(command: &'a Value) -> Option<Self> {
         let fields = command.as_array()?;
         Some(Command {
             name: fields.first()?.as_str()?.to_ascii_lowercase(),
@@ -43,9 +43,9 @@ impl<'a> Command<'a> {
     }
 
     /// Whether the command has one of these flags.
-    pub(crate) fn has_any(&self, flags: &[&str]) -> bool {
-        let mut own = self.flags.iter().filter_map(Value::as_str);
-        own.any(|flag| flags.contains(&flag))
+    pub(crate) fn has_any_flag(&self, flags: &[&str]) -> bool {
+        let mut own_flags = self.flags.iter().filter_map(Value::as_str);
+        own_flags.any(|flag| flags.contains(&flag))
     }
 
     /// Whether the command has subcommands. It is then only a container for them.
@@ -63,7 +63,7 @@ impl<'a> Command<'a> {
     }
 
     /// Whether the command's first key has a fixed position.
-    pub(crate) fn names_keys(&self) -> bool {
+    pub(crate) fn has_fixed_first_key(&self) -> bool {
         matches!(self.fields.get(3), Some(Value::Int(first)) if *first > 0)
     }
 
@@ -75,43 +75,43 @@ impl<'a> Command<'a> {
 
 /// A table from command names to values.
 #[derive(Clone, Debug)]
-pub(crate) struct ByName<T> {
+pub(crate) struct CommandMap<T> {
     /// Clients only look names up, so they cannot make entries collide.
     entries: FnvHashMap<Box<[u8]>, T>,
 }
 
-impl<T> Default for ByName<T> {
+impl<T> Default for CommandMap<T> {
     fn default() -> Self {
         let entries = FnvHashMap::default();
-        ByName { entries }
+        CommandMap { entries }
     }
 }
 
-impl<T: Copy> ByName<T> {
-    /// Builds the table of all commands in `answer` for which `about` returns a value.
-    pub(crate) fn of(answer: &Value, about: impl Fn(&Command<'_>) -> Option<T>) -> Self {
-        let named = |command: Command<'_>| Some((about(&command)?, command.name));
-        let entries = commands(answer).filter_map(named);
-        ByName {
+impl<T: Copy> CommandMap<T> {
+    /// Builds the table of all commands in `reply` for which `value_for` returns a value.
+    pub(crate) fn from_reply(reply: &Value, value_for: impl Fn(&Command<'_>) -> Option<T>) -> Self {
+        let named = |command: Command<'_>| Some((value_for(&command)?, command.name));
+        let entries = commands(reply).filter_map(named);
+        CommandMap {
             entries: entries.map(|(of, name)| (name.into_bytes().into(), of)).collect(),
         }
     }
 
     /// Looks up the command `name`, or else its subcommand, in any letter case.
     pub(crate) fn get(&self, name: &[u8], subcommand: Option<&[u8]>) -> Option<T> {
-        let mut to = [0; NAME_BYTES_MAX];
-        let whole = to.get_mut(..name.len())?;
-        whole.copy_from_slice(name);
-        whole.make_ascii_lowercase();
-        if let Some(of) = self.entries.get(&*whole) {
-            return Some(*of);
+        let mut buffer = [0; NAME_BYTES_MAX];
+        let full_name = buffer.get_mut(..name.len())?;
+        full_name.copy_from_slice(name);
+        full_name.make_ascii_lowercase();
+        if let Some(value) = self.entries.get(&*full_name) {
+            return Some(*value);
         }
         let subcommand = subcommand?;
-        let whole = to.get_mut(..name.len() + 1 + subcommand.len())?;
-        whole[name.len()] = b'|';
-        whole[name.len() + 1..].copy_from_slice(subcommand);
-        whole.make_ascii_lowercase();
-        self.entries.get(&*whole).copied()
+        let full_name = buffer.get_mut(..name.len() + 1 + subcommand.len())?;
+        full_name[name.len()] = b'|';
+        full_name[name.len() + 1..].copy_from_slice(subcommand);
+        full_name.make_ascii_lowercase();
+        self.entries.get(&*full_name).copied()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -119,7 +119,7 @@ impl<T: Copy> ByName<T> {
     }
 
     /// Whether the table has `name`, which must be in lower case. A subcommand follows a `|`.
-    pub(crate) fn has(&self, name: &str) -> bool {
+    pub(crate) fn contains(&self, name: &str) -> bool {
         self.entries.contains_key(name.as_bytes())
     }
 }

@@ -292,7 +292,7 @@ impl Config {
     ///
     /// # Errors
     /// When the process should exit without running. The error is the exit code.
-    pub fn of_process() -> Result<(Self, Source), ExitCode> {
+    pub fn from_process() -> Result<(Self, Source), ExitCode> {
         let (mut config, source) = redoubt_config::arguments::<Config>(Program::Proxy)?;
         let password = std::env::var("REDOUBT_UPSTREAM_PASSWORD");
         config.upstream_password = password.ok().filter(|p| !p.is_empty()).map(Password);
@@ -310,9 +310,9 @@ impl Config {
         !is_local(address) || self.endpoints.iter().all(|node| is_local(node))
     }
 
-    /// Returns the address to which other cells forward clients. `listened` is the address that was bound.
-    pub fn reached_at(&self, listened: &str) -> Option<String> {
-        let own = || {
+    /// Returns the address to which other cells forward clients. `bound_address` is the address that was bound.
+    pub fn reached_at(&self, bound_address: &str) -> Option<String> {
+        let default_address = || {
             let listen = match self.listens_plainly() {
                 true => &self.listen,
                 // Other cells can't forward clients to a TLS port, but they need only its host to find the peer port.
@@ -320,10 +320,10 @@ impl Config {
             };
             // Use the port that was bound, because the configured port may be 0. Use the configured host, because it may be a name.
             let (host, _) = listen.rsplit_once(':')?;
-            let (_, port) = listened.rsplit_once(':')?;
-            (!is_for_all(host) && self.is_reachable(listen)).then(|| format!("{host}:{port}"))
+            let (_, port) = bound_address.rsplit_once(':')?;
+            (!is_wildcard(host) && self.is_reachable(listen)).then(|| format!("{host}:{port}"))
         };
-        self.advertise.clone().or_else(own)
+        self.advertise.clone().or_else(default_address)
     }
 
     /// Returns the TLS server for clients, or `None` if there is no TLS port.
@@ -332,8 +332,8 @@ impl Config {
     /// When the TLS files can't be loaded, or clients have no port at all.
     pub fn tls(&self, env: &Env) -> Result<Option<TlsServer>, String> {
         let (Some(_), Some(cert), Some(key)) = (&self.tls_listen, &self.tls_cert, &self.tls_key) else {
-            let nowhere = !self.listens_plainly();
-            return if nowhere {
+            let has_no_port = !self.listens_plainly();
+            return if has_no_port {
                 Err("--listen none leaves clients --tls-listen, which is not given".to_owned())
             } else {
                 Ok(None)
@@ -358,13 +358,13 @@ impl Config {
         if self.upstream.starts_with(UNIX) && self.upstream_server_name.is_none() {
             return Err("--upstream-tls over a unix socket needs --upstream-server-name".to_owned());
         }
-        let own = self.upstream_cert.as_ref().zip(self.upstream_key.as_ref());
+        let cert_and_key = self.upstream_cert.as_ref().zip(self.upstream_key.as_ref());
         let files = ClientFiles {
             ca,
-            identity: own.map(|(cert, key)| identity(cert, key)),
+            identity: cert_and_key.map(|(cert, key)| identity(cert, key)),
         };
-        let (below, name) = (Arc::clone(env.net()), self.upstream_server_name.clone());
-        let net = TlsNet::new(below, Arc::clone(env.files()), files, name).map_err(|e| e.to_string())?;
+        let (base_net, name) = (Arc::clone(env.net()), self.upstream_server_name.clone());
+        let net = TlsNet::new(base_net, Arc::clone(env.files()), files, name).map_err(|e| e.to_string())?;
         Ok(Some(net))
     }
 
@@ -399,12 +399,12 @@ impl Config {
     /// Returns the safety margin that the writer subtracts from its lease, because clocks run at different rates. It is a tenth of the
     /// lease.
     pub fn lease_margin(&self) -> Duration {
-        scaled(LEASE_MARGIN, self.lease())
+        scale_to_lease(LEASE_MARGIN, self.lease())
     }
 
     /// Returns the time between renewals. It is a quarter of the lease, so that two renewals in a row may be lost.
     pub fn lease_renew_every(&self) -> Duration {
-        scaled(LEASE_RENEW_EVERY, self.lease())
+        scale_to_lease(LEASE_RENEW_EVERY, self.lease())
     }
 
     /// Returns the number of threads that serve clients. Threads that could never get a client are not counted.
@@ -430,7 +430,7 @@ impl Config {
 }
 
 /// Whether a host stands for all interfaces.
-fn is_for_all(host: &str) -> bool {
+fn is_wildcard(host: &str) -> bool {
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
@@ -442,9 +442,9 @@ fn identity(cert: &Path, key: &Path) -> Identity {
     }
 }
 
-/// Scales `of_default` by the ratio of `lease` to the default lease.
-fn scaled(of_default: Duration, lease: Duration) -> Duration {
-    lease.mul_f64(of_default.as_secs_f64() / LEASE.as_secs_f64())
+/// Scales `default_value` by the ratio of `lease` to the default lease.
+fn scale_to_lease(default_value: Duration, lease: Duration) -> Duration {
+    lease.mul_f64(default_value.as_secs_f64() / LEASE.as_secs_f64())
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 //! A separate scanner reads the output as a server would. For every way to split the input, the output must contain exactly the allowed
 //! commands, and no refused command.
 
-use crate::client::inspect::{Verdict, inspect, names_set_repl};
+use crate::client::inspect::{CommandAction, inspect, names_set_repl};
 use crate::client::peers::Peers;
-use crate::client::requests::{Offence, Requests};
+use crate::client::requests::{ProtocolError, Requests};
 use crate::client::wait::Wait;
-use crate::pause::Asked;
+use crate::pause::PauseRequest;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
@@ -30,9 +30,9 @@ const PREFIX: &str = "FZ-";
 const CUT_BYTES: usize = 4;
 
 /// An input byte that is expanded to many copies of itself.
-const MANY: u8 = 0xf5;
-/// The number of copies that `MANY` is expanded to.
-const MANY_BYTES: usize = 40_000;
+const REPEATED_BYTE: u8 = 0xf5;
+/// The number of copies that `REPEATED_BYTE` is expanded to.
+const REPEAT_COUNT: usize = 40_000;
 /// The largest size of an expanded input.
 const BYTES_MAX: usize = 300_000;
 
@@ -45,24 +45,24 @@ pub fn pass(input: &[u8]) {
         return;
     };
     // Without this expansion the fuzzer would not reach large commands.
-    let many = |b: &u8| std::iter::repeat_n(*b, if *b == MANY { MANY_BYTES } else { 1 });
-    let bytes: Vec<u8> = bytes.iter().flat_map(many).take(BYTES_MAX).collect();
-    let got = passed(&bytes, *cuts);
+    let expand = |b: &u8| std::iter::repeat_n(*b, if *b == REPEATED_BYTE { REPEAT_COUNT } else { 1 });
+    let bytes: Vec<u8> = bytes.iter().flat_map(expand).take(BYTES_MAX).collect();
+    let actual = passed(&bytes, *cuts);
     let whole = passed(&bytes, [255; CUT_BYTES]);
-    let (commands, rest) = read(&got.bytes);
-    assert_eq!(commands, read(&whole.bytes).0, "the cutting is seen");
-    assert_eq!(got.offence, whole.offence);
-    let mut want = BytesMut::new();
-    for command in expected(&bytes) {
-        want.extend_from_slice(&command);
+    let (commands, rest) = parse_commands(&actual.bytes);
+    assert_eq!(commands, parse_commands(&whole.bytes).0, "the cutting is seen");
+    assert_eq!(actual.protocol_error, whole.protocol_error);
+    let mut expected_bytes = BytesMut::new();
+    for command in expected_output(&bytes) {
+        expected_bytes.extend_from_slice(&command);
     }
     let complete: Vec<u8> = commands.iter().flat_map(|c| c.body.iter().copied()).collect();
     // The commands before an error are forwarded. Later commands are not, and the faulty command is never forwarded completely.
-    assert!(complete == want, "something else was passed on");
-    if let Some(begun) = rest {
+    assert!(complete == expected_bytes, "something else was passed on");
+    if let Some(incomplete) = rest {
         let passes = matches!(
-            judged(&begun.head, &begun.body, false),
-            Verdict::Forward | Verdict::ForwardMonitor | Verdict::ForwardUnlessSetRepl(_)
+            inspect_command(&incomplete.head, &incomplete.body, false),
+            CommandAction::Forward | CommandAction::ForwardMonitor | CommandAction::ForwardUnlessSetRepl(_)
         );
         assert!(passes, "a part of a refused command was passed on");
     }
@@ -70,34 +70,38 @@ pub fn pass(input: &[u8]) {
 
 /// The output of the request path.
 #[derive(Default)]
-struct Got {
+struct PathOutput {
     bytes: Vec<u8>,
-    offence: Option<Offence>,
+    protocol_error: Option<ProtocolError>,
 }
 
-fn passed(bytes: &[u8], cuts: [u8; CUT_BYTES]) -> Got {
+fn passed(bytes: &[u8], cuts: [u8; CUT_BYTES]) -> PathOutput {
     let mut requests = Requests::new(Peers::default(), PREFIX.into());
-    let (mut input, mut got) = (BytesMut::new(), Got::default());
+    let (mut input, mut actual) = (BytesMut::new(), PathOutput::default());
     let mut lengths = cuts.iter().cycle().map(|n| usize::from(*n).pow(2) + 1);
     let mut rest = bytes;
     while let (false, Some(n)) = (rest.is_empty(), lengths.next()) {
-        let (piece, behind) = rest.split_at(n.min(rest.len()));
-        rest = behind;
+        let (piece, remainder) = rest.split_at(n.min(rest.len()));
+        rest = remainder;
         input.extend_from_slice(piece);
         loop {
             let (before, mut output) = (input.len(), BytesMut::new());
             let passed = requests.pass(&mut input, &mut output, n);
-            got.bytes.extend_from_slice(&output);
-            if let Some(offence) = passed.error {
-                assert_eq!(got.offence.replace(offence), None, "it is told once");
+            actual.bytes.extend_from_slice(&output);
+            if let Some(protocol_error) = passed.error {
+                assert_eq!(
+                    actual.protocol_error.replace(protocol_error),
+                    None,
+                    "it is told once"
+                );
             }
             if output.is_empty() && before == input.len() && !requests.is_paused() {
                 break;
             }
         }
-        assert!(input.len() <= REQUEST_HOLD_BYTES_MAX || got.offence.is_some());
+        assert!(input.len() <= REQUEST_HOLD_BYTES_MAX || actual.protocol_error.is_some());
     }
-    got
+    actual
 }
 
 /// A command as a server reads it.
@@ -108,32 +112,32 @@ struct Command {
 }
 
 /// Returns the whole commands in `bytes`, and the incomplete last one, if any.
-fn read(bytes: &[u8]) -> (Vec<Command>, Option<Command>) {
+fn parse_commands(bytes: &[u8]) -> (Vec<Command>, Option<Command>) {
     let (mut scanner, mut input) = (RequestScanner::new(), BytesMut::from(bytes));
-    let (mut commands, mut open) = (Vec::new(), None::<Command>);
+    let (mut commands, mut incomplete_command) = (Vec::new(), None::<Command>);
     while let Ok(Some(event)) = scanner.next(&mut input) {
         match event {
             RequestEvent::Head(head) => {
-                open = Some(Command {
+                incomplete_command = Some(Command {
                     head,
                     body: Vec::new(),
                 })
             }
             RequestEvent::Body { bytes, last } => {
-                if let Some(command) = &mut open {
+                if let Some(command) = &mut incomplete_command {
                     command.body.extend_from_slice(&bytes);
                 }
                 if last {
-                    commands.extend(open.take());
+                    commands.extend(incomplete_command.take());
                 }
             }
         }
     }
-    (commands, open)
+    (commands, incomplete_command)
 }
 
 /// Returns the proxy's decision about a command. `is_whole` says whether `body` is complete.
-fn judged(head: &RequestHead, body: &[u8], is_whole: bool) -> Verdict {
+fn inspect_command(head: &RequestHead, body: &[u8], is_whole: bool) -> CommandAction {
     let is_held = is_whole && body.len() <= REQUEST_HOLD_BYTES_MAX;
     let whole = || RequestHead::whole(&Bytes::copy_from_slice(body)).filter(|_| is_held);
     inspect(head, whole, &Peers::default())
@@ -144,26 +148,26 @@ fn begins_with_set_repl(body: &[u8]) -> bool {
 }
 
 /// Returns the expected output for each command that a client sent.
-fn expected(bytes: &[u8]) -> Vec<Vec<u8>> {
+fn expected_output(bytes: &[u8]) -> Vec<Vec<u8>> {
     let marker = |code: u8| {
         let mut out = BytesMut::new();
         encode_command(&[format!("{PREFIX}{code:02}").as_bytes()], &mut out);
         out.to_vec()
     };
-    let answered = |wait: &Wait| {
+    let encode_wait = |wait: &Wait| {
         let mut out = BytesMut::new();
         wait.encode(&mut out);
         out.to_vec()
     };
-    let pause = |asked: Asked, code: u8, in_multi: bool| {
+    let pause = |request: PauseRequest, code: u8, in_multi: bool| {
         if in_multi {
             return marker(code);
         }
-        let (mut out, name) = (BytesMut::new(), format!("{PREFIX}{}", asked.code()));
+        let (mut out, name) = (BytesMut::new(), format!("{PREFIX}{}", request.code()));
         encode_command(&[b"CLIENT", b"KILL", b"TYPE", name.as_bytes()], &mut out);
         out.to_vec()
     };
-    let (commands, open) = read(bytes);
+    let (commands, incomplete_command) = parse_commands(bytes);
     let (mut all, mut in_multi) = (Vec::new(), false);
     for Command { head, body } in commands {
         match () {
@@ -171,27 +175,30 @@ fn expected(bytes: &[u8]) -> Vec<Vec<u8>> {
             () if ["exec", "discard", "reset"].iter().any(|w| head.is(0, w)) => in_multi = false,
             () => {}
         }
-        all.push(match judged(&head, &body, true) {
-            Verdict::Forward | Verdict::ForwardMonitor => body,
-            Verdict::ForwardUnlessSetRepl(code) if begins_with_set_repl(&body) => marker(code.get()),
-            Verdict::ForwardUnlessSetRepl(_) => body,
-            Verdict::Answer(wait) => answered(&wait),
-            Verdict::Pause(asked, code) => pause(asked, code.get(), in_multi),
-            Verdict::Refuse(code) => marker(code.get()),
+        all.push(match inspect_command(&head, &body, true) {
+            CommandAction::Forward | CommandAction::ForwardMonitor => body,
+            CommandAction::ForwardUnlessSetRepl(code) if begins_with_set_repl(&body) => marker(code.get()),
+            CommandAction::ForwardUnlessSetRepl(_) => body,
+            CommandAction::Answer(wait) => encode_wait(&wait),
+            CommandAction::Pause(request, code) => pause(request, code.get(), in_multi),
+            CommandAction::Refuse(code) => marker(code.get()),
         });
     }
     // A command is refused as soon as its head, or its first piece, has arrived.
-    match open.as_ref().map(|begun| judged(&begun.head, &begun.body, false)) {
-        Some(Verdict::Refuse(code)) => all.push(marker(code.get())),
-        Some(Verdict::ForwardUnlessSetRepl(code))
-            if open.is_some_and(|begun| {
-                begun.body.len() >= REQUEST_HOLD_BYTES_MAX && begins_with_set_repl(&begun.body)
+    match incomplete_command
+        .as_ref()
+        .map(|incomplete| inspect_command(&incomplete.head, &incomplete.body, false))
+    {
+        Some(CommandAction::Refuse(code)) => all.push(marker(code.get())),
+        Some(CommandAction::ForwardUnlessSetRepl(code))
+            if incomplete_command.is_some_and(|incomplete| {
+                incomplete.body.len() >= REQUEST_HOLD_BYTES_MAX && begins_with_set_repl(&incomplete.body)
             }) =>
         {
             all.push(marker(code.get()));
         }
-        Some(Verdict::Answer(wait)) => all.push(answered(&wait)),
-        Some(Verdict::Pause(asked, code)) => all.push(pause(asked, code.get(), in_multi)),
+        Some(CommandAction::Answer(wait)) => all.push(encode_wait(&wait)),
+        Some(CommandAction::Pause(request, code)) => all.push(pause(request, code.get(), in_multi)),
         _ => {}
     }
     all

@@ -48,14 +48,14 @@ use cells::reader_ports::ReaderPorts;
 use cells::sentinel::Sentinel;
 use cells::stale::StaleReads;
 use client::Options;
-use client::places::Places;
+use client::places::ClientLimit;
 use config::Config;
-use metrics::Told;
+use metrics::MetricSources;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::net::tls::{TlsNet, TlsServer};
 use redoubt_env::{Env, ServiceState, Task, planted};
-use redoubt_metrics::Place;
+use redoubt_metrics::MetricsPort;
 use redoubt_security::Reloads;
 use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
@@ -127,7 +127,7 @@ async fn run_until(
         connection_rate_max: config.connection_rate_max,
         reloads,
     };
-    // Limit only the connection rate here. `Places` limits the number of clients.
+    // Limit only the connection rate here. `ClientLimit` limits the number of clients.
     let listener = Limited::wrap(
         &env,
         listener,
@@ -148,12 +148,12 @@ async fn run_until(
         .next()
         .and_then(|port| port.parse().ok())
         .unwrap_or(0);
-    let (serving, watched) = watch::channel(None);
-    let told = Told {
+    let (serving, current_session) = watch::channel(None);
+    let metric_sources = MetricSources {
         journal: config.journal.clone(),
         env: env.clone(),
-        places: Places::new(config.clients_max).with_reply_bytes_max(config.reply_bytes_max as usize),
-        serving: watched.clone(),
+        places: ClientLimit::new(config.clients_max).with_reply_bytes_max(config.reply_bytes_max as usize),
+        serving: current_session.clone(),
         sessions: Arc::default(),
     };
     let nodes = ClientConfig {
@@ -176,7 +176,7 @@ async fn run_until(
             "other cells can't pass clients on to this one: --advertise says where they would reach it"
         );
     }
-    let metrics = config.metrics.clone().map(|address| Place {
+    let metrics = config.metrics.clone().map(|address| MetricsPort {
         address,
         token_file: config.metrics_token_file.clone(),
         ports: ports.clone(),
@@ -192,9 +192,9 @@ async fn run_until(
         upstream,
         (port, reached_at),
         serving,
-        told.sessions.clone(),
+        metric_sources.sessions.clone(),
     );
-    let (_telling, cells) = cell.tell_others();
+    let (_reporting, cells) = cell.start_reporting();
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let sentinel = Sentinel {
             env: env.clone(),
@@ -203,8 +203,8 @@ async fn run_until(
             listeners: readers.sentinel,
             options: ports.clone(),
             name: sentinel_master,
-            own: sentinel_at,
-            whereabouts: cells.whereabouts.clone(),
+            own_address: sentinel_at,
+            writer_location: cells.writer_location.clone(),
         };
         env.spawn(sentinel.run())
     });
@@ -217,7 +217,7 @@ async fn run_until(
             listener,
             limits: ports.limits(stale_readers.unwrap_or_default(), 0),
             age_max,
-            serving: watched.clone(),
+            serving: current_session.clone(),
             server: cells.server.clone(),
         };
         env.spawn(reads.run())
@@ -226,28 +226,28 @@ async fn run_until(
         env: env.clone(),
         client: journal,
         name,
-        serving: watched.clone(),
-        told: cells.clone(),
+        serving: current_session.clone(),
+        cell_status: cells.clone(),
         started: env.now(),
     };
     let _metrics = match &metrics {
         None => None,
-        Some(place) => Some(tell_metrics(&env, place, told.clone(), health).await?),
+        Some(place) => Some(serve_metrics(&env, place, metric_sources.clone(), health).await?),
     };
     let (drain, draining) = watch::channel(false);
     let mut clients = env.spawn(client::serve(
         listener,
-        (watched, cells.whereabouts),
+        (current_session, cells.writer_location),
         options,
-        told.places,
+        metric_sources.places,
         env.clone(),
         draining,
     ));
-    let _describing = env.spawn(describe(env.clone(), told.serving));
-    env.tell_service_manager(ServiceState::Ready);
+    let _status_task = env.spawn(report_service_status(env.clone(), metric_sources.serving));
+    env.notify_service_manager(ServiceState::Ready);
     let drained = async {
         stop.await;
-        env.tell_service_manager(ServiceState::Stopping);
+        env.notify_service_manager(ServiceState::Stopping);
         if planted::on("stop_without_drain") {
             return;
         }
@@ -263,24 +263,29 @@ async fn run_until(
 }
 
 /// Reports to the service manager whether this cell serves, whenever that changes.
-async fn describe(env: Env, mut serving: watch::Receiver<Option<Arc<Session>>>) {
+async fn report_service_status(env: Env, mut serving: watch::Receiver<Option<Arc<Session>>>) {
     loop {
         let epoch = serving.borrow_and_update().as_ref().map(|session| session.epoch);
-        let doing = epoch.map_or("stands by".to_owned(), |epoch| {
+        let status = epoch.map_or("stands by".to_owned(), |epoch| {
             format!("serves under epoch {epoch}")
         });
-        env.tell_service_manager(ServiceState::Doing(&doing));
+        env.notify_service_manager(ServiceState::Doing(&status));
         if serving.changed().await.is_err() {
             return;
         }
     }
 }
 
-async fn tell_metrics(env: &Env, place: &Place, told: Told, health: Health) -> Result<Task<()>, Error> {
-    let seen = health.told.server.clone();
-    let page = move || std::future::ready(told.page(&seen.borrow().warnings));
-    let more = move |path, query| health.clone().answer(path, query);
-    let serving = redoubt_metrics::serve_with(env, place.clone(), page, more).await;
+async fn serve_metrics(
+    env: &Env,
+    place: &MetricsPort,
+    metric_sources: MetricSources,
+    health: Health,
+) -> Result<Task<()>, Error> {
+    let server_state = health.cell_status.server.clone();
+    let page = move || std::future::ready(metric_sources.page(&server_state.borrow().warnings));
+    let health_routes = move |path, query| health.clone().respond(path, query);
+    let serving = redoubt_metrics::serve_with(env, place.clone(), page, health_routes).await;
     serving.map_err(|source| Error::Listen {
         address: place.address.clone(),
         source,

@@ -7,13 +7,13 @@ use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
 
 fn main() -> ExitCode {
-    let (mut config, source) = match Config::of_process() {
-        Ok(given) => given,
+    let (mut config, source) = match Config::from_process() {
+        Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
     let service = Service::start(source);
     match raise_open_files() {
-        Ok(files) => fit(&mut config, files),
+        Ok(files) => fit_to_open_files(&mut config, files),
         Err(error) => tracing::warn!(%error, "the limit of open files can't be raised"),
     }
     // `run` starts the other threads, each with a runtime of its own.
@@ -38,11 +38,11 @@ async fn run(config: Config, service: Service) -> Result<(), Box<dyn std::error:
     let (reloads, _reloading) = service.reload_at_hangup(&env)?;
     let env = config.cluster_tls.reloadable_towards_nodes(&env, &reloads);
     let env = env.map_err(|error| format!("TLS towards the journal can't be used: {error}"))?;
-    Ok(redoubt_proxy::run(config, env, Box::pin(asked_to_stop()), reloads).await?)
+    Ok(redoubt_proxy::run(config, env, Box::pin(wait_for_stop_signal()), reloads).await?)
 }
 
 /// Lowers the client limits to fit the limit of open files.
-fn fit(config: &mut Config, files: Option<u64>) {
+fn fit_to_open_files(config: &mut Config, files: Option<u64>) {
     config.own_max = config.own_that_fit(files);
     let clients_max = config.clients_that_fit(files);
     if clients_max < config.clients_max {
@@ -58,7 +58,7 @@ fn fit(config: &mut Config, files: Option<u64>) {
 }
 
 /// Waits for SIGTERM or SIGINT.
-async fn asked_to_stop() {
+async fn wait_for_stop_signal() {
     let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
         tracing::warn!("signals can't be waited for; the proxy ends only by being killed");

@@ -1,7 +1,7 @@
 //! Builds the proxy's metrics page. docs/metrics.md lists the metrics.
 
 use crate::cells::warnings::Warnings;
-use crate::client::places::Places;
+use crate::client::places::ClientLimit;
 use crate::session::Session;
 use redoubt_env::Env;
 use redoubt_metrics::Page;
@@ -12,16 +12,16 @@ use tokio::sync::watch;
 
 /// The values that the metrics page reads.
 #[derive(Clone)]
-pub(crate) struct Told {
+pub(crate) struct MetricSources {
     pub(crate) env: Env,
     pub(crate) journal: JournalName,
-    pub(crate) places: Places,
+    pub(crate) places: ClientLimit,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// How many sessions have begun.
     pub(crate) sessions: Arc<AtomicU64>,
 }
 
-impl Told {
+impl MetricSources {
     /// Returns the page with the current values.
     pub(crate) fn page(&self, warnings: &Warnings) -> Page {
         let mut page = Page::of("redoubt_proxy");
@@ -48,15 +48,19 @@ impl Told {
             "Whether this setting of the server is unsafe behind the proxy",
             settings.map(|(name, is_unsafe)| (vec![("setting", name.to_owned())], is_unsafe.into())),
         );
-        let begun = self.sessions.load(Ordering::Relaxed);
-        page.counter("sessions", "Times that the server began to be served", begun);
+        let session_count = self.sessions.load(Ordering::Relaxed);
+        page.counter(
+            "sessions",
+            "Times that the server began to be served",
+            session_count,
+        );
         if let Some(session) = session {
-            self.session(&mut page, &session);
+            self.add_session_metrics(&mut page, &session);
         }
         page.of_journal(&self.journal)
     }
 
-    fn session(&self, page: &mut Page, session: &Session) {
+    fn add_session_metrics(&self, page: &mut Page, session: &Session) {
         page.gauge("epoch", "The epoch that is served under", session.epoch.get());
         page.gauge(
             "committed_offset_bytes",
@@ -82,7 +86,7 @@ impl Told {
         page.gauge(
             "held_bytes",
             "Answers that clients who share a connection have not been given yet",
-            session.owed(),
+            session.unsent_bytes(),
         );
         page.gauge(
             "held_clients",

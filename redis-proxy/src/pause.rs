@@ -10,8 +10,8 @@ mod watcher;
 mod writes;
 
 pub use watcher::Watcher;
-pub(crate) use watcher::spread;
-pub use writes::Writes;
+pub(crate) use watcher::propagate_pause;
+pub use writes::WriteCommands;
 
 use redoubt_env::Task;
 use redoubt_resp::request::RequestHead;
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 /// The commands that a pause covers. The weaker kind comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum PauseKind {
     /// Commands that may write.
     Write,
     /// Every command.
@@ -31,25 +31,25 @@ pub enum Kind {
 
 /// A pause in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Paused {
+struct ActivePause {
     until: BootTime,
-    kind: Kind,
+    kind: PauseKind,
 }
 
 /// A client's request to pause or unpause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum PauseRequest {
     /// A pause of this many milliseconds.
-    Pause(Kind, u64),
+    Pause(PauseKind, u64),
     /// The end of any pause.
     Unpause,
 }
 
 /// What to do with a `CLIENT PAUSE` or `UNPAUSE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Judged {
+pub enum PauseAction {
     /// The command is valid, and the proxy executes it.
-    Asks(Asked),
+    Asks(PauseRequest),
     /// The command is invalid, and the server returns the error.
     Wrong,
     /// Some servers would execute the command, and others would refuse it.
@@ -57,63 +57,63 @@ pub enum Judged {
 }
 
 /// Classifies a `CLIENT PAUSE` or `UNPAUSE`. Returns `None` for any other command.
-pub fn judge(head: &RequestHead) -> Option<Judged> {
+pub fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
     if !head.is(0, "client") {
         return None;
     }
-    let hidden = head.is_partial() && head.args.len() < head.arg_count.min(4);
+    let args_are_cut_off = head.is_partial() && head.args.len() < head.arg_count.min(4);
     match head.arg_count {
-        2 if head.is(1, "unpause") => return Some(Judged::Asks(Asked::Unpause)),
-        _ if head.is(1, "unpause") => return Some(Judged::Wrong),
+        2 if head.is(1, "unpause") => return Some(PauseAction::Asks(PauseRequest::Unpause)),
+        _ if head.is(1, "unpause") => return Some(PauseAction::Wrong),
         _ if !head.is(1, "pause") => return None,
-        0..=2 => return Some(Judged::Wrong),
-        _ if hidden => return Some(Judged::Odd),
+        0..=2 => return Some(PauseAction::Wrong),
+        _ if args_are_cut_off => return Some(PauseAction::Odd),
         _ => {}
     }
     let text = std::str::from_utf8(head.arg(2)).unwrap_or_default();
     // Parse as strictly as the server does: no `+` and no leading zero.
     let number = text.parse::<i64>().ok().filter(|n| n.to_string() == text);
     let Some(ms) = number.and_then(|n| u64::try_from(n).ok()) else {
-        return Some(Judged::Wrong);
+        return Some(PauseAction::Wrong);
     };
     Some(match head.arg_count {
-        3 => Judged::Asks(Asked::Pause(Kind::All, ms)),
-        4 if head.is(3, "all") => Judged::Asks(Asked::Pause(Kind::All, ms)),
-        4 if head.is(3, "write") => Judged::Asks(Asked::Pause(Kind::Write, ms)),
-        4 => Judged::Wrong,
-        _ => Judged::Odd,
+        3 => PauseAction::Asks(PauseRequest::Pause(PauseKind::All, ms)),
+        4 if head.is(3, "all") => PauseAction::Asks(PauseRequest::Pause(PauseKind::All, ms)),
+        4 if head.is(3, "write") => PauseAction::Asks(PauseRequest::Pause(PauseKind::Write, ms)),
+        4 => PauseAction::Wrong,
+        _ => PauseAction::Odd,
     })
 }
 
-impl Asked {
+impl PauseRequest {
     /// Encodes the request for a marker: the command that the proxy sends to the server in place of the client's command.
     pub fn code(self) -> String {
         match self {
-            Asked::Pause(Kind::All, ms) => format!("pause-all-{ms}"),
-            Asked::Pause(Kind::Write, ms) => format!("pause-write-{ms}"),
-            Asked::Unpause => "unpause".to_owned(),
+            PauseRequest::Pause(PauseKind::All, ms) => format!("pause-all-{ms}"),
+            PauseRequest::Pause(PauseKind::Write, ms) => format!("pause-write-{ms}"),
+            PauseRequest::Unpause => "unpause".to_owned(),
         }
     }
 
     /// Decodes the result of `code`.
     pub fn of_code(code: &str) -> Option<Self> {
         if code == "unpause" {
-            return Some(Asked::Unpause);
+            return Some(PauseRequest::Unpause);
         }
         let (kind, ms) = match code.strip_prefix("pause-all-") {
-            Some(ms) => (Kind::All, ms),
-            None => (Kind::Write, code.strip_prefix("pause-write-")?),
+            Some(ms) => (PauseKind::All, ms),
+            None => (PauseKind::Write, code.strip_prefix("pause-write-")?),
         };
-        Some(Asked::Pause(kind, ms.parse().ok()?))
+        Some(PauseRequest::Pause(kind, ms.parse().ok()?))
     }
 }
 
 /// The pause state of a session's clients.
 #[derive(Debug)]
 pub struct Pause {
-    paused: watch::Sender<Option<Paused>>,
-    writes: OnceLock<Arc<Writes>>,
-    learning: OnceLock<Task<()>>,
+    paused: watch::Sender<Option<ActivePause>>,
+    writes: OnceLock<Arc<WriteCommands>>,
+    load_task: OnceLock<Task<()>>,
 }
 
 impl Default for Pause {
@@ -121,21 +121,21 @@ impl Default for Pause {
         Pause {
             paused: watch::Sender::new(None),
             writes: OnceLock::new(),
-            learning: OnceLock::new(),
+            load_task: OnceLock::new(),
         }
     }
 }
 
 impl Pause {
     /// Applies a client's request, which the server has allowed.
-    pub fn ask(&self, asked: Asked, now: BootTime) {
+    pub fn apply(&self, request: PauseRequest, now: BootTime) {
         self.paused.send_modify(|paused| {
             let current = paused.filter(|p| now < p.until);
-            *paused = match asked {
-                Asked::Unpause => None,
-                Asked::Pause(kind, ms) => {
+            *paused = match request {
+                PauseRequest::Unpause => None,
+                PauseRequest::Pause(kind, ms) => {
                     let until = now.plus(Duration::from_millis(ms));
-                    Some(Paused {
+                    Some(ActivePause {
                         until: current.map_or(until, |p| p.until.max(until)),
                         kind: current.map_or(kind, |p| p.kind.max(kind)),
                     })
@@ -145,7 +145,7 @@ impl Pause {
     }
 
     /// Returns the commands that may write, once they are known.
-    pub fn writes(&self) -> Option<&Arc<Writes>> {
+    pub fn writes(&self) -> Option<&Arc<WriteCommands>> {
         self.writes.get()
     }
 }

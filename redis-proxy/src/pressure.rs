@@ -25,26 +25,26 @@ pub struct Mark(u64);
 #[derive(Debug)]
 pub struct Pressure {
     uncommitted_max: u64,
-    known: Mutex<Known>,
-    on: watch::Sender<bool>,
+    progress: Mutex<StreamProgress>,
+    is_active: watch::Sender<bool>,
     /// The total of forwarded request bytes.
     passed: AtomicU64,
     /// The value of `passed` when the newest answered barrier was sent.
-    fenced_at: AtomicU64,
+    passed_at_barrier: AtomicU64,
     /// Notified at each barrier.
-    fenced: Notify,
+    barrier_replied: Notify,
 }
 
 #[derive(Debug)]
-struct Known {
+struct StreamProgress {
     written: Offset,
     captured: Offset,
     committed: Offset,
     capture_is_down: bool,
-    heavy: bool,
+    is_over_limit: bool,
 }
 
-impl Known {
+impl StreamProgress {
     fn uncommitted(&self) -> u64 {
         let end = if planted::on("capture_alone_presses") {
             self.captured
@@ -60,28 +60,28 @@ impl Pressure {
     pub(crate) fn new(uncommitted_max: u64, committed: Offset) -> Self {
         Pressure {
             uncommitted_max,
-            known: Mutex::new(Known {
+            progress: Mutex::new(StreamProgress {
                 written: committed,
                 captured: committed,
                 committed,
                 capture_is_down: false,
-                heavy: false,
+                is_over_limit: false,
             }),
-            on: watch::Sender::new(false),
+            is_active: watch::Sender::new(false),
             passed: AtomicU64::new(0),
-            fenced_at: AtomicU64::new(0),
-            fenced: Notify::new(),
+            passed_at_barrier: AtomicU64::new(0),
+            barrier_replied: Notify::new(),
         }
     }
 
     /// Records capture's progress. While capture is down clients may not write, because their writes could not be confirmed as durable
     /// (H12).
     pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {
-        let mut known = self.lock();
-        known.captured = captured;
-        known.committed = committed;
-        known.capture_is_down = is_down;
-        self.weigh(known);
+        let mut progress = self.lock();
+        progress.captured = captured;
+        progress.committed = committed;
+        progress.capture_is_down = is_down;
+        self.update_backpressure(progress);
     }
 
     /// Returns the number of bytes that are written and not committed.
@@ -94,46 +94,47 @@ impl Pressure {
         Mark(self.passed.load(Ordering::Relaxed))
     }
 
-    /// Records the server's offset from a barrier's reply. `asked` is the mark that was taken before the barrier was sent.
-    pub(crate) fn written(&self, written: Offset, asked: Mark) {
-        let mut known = self.lock();
+    /// Records the server's offset from a barrier's reply. `sent_at` is the mark that was taken before the barrier was sent.
+    pub(crate) fn on_barrier_offset(&self, written: Offset, sent_at: Mark) {
+        let mut progress = self.lock();
         // Several connections send barriers, so their replies may overtake each other.
-        known.written = known.written.max(written);
-        self.weigh(known);
+        progress.written = progress.written.max(written);
+        self.update_backpressure(progress);
         let counted = if planted::on("fence_counts_what_came_after_it") {
             self.mark()
         } else {
-            asked
+            sent_at
         };
         self.count_until(counted);
     }
 
-    /// Records that the server refused a barrier with `-BUSY`. `asked` is the mark that was taken before the barrier was sent. The requests
+    /// Records that the server refused a barrier with `-BUSY`. `sent_at` is the mark that was taken before the barrier was sent. The requests
     /// right before the barrier were refused too, and wrote nothing. Requests from just before the server became busy may have written, but
     /// no more of them than may pass between two barriers.
-    pub(crate) fn refused(&self, asked: Mark) {
-        self.count_until(asked);
+    pub(crate) fn on_barrier_refused(&self, sent_at: Mark) {
+        self.count_until(sent_at);
     }
 
     fn count_until(&self, mark: Mark) {
-        self.fenced_at.fetch_max(mark.0, Ordering::Relaxed);
-        self.fenced.notify_waiters();
+        self.passed_at_barrier.fetch_max(mark.0, Ordering::Relaxed);
+        self.barrier_replied.notify_waiters();
     }
 
     /// Turns backpressure on or off. Bytes count as soon as the server has written them, even if they are not captured. After an outage
     /// such bytes fill the server's replica buffer, and more writes would overflow it.
-    fn weigh(&self, mut known: MutexGuard<'_, Known>) {
-        let uncommitted = known.uncommitted();
-        known.heavy |= uncommitted > self.uncommitted_max;
-        known.heavy &= uncommitted >= self.uncommitted_max / 2;
-        let now = known.heavy || known.capture_is_down;
+    fn update_backpressure(&self, mut progress: MutexGuard<'_, StreamProgress>) {
+        let uncommitted = progress.uncommitted();
+        progress.is_over_limit |= uncommitted > self.uncommitted_max;
+        progress.is_over_limit &= uncommitted >= self.uncommitted_max / 2;
+        let should_stop = progress.is_over_limit || progress.capture_is_down;
         // Publish under the lock, or an older decision could be published last.
-        self.on.send_if_modified(|on| std::mem::replace(on, now) != now);
+        self.is_active
+            .send_if_modified(|on| std::mem::replace(on, should_stop) != should_stop);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, StreamProgress> {
         // Each field is valid by itself, so the state is still usable after a panic.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that `bytes` of requests were forwarded.
@@ -144,32 +145,35 @@ impl Pressure {
     /// Whether requests may be forwarded before the next barrier.
     pub(crate) fn may_pass(&self) -> bool {
         // Load in this order, so that `passed` is never below the mark.
-        let fenced_at = self.fenced_at.load(Ordering::Relaxed);
-        let since = self.passed.load(Ordering::Relaxed).saturating_sub(fenced_at);
+        let passed_at_barrier = self.passed_at_barrier.load(Ordering::Relaxed);
+        let since = self
+            .passed
+            .load(Ordering::Relaxed)
+            .saturating_sub(passed_at_barrier);
         since < PASSED_BYTES_MAX || planted::on("passed_without_bound")
     }
 
-    /// Requests a barrier with `ask` and waits for it, unless requests may already be forwarded. Cancel-safe.
-    pub(crate) async fn wait_fence(&self, ask: impl FnOnce()) {
-        let fenced = self.fenced.notified();
+    /// Requests a barrier with `request_barrier` and waits for it, unless requests may already be forwarded. Cancel-safe.
+    pub(crate) async fn wait_for_barrier(&self, request_barrier: impl FnOnce()) {
+        let barrier_replied = self.barrier_replied.notified();
         // Check after subscribing, so that a barrier that is answered in between is not missed.
         if self.may_pass() {
             return;
         }
-        ask();
-        fenced.await;
+        request_barrier();
+        barrier_replied.await;
     }
 
-    /// Requests a barrier with `ask`, and waits until one is answered, even with `BUSY`. Cancel-safe.
-    pub(crate) async fn next_fence(&self, ask: impl FnOnce()) {
-        let fenced = self.fenced.notified();
-        ask();
-        fenced.await;
+    /// Requests a barrier with `request_barrier`, and waits until one is answered, even with `BUSY`. Cancel-safe.
+    pub(crate) async fn next_barrier(&self, request_barrier: impl FnOnce()) {
+        let barrier_replied = self.barrier_replied.notified();
+        request_barrier();
+        barrier_replied.await;
     }
 
     /// Subscribes to whether clients are held back.
     pub fn watch(&self) -> watch::Receiver<bool> {
-        self.on.subscribe()
+        self.is_active.subscribe()
     }
 }
 
@@ -181,79 +185,79 @@ mod tests {
         Offset::new(offset)
     }
 
-    fn pressed(p: &Pressure) -> bool {
+    fn is_active(p: &Pressure) -> bool {
         *p.watch().borrow()
     }
 
     #[test]
-    fn it_has_two_marks() {
+    fn clients_stop_above_the_limit_and_resume_below_half() {
         let p = Pressure::new(1000, at(70));
         p.capture(at(1070), at(70), false);
-        assert!(!pressed(&p), "as much as is allowed");
+        assert!(!is_active(&p), "as much as is allowed");
         p.capture(at(1071), at(70), false);
-        assert!(pressed(&p));
+        assert!(is_active(&p));
         p.capture(at(1071), at(571), false);
-        assert!(pressed(&p), "half is not below half");
+        assert!(is_active(&p), "half is not below half");
         p.capture(at(1071), at(572), false);
-        assert!(!pressed(&p));
+        assert!(!is_active(&p));
     }
 
     #[test]
-    fn what_the_server_has_written_presses_before_it_is_captured() {
+    fn written_bytes_count_before_they_are_captured() {
         let p = Pressure::new(1000, at(0));
-        p.written(at(1000), p.mark());
-        assert!(!pressed(&p));
-        p.written(at(1001), p.mark());
-        assert!(pressed(&p));
+        p.on_barrier_offset(at(1000), p.mark());
+        assert!(!is_active(&p));
+        p.on_barrier_offset(at(1001), p.mark());
+        assert!(is_active(&p));
         p.capture(at(14), at(14), false);
         assert!(
-            pressed(&p),
+            is_active(&p),
             "what is captured is committed, what is written is not"
         );
         p.capture(at(600), at(502), false);
-        assert!(!pressed(&p));
+        assert!(!is_active(&p));
     }
 
     #[test]
-    fn it_is_on_while_capture_is_down() {
+    fn backpressure_is_on_while_capture_is_down() {
         let p = Pressure::new(1000, at(0));
         p.capture(at(0), at(0), true);
-        p.written(at(1), p.mark());
-        assert!(pressed(&p), "a fence changes nothing about it");
+        p.on_barrier_offset(at(1), p.mark());
+        assert!(is_active(&p), "a fence changes nothing about it");
         p.capture(at(0), at(0), false);
-        assert!(!pressed(&p));
+        assert!(!is_active(&p));
     }
 
     #[test]
-    fn a_fence_stops_clients_before_it_lets_more_pass() {
+    fn a_barrier_stops_clients_before_it_lets_more_pass() {
         let p = Pressure::new(1000, at(0));
         p.passed(PASSED_BYTES_MAX as usize);
         assert!(!p.may_pass());
-        p.written(at(5000), p.mark());
-        assert!(p.may_pass() && pressed(&p));
+        p.on_barrier_offset(at(5000), p.mark());
+        assert!(p.may_pass() && is_active(&p));
     }
 
     #[test]
-    fn a_fence_counts_for_what_was_passed_before_it_and_for_nothing_else() {
+    fn a_barrier_covers_only_the_requests_forwarded_before_it() {
         let p = Pressure::new(u64::MAX, at(0));
         p.passed(1);
         let (older, newer) = (p.mark(), {
             p.passed(PASSED_BYTES_MAX as usize);
             p.mark()
         });
-        p.written(at(1), older);
+        p.on_barrier_offset(at(1), older);
         assert!(!p.may_pass(), "all but one byte came behind it");
-        p.written(at(2), newer);
+        p.on_barrier_offset(at(2), newer);
         assert!(p.may_pass());
-        p.written(at(1), older);
+        p.on_barrier_offset(at(1), older);
         assert!(p.may_pass(), "an older one takes nothing back");
     }
 
     #[cfg(feature = "planted-bugs")]
     #[test]
-    fn catches_a_fence_that_counts_for_what_came_after_it() {
+    fn catches_a_barrier_that_covers_later_requests() {
         planted::assert_catches(
-            "a_fence_counts_for_what_was_passed_before_it_and_for_nothing_else",
+            "a_barrier_covers_only_the_requests_forwarded_before_it",
             "fence_counts_what_came_after_it",
         );
     }

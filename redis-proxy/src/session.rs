@@ -4,7 +4,7 @@
 //! The session knows no socket. Clients, the barrier task and capture share the session, and check whether it has ended.
 
 use crate::client::peers::Peers;
-use crate::client::presence::Presence;
+use crate::client::presence::ClientCount;
 use crate::hold::{CleanReads, Hold, ServerCommands};
 use crate::pause::Pause;
 use crate::pressure::{Mark as Passed, Pressure};
@@ -22,7 +22,7 @@ pub(crate) struct Mark {
     /// How much had been forwarded.
     pub(crate) passed: Passed,
     /// How many times the server had been found free.
-    free: u64,
+    times_free: u64,
     at: BootTime,
 }
 
@@ -87,31 +87,31 @@ pub struct Session {
     /// The proxy's own connections to the server.
     pub peers: Peers,
     /// Counts the session's clients.
-    pub(crate) presence: Presence,
+    pub(crate) presence: ClientCount,
     /// When the lease last lapsed.
     pub(crate) lapse: watch::Sender<Lapse>,
     /// Set for a handover. No new client is admitted, and connected ones get their replies and are closed.
     leaving: watch::Sender<bool>,
     ended: watch::Sender<Option<EndReason>>,
-    tally: Mutex<Tally>,
+    counters: Mutex<SessionCounters>,
     server_commands: OnceLock<Arc<ServerCommands>>,
     /// The last restart of the release deadline, in nanoseconds of the boot-time clock. Time that a reply waited before it does not count.
-    excused_until: AtomicU64,
+    deadline_restarted_at: AtomicU64,
 }
 
 /// Values that only monitoring uses.
 #[derive(Debug, Default)]
-struct Tally {
+struct SessionCounters {
     last_commit: Option<BootTime>,
     /// For each worker, the bytes of replies that it has not sent to its clients yet.
-    owed: Vec<Total>,
+    unsent_bytes: Vec<OwedBytes>,
 }
 
 /// A copy of the number of bytes that a worker owes its clients, for monitoring.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Total(Arc<AtomicUsize>);
+pub(crate) struct OwedBytes(Arc<AtomicUsize>);
 
-impl Total {
+impl OwedBytes {
     /// Returns the number of bytes.
     pub(crate) fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed)
@@ -143,13 +143,13 @@ impl Session {
             clean: CleanReads::new(hold.committed()),
             hold,
             pause: Pause::default(),
-            presence: Presence::default(),
+            presence: ClientCount::default(),
             lapse: watch::Sender::default(),
             leaving: watch::Sender::new(false),
             ended: watch::Sender::new(None),
-            tally: Mutex::default(),
+            counters: Mutex::default(),
             server_commands: OnceLock::new(),
-            excused_until: AtomicU64::new(0),
+            deadline_restarted_at: AtomicU64::new(0),
         }
     }
 
@@ -159,69 +159,73 @@ impl Session {
     }
 
     /// Sets the server's command table. The table does not change within a session, so the first one stays.
-    pub(crate) fn know_server(&self, commands: ServerCommands) {
+    pub(crate) fn set_server_commands(&self, commands: ServerCommands) {
         let _ = self.server_commands.set(Arc::new(commands));
     }
 
     /// Returns when the release deadline starts for a wait that began at `since`. The deadline restarts while a script keeps the server
     /// busy, and while the journal makes progress on a large write.
-    pub(crate) fn counts_from(&self, since: BootTime) -> BootTime {
-        let excused = Duration::from_nanos(self.excused_until.load(Ordering::Relaxed));
-        since.max(BootTime::new(excused))
+    pub(crate) fn deadline_start(&self, since: BootTime) -> BootTime {
+        let restarted_at = Duration::from_nanos(self.deadline_restarted_at.load(Ordering::Relaxed));
+        since.max(BootTime::new(restarted_at))
     }
 
-    fn excuse(&self, now: BootTime) {
+    fn restart_deadline(&self, now: BootTime) {
         let now = now.since_boot().as_nanos() as u64;
-        self.excused_until.fetch_max(now, Ordering::Relaxed);
+        self.deadline_restarted_at.fetch_max(now, Ordering::Relaxed);
     }
 
     /// Returns the mark for a command that the proxy is about to send.
     pub(crate) fn mark(&self, now: BootTime) -> Mark {
         Mark {
             passed: self.pressure.mark(),
-            free: self.hold.times_free(),
+            times_free: self.hold.times_free(),
             at: now,
         }
     }
 
     /// Requests a barrier, and waits until one is answered. Cancel-safe.
-    pub(crate) async fn next_fence(&self) {
-        self.pressure.next_fence(|| self.hold.ask_for_fence()).await;
+    pub(crate) async fn next_barrier(&self) {
+        self.pressure.next_barrier(|| self.hold.request_barrier()).await;
     }
 
-    /// Records that the server refused a command sent at `asked` with the error `says`, because a script keeps it busy.
-    pub(crate) fn refused_as_busy(&self, says: &str, asked: Mark, now: BootTime) {
-        self.excuse(now);
-        self.hold.server_is_busy(says, asked.free, asked.at);
+    /// Records that the server refused a command sent at `sent_at` with the error `error`, because a script keeps it busy.
+    pub(crate) fn refused_as_busy(&self, error: &str, sent_at: Mark, now: BootTime) {
+        self.restart_deadline(now);
+        self.hold.server_is_busy(error, sent_at.times_free, sent_at.at);
         // This comes last, because it wakes the tasks that check whether the server is busy.
-        self.pressure.refused(asked.passed);
+        self.pressure.on_barrier_refused(sent_at.passed);
     }
 
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    fn counters(&self) -> MutexGuard<'_, SessionCounters> {
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a commit at `now`.
-    pub(crate) fn committed_at(&self, now: BootTime) {
-        self.tally().last_commit = Some(now);
+    pub(crate) fn record_commit(&self, now: BootTime) {
+        self.counters().last_commit = Some(now);
         if *self.pressure.watch().borrow() {
-            self.excuse(now);
+            self.restart_deadline(now);
         }
     }
 
     /// Returns the time of the last commit, if any.
     pub(crate) fn last_commit(&self) -> Option<BootTime> {
-        self.tally().last_commit
+        self.counters().last_commit
     }
 
     /// Registers a worker's counter of the reply bytes that it has not sent to its clients yet.
-    pub(crate) fn counts(&self, owed: Total) {
-        self.tally().owed.push(owed);
+    pub(crate) fn register_unsent_bytes(&self, unsent_bytes: OwedBytes) {
+        self.counters().unsent_bytes.push(unsent_bytes);
     }
 
     /// Returns the bytes of replies that shared clients have not received yet.
-    pub(crate) fn owed(&self) -> u64 {
-        self.tally().owed.iter().map(|owed| owed.get() as u64).sum()
+    pub(crate) fn unsent_bytes(&self) -> u64 {
+        self.counters()
+            .unsent_bytes
+            .iter()
+            .map(|unsent_bytes| unsent_bytes.get() as u64)
+            .sum()
     }
 
     /// Ends the session. If it is already over, the first reason stays.
@@ -239,13 +243,13 @@ impl Session {
     pub(crate) fn end_with_guard(self: &Arc<Self>, why: &'static str) -> EndGuard {
         EndGuard {
             session: Arc::clone(self),
-            why,
+            reason: why,
             may_end: None,
         }
     }
 
     /// Stops admitting clients. Connected clients get the replies to the commands that they have sent, and are then closed.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn drain_clients(&self) {
         self.leaving.send_replace(true);
     }
 
@@ -277,7 +281,7 @@ impl Session {
 /// Ends the session when it is dropped: see [`Session::end_with_guard`].
 pub(crate) struct EndGuard {
     session: Arc<Session>,
-    why: &'static str,
+    reason: &'static str,
     may_end: Option<watch::Receiver<bool>>,
 }
 
@@ -292,7 +296,7 @@ impl EndGuard {
 impl Drop for EndGuard {
     fn drop(&mut self) {
         if !self.may_end.as_ref().is_some_and(|may_end| *may_end.borrow()) {
-            self.session.end(EndReason::ServerChanged(self.why.to_owned()));
+            self.session.end(EndReason::ServerChanged(self.reason.to_owned()));
         }
     }
 }

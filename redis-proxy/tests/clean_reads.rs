@@ -1,17 +1,17 @@
 //! Tests which reads may leave before a commit, and which must wait (H21).
 
-use crate::lab::{Client, Lab, Plan};
+use crate::lab::{Client, Lab, LabOptions};
 use redoubt_env::planted::assert_catches;
 use redoubt_types::Offset;
 use std::time::Duration;
 
 /// Returns a lab, a writer and a reader. The keys `a` and `b` are 1, and everything is committed and indexed.
-async fn committed() -> (Lab, Client, Client) {
-    with(Plan::default()).await
+async fn start_with_committed_keys() -> (Lab, Client, Client) {
+    start_with_plan(LabOptions::default()).await
 }
 
-async fn with(plan: Plan) -> (Lab, Client, Client) {
-    let mut lab = Lab::with(plan).await;
+async fn start_with_plan(plan: LabOptions) -> (Lab, Client, Client) {
+    let mut lab = Lab::with_options(plan).await;
     lab.begin_capture().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
     // After this PING the server's command table is loaded, and both clients use the shared connection.
@@ -26,10 +26,10 @@ async fn with(plan: Plan) -> (Lab, Client, Client) {
 
 #[tokio::test]
 async fn h21_a_read_waits_only_for_effects_on_its_keys() {
-    let (lab, mut writer, mut reader) = committed().await;
+    let (lab, mut writer, mut reader) = start_with_committed_keys().await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
-    for (ask, answer) in [
+    for (command, reply) in [
         ("GET b", "$1\r\n1\r\n"),
         ("GET none", "$-1\r\n"),
         ("MGET b none", "*2\r\n$1\r\n1\r\n$-1\r\n"),
@@ -40,8 +40,8 @@ async fn h21_a_read_waits_only_for_effects_on_its_keys() {
             "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n",
         ),
     ] {
-        reader.send(format!("{ask}\r\n")).await;
-        reader.expect(answer).await;
+        reader.send(format!("{command}\r\n")).await;
+        reader.expect(reply).await;
     }
     reader.send_unanswered("GET a\r\n").await;
     lab.commit_all().await;
@@ -51,10 +51,10 @@ async fn h21_a_read_waits_only_for_effects_on_its_keys() {
 
 #[tokio::test]
 async fn h21_a_read_of_more_than_it_names_waits() {
-    let (lab, mut writer, _) = committed().await;
+    let (lab, mut writer, _) = start_with_committed_keys().await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
-    for ask in [
+    for command in [
         "DBSIZE",
         "KEYS x*",
         "SCAN 0",
@@ -65,7 +65,7 @@ async fn h21_a_read_of_more_than_it_names_waits() {
         "PING",
     ] {
         let mut reader = lab.client().await;
-        reader.send(format!("{ask}\r\n")).await;
+        reader.send(format!("{command}\r\n")).await;
         reader.expect_silence().await;
     }
     let mut reader = lab.client().await;
@@ -77,9 +77,9 @@ async fn h21_a_read_of_more_than_it_names_waits() {
 
 #[tokio::test]
 async fn h21_an_effect_on_more_than_it_names_delays_every_read() {
-    let (lab, _, mut reader) = committed().await;
-    let mut direct = lab.direct().await;
-    direct.send_as_it_is("SWAPDB 1 2\r\n").await;
+    let (lab, _, mut reader) = start_with_committed_keys().await;
+    let mut direct = lab.direct_client().await;
+    direct.send_raw("SWAPDB 1 2\r\n").await;
     direct.expect("+OK\r\n").await;
     reader.send_unanswered("GET b\r\n").await;
     lab.commit_all().await;
@@ -88,10 +88,10 @@ async fn h21_an_effect_on_more_than_it_names_delays_every_read() {
 
 #[tokio::test]
 async fn h21_keys_count_in_every_database() {
-    let (lab, _, mut reader) = committed().await;
-    let mut direct = lab.direct().await;
+    let (lab, _, mut reader) = start_with_committed_keys().await;
+    let mut direct = lab.direct_client().await;
     direct
-        .send_as_it_is("SELECT 3\r\nMOVE none 0\r\nSET c 1\r\nCOPY c b DB 0 REPLACE\r\n")
+        .send_raw("SELECT 3\r\nMOVE none 0\r\nSET c 1\r\nCOPY c b DB 0 REPLACE\r\n")
         .await;
     direct.expect("+OK\r\n:0\r\n+OK\r\n:1\r\n").await;
     reader.send_unanswered("GET b\r\n").await;
@@ -101,11 +101,9 @@ async fn h21_keys_count_in_every_database() {
 
 #[tokio::test]
 async fn h21_a_transaction_is_dirty_as_a_whole() {
-    let (lab, _, mut reader) = committed().await;
-    let mut direct = lab.direct().await;
-    direct
-        .send_as_it_is("MULTI\r\nSET b 2\r\nSET c 2\r\nEXEC\r\n")
-        .await;
+    let (lab, _, mut reader) = start_with_committed_keys().await;
+    let mut direct = lab.direct_client().await;
+    direct.send_raw("MULTI\r\nSET b 2\r\nSET c 2\r\nEXEC\r\n").await;
     direct
         .expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n")
         .await;
@@ -117,11 +115,11 @@ async fn h21_a_transaction_is_dirty_as_a_whole() {
 }
 
 #[tokio::test]
-async fn h21_a_read_waits_until_what_it_may_have_seen_is_captured() {
-    let (lab, _, mut reader) = committed().await;
+async fn h21_a_read_waits_until_earlier_effects_are_captured() {
+    let (lab, _, mut reader) = start_with_committed_keys().await;
     lab.pause_capture();
-    let mut direct = lab.direct().await;
-    direct.send_as_it_is("SET b 2\r\n").await;
+    let mut direct = lab.direct_client().await;
+    direct.send_raw("SET b 2\r\n").await;
     direct.expect("+OK\r\n").await;
     reader.send_unanswered("GET b\r\n").await;
     lab.resume_capture();
@@ -131,11 +129,11 @@ async fn h21_a_read_waits_until_what_it_may_have_seen_is_captured() {
 }
 
 #[tokio::test]
-async fn h21_a_read_that_was_only_ahead_of_capture_leaves_when_that_has_come() {
-    let (lab, _, mut reader) = committed().await;
+async fn h21_a_clean_read_leaves_once_capture_catches_up() {
+    let (lab, _, mut reader) = start_with_committed_keys().await;
     lab.pause_capture();
-    let mut direct = lab.direct().await;
-    direct.send_as_it_is("SET a 2\r\n").await;
+    let mut direct = lab.direct_client().await;
+    direct.send_raw("SET a 2\r\n").await;
     direct.expect("+OK\r\n").await;
     reader.send_unanswered("GET b\r\n").await;
     lab.resume_capture();
@@ -143,8 +141,8 @@ async fn h21_a_read_that_was_only_ahead_of_capture_leaves_when_that_has_come() {
 }
 
 #[tokio::test]
-async fn a_read_never_passes_what_its_client_sent_before() {
-    let (lab, _, mut reader) = committed().await;
+async fn a_read_never_overtakes_its_clients_earlier_commands() {
+    let (lab, _, mut reader) = start_with_committed_keys().await;
     lab.write(&mut reader, "SET a 2\r\nGET b\r\n").await;
     reader.expect_silence().await;
     reader.send_unanswered("GET b\r\n").await;
@@ -154,7 +152,7 @@ async fn a_read_never_passes_what_its_client_sent_before() {
 
 #[tokio::test]
 async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
-    let (lab, mut writer, mut reader) = committed().await;
+    let (lab, mut writer, mut reader) = start_with_committed_keys().await;
     lab.write(&mut reader, "SET c 2\r\nGET b\r\n").await;
     reader.expect_silence().await;
     let written = lab.offset().await;
@@ -168,12 +166,12 @@ async fn reads_behind_a_write_leave_with_it_although_more_was_written_since() {
 }
 
 #[tokio::test]
-async fn h14_a_clean_read_is_of_the_present_too() {
-    let plan = Plan {
+async fn h14_a_clean_read_needs_a_valid_lease() {
+    let plan = LabOptions {
         lease: Duration::from_secs(2),
-        ..Plan::default()
+        ..LabOptions::default()
     };
-    let (lab, mut writer, mut reader) = with(plan).await;
+    let (lab, mut writer, mut reader) = start_with_plan(plan).await;
     lab.env.sleep(Duration::from_secs(2)).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
@@ -185,11 +183,11 @@ async fn h14_a_clean_read_is_of_the_present_too() {
 
 #[tokio::test]
 async fn without_clean_reads_every_read_waits() {
-    let plan = Plan {
+    let plan = LabOptions {
         clean_reads: false,
-        ..Plan::default()
+        ..LabOptions::default()
     };
-    let (lab, mut writer, mut reader) = with(plan).await;
+    let (lab, mut writer, mut reader) = start_with_plan(plan).await;
     lab.write(&mut writer, "SET a 2\r\n").await;
     writer.expect_silence().await;
     reader.send_unanswered("GET b\r\n").await;
@@ -216,7 +214,7 @@ fn catches_unclear_effects_that_touch_nothing() {
 #[test]
 fn catches_reads_that_do_not_wait_for_capture() {
     assert_catches(
-        "h21_a_read_waits_until_what_it_may_have_seen_is_captured",
+        "h21_a_read_waits_until_earlier_effects_are_captured",
         "h21_capture_is_not_awaited",
     );
 }
@@ -224,7 +222,7 @@ fn catches_reads_that_do_not_wait_for_capture() {
 #[test]
 fn catches_clean_reads_without_a_lease() {
     assert_catches(
-        "h14_a_clean_read_is_of_the_present_too",
+        "h14_a_clean_read_needs_a_valid_lease",
         "h14_release_without_lease",
     );
 }

@@ -9,26 +9,26 @@ mod lab;
 mod large;
 mod path;
 
-use lab::{Lab, Plan, SOON};
+use lab::{Lab, LabOptions, TIMEOUT};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 
 const SHARED: bool = false;
 
 #[tokio::test]
-async fn h09_a_reply_whose_server_was_restarted_before_its_fence_is_dropped() {
-    let mut lab = Lab::with(Plan {
-        fencing: false,
-        ..Plan::default()
+async fn h09_a_reply_whose_server_was_restarted_before_its_barrier_is_dropped() {
+    let mut lab = Lab::with_options(LabOptions {
+        sends_barriers: false,
+        ..LabOptions::default()
     })
     .await;
     let mut client = lab.client().await;
     client.send_unanswered("SET k v\r\n").await;
     // Another process now listens at the address, and its offsets look plausible.
     lab.server.replace(&lab.env).await;
-    lab.commit_ever();
-    lab.begin_fencing();
-    let reason = lab.env.timeout(SOON, lab.session.wait_end()).await.unwrap();
+    lab.commit_forever();
+    lab.start_barriers();
+    let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
     client.expect_end().await;
 }
@@ -53,7 +53,7 @@ async fn h11_a_busy_script_delays_no_refusal_and_ends_nothing() {
 }
 
 #[tokio::test]
-async fn a_client_goes_with_its_connection() {
+async fn a_client_is_closed_when_its_server_connection_ends() {
     let mut lab = Lab::new().await;
     let mut idle = lab.client().await;
     idle.exchange("PING\r\n", "+PONG\r\n").await;

@@ -2,17 +2,17 @@
 //! process, so no other test may run in that process.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
-use crate::lab::{Lab, SOON};
+use crate::lab::{Lab, TIMEOUT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const MB: usize = 1024 * 1024;
 /// The environment variable that sets the value's size for a manual run, up to the server's limit.
 const VALUE_MB: &str = "REDOUBT_LARGE_MB";
 /// How much the memory of client and proxy together may grow.
-const GROWN_MAX: usize = 24 * MB;
+const GROWTH_MAX: usize = 24 * MB;
 
 /// Returns the peak memory of this process, in bytes.
-fn most() -> usize {
+fn peak_memory() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|l| l.strip_prefix("VmHWM:")).unwrap();
     line.trim().strip_suffix(" kB").unwrap().parse::<usize>().unwrap() * 1024
@@ -25,21 +25,21 @@ async fn a_large_value_is_never_held_as_a_whole() {
     let mut client = lab.client().await;
     client.exchange("PING\r\n", "+PONG\r\n").await;
     let chunk: Vec<u8> = (0..MB).map(|i| (i % 251) as u8).collect();
-    let mut back = vec![0; MB];
-    let before = most();
+    let mut received = vec![0; MB];
+    let before = peak_memory();
     client
-        .send_as_it_is(format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${}\r\n", mb * MB))
+        .send_raw(format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${}\r\n", mb * MB))
         .await;
     for _ in 0..mb {
-        client.send_as_it_is(&chunk).await;
+        client.send_raw(&chunk).await;
     }
-    client.send_as_it_is("\r\nGET large\r\n").await;
+    client.send_raw("\r\nGET large\r\n").await;
     client.expect("+OK\r\n").await;
     client.expect(format!("${}\r\n", mb * MB)).await;
     for n in 0..mb {
-        let read = client.conn.read_exact(&mut back);
-        lab.env.timeout(SOON, read).await.unwrap().unwrap();
-        assert!(back == chunk, "MB {n} differs");
+        let read = client.conn.read_exact(&mut received);
+        lab.env.timeout(TIMEOUT, read).await.unwrap().unwrap();
+        assert!(received == chunk, "MB {n} differs");
     }
     client.expect("\r\n").await;
     // Report the write as captured. Otherwise backpressure would stop the proxy from reading the client.
@@ -47,7 +47,7 @@ async fn a_large_value_is_never_held_as_a_whole() {
     lab.session.pressure.capture(end, end, false);
     client.conn.shutdown().await.unwrap();
     client.expect_end().await;
-    let grown = most() - before;
-    println!("{mb} MB passed with {} KB more than before", grown / 1024);
-    assert!(grown < GROWN_MAX, "it took {grown} bytes");
+    let growth = peak_memory() - before;
+    println!("{mb} MB passed with {} KB more than before", growth / 1024);
+    assert!(growth < GROWTH_MAX, "it took {growth} bytes");
 }

@@ -7,7 +7,7 @@ mod lab;
 mod path;
 mod unread;
 
-use lab::{A_WHILE, Client, Lab, Plan, SOON};
+use lab::{Client, Lab, LabOptions, QUIET_PERIOD, TIMEOUT};
 use redoubt_env::planted::assert_catches;
 use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::SPARES_MAX;
@@ -23,14 +23,14 @@ const SCRIPT: &str = "local t=redis.call('TIME'); local e=t[1]*1000000+t[2]+2000
 async fn connections(lab: &Lab) -> usize {
     let mut control = lab.server.control(&lab.env).await;
     let list = control
-        .call(&[b"CLIENT", b"LIST", b"TYPE", b"normal"], SOON)
+        .call(&[b"CLIENT", b"LIST", b"TYPE", b"normal"], TIMEOUT)
         .await;
     list.unwrap().as_str().unwrap().lines().count()
 }
 
 /// Returns the id that the server gave to the proxy's shared connection.
 async fn shared_connection_id(control: &mut Control) -> String {
-    let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
+    let list = control.call(&[b"CLIENT", b"LIST"], TIMEOUT).await.unwrap();
     let list = list.as_str().unwrap();
     let shared = list.lines().find(|l| l.contains("name=redoubt-shared")).unwrap();
     let id = shared.split(' ').next().unwrap();
@@ -47,9 +47,9 @@ async fn eval(client: &mut Client, script: &str) {
 }
 
 #[test]
-fn catches_answers_that_are_not_held() {
+fn catches_replies_that_are_not_held() {
     assert_catches(
-        "path::client_path::a_reader_never_sees_what_is_not_committed",
+        "path::client_path::a_reader_never_sees_uncommitted_data",
         "hold_no_hold",
     );
 }
@@ -86,24 +86,24 @@ async fn plain_clients_take_no_connection_of_the_server() {
 }
 
 #[tokio::test]
-async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_stay_in_order() {
+async fn commands_stay_in_order_when_a_client_changes_connections() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
-    let (mut commands, mut answers) = (String::new(), String::new());
+    let (mut commands, mut replies) = (String::new(), String::new());
     let mut count = 0;
     for round in 0..40 {
         commands += "MULTI\r\nINCR n\r\nEXEC\r\n";
         count += 1;
-        answers += &format!("+OK\r\n+QUEUED\r\n*1\r\n:{count}\r\n");
+        replies += &format!("+OK\r\n+QUEUED\r\n*1\r\n:{count}\r\n");
         for _ in 0..round {
             commands += "INCR n\r\n";
             count += 1;
-            answers += &format!(":{count}\r\n");
+            replies += &format!(":{count}\r\n");
         }
         // Wait for the replies in some rounds, so that the client is idle and can return to the shared connection.
         if round % 3 == 0 {
             client.send(std::mem::take(&mut commands)).await;
-            client.expect(std::mem::take(&mut answers)).await;
+            client.expect(std::mem::take(&mut replies)).await;
         }
     }
     client.exchange("MULTI\r\nEXEC\r\n", "+OK\r\n*0\r\n").await;
@@ -120,16 +120,16 @@ async fn a_client_moves_to_a_connection_of_its_own_and_back_and_its_commands_sta
 /// Sends a HELLO. Returns the RESP version and the connection id from its reply.
 async fn hello(client: &mut Client, words: &str) -> (u32, String) {
     client.send(format!("{words}\r\n")).await;
-    let first = client.line().await;
+    let first = client.read_line().await;
     let items = match first.as_bytes()[0] {
         b'%' => 2 * first[1..].parse::<usize>().unwrap(),
         _ => first[1..].parse().unwrap(),
     };
     let mut flat = Vec::new();
     for _ in 0..items {
-        let header = client.line().await;
+        let header = client.read_line().await;
         flat.push(match header.as_bytes()[0] {
-            b'$' => client.line().await,
+            b'$' => client.read_line().await,
             b'*' => "[]".to_owned(),
             _ => header[1..].to_owned(),
         });
@@ -139,14 +139,14 @@ async fn hello(client: &mut Client, words: &str) -> (u32, String) {
 }
 
 /// Sends enough plain commands, one by one, to return the client to a shared connection.
-async fn settle(client: &mut Client) {
+async fn return_to_shared(client: &mut Client) {
     for _ in 0..20 {
         client.exchange("PING\r\n", "+PONG\r\n").await;
     }
 }
 
 #[tokio::test]
-async fn clients_of_both_versions_of_resp_share_and_each_is_answered_in_its_own() {
+async fn shared_clients_get_replies_in_their_own_resp_version() {
     let lab = Lab::committing().await;
     let mut old = lab.client().await;
     old.exchange("HSET h f 1\r\nGET none\r\n", ":1\r\n$-1\r\n").await;
@@ -155,10 +155,10 @@ async fn clients_of_both_versions_of_resp_share_and_each_is_answered_in_its_own(
         let mut client = lab.client().await;
         assert_eq!(hello(&mut client, &format!("HELLO 3 SETNAME c{n}")).await.0, 3);
         client.send("CLIENT SETINFO LIB-NAME x\r\n").await;
-        client.line().await;
+        client.read_line().await;
         client.send("HGETALL h\r\nGET none\r\n").await;
         client.expect("%1\r\n$1\r\nf\r\n$1\r\n1\r\n_\r\n").await;
-        settle(&mut client).await;
+        return_to_shared(&mut client).await;
         clients.push(client);
     }
     lab.env.sleep(Duration::from_millis(100)).await;
@@ -191,22 +191,22 @@ async fn a_client_may_change_its_version_of_resp_and_back() {
     let mut client = lab.client().await;
     let mut ids = Vec::new();
     for _ in 0..3 {
-        for (version, nothing) in [(3, "_\r\n"), (2, "$-1\r\n")] {
-            let (told, id) = hello(&mut client, &format!("HELLO {version}")).await;
-            assert_eq!(told, version);
+        for (version, null_reply) in [(3, "_\r\n"), (2, "$-1\r\n")] {
+            let (reported_version, id) = hello(&mut client, &format!("HELLO {version}")).await;
+            assert_eq!(reported_version, version);
             ids.push(id);
             client.send("GET none\r\n").await;
-            client.expect(nothing).await;
-            settle(&mut client).await;
+            client.expect(null_reply).await;
+            return_to_shared(&mut client).await;
             lab.env.sleep(Duration::from_millis(50)).await;
             client.send("GET none\r\n").await;
-            client.expect(nothing).await;
+            client.expect(null_reply).await;
             // A refused HELLO changes nothing.
             client.send("HELLO 7\r\n").await;
             client.expect("-NOPROTO unsupported protocol version\r\n").await;
-            settle(&mut client).await;
+            return_to_shared(&mut client).await;
             client.send("GET none\r\n").await;
-            client.expect(nothing).await;
+            client.expect(null_reply).await;
         }
     }
     ids.dedup();
@@ -218,11 +218,11 @@ async fn h11_a_client_of_resp3_that_shared_its_connection_can_end_a_script() {
     let lab = Lab::committing().await;
     let mut killer = lab.client().await;
     hello(&mut killer, "HELLO 3").await;
-    settle(&mut killer).await;
+    return_to_shared(&mut killer).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     let mut busy = lab.client().await;
     hello(&mut busy, "HELLO 3").await;
-    settle(&mut busy).await;
+    return_to_shared(&mut busy).await;
     lab.env.sleep(Duration::from_millis(100)).await;
     eval(&mut busy, "while true do end").await;
     lab.env.sleep(Duration::from_millis(200)).await;
@@ -231,7 +231,7 @@ async fn h11_a_client_of_resp3_that_shared_its_connection_can_end_a_script() {
 }
 
 #[tokio::test]
-async fn a_name_is_taken_along() {
+async fn a_clients_name_moves_to_its_dedicated_connection() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
@@ -241,7 +241,7 @@ async fn a_name_is_taken_along() {
 }
 
 #[tokio::test]
-async fn h11_a_busy_script_delays_nobody_who_shares_its_connection_and_ends_nothing() {
+async fn h11_a_busy_script_delays_no_shared_client_and_ends_no_session() {
     let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.client().await);
     other.exchange("PING\r\n", "+PONG\r\n").await;
@@ -257,7 +257,7 @@ async fn h11_a_busy_script_delays_nobody_who_shares_its_connection_and_ends_noth
 }
 
 #[tokio::test]
-async fn h11_a_script_that_does_not_end_can_be_ended_by_a_client_that_shared_its_connection() {
+async fn h11_a_shared_client_can_kill_an_endless_script() {
     let lab = Lab::committing().await;
     let (mut busy, mut other) = (lab.client().await, lab.client().await);
     other.exchange("PING\r\n", "+PONG\r\n").await;
@@ -298,7 +298,7 @@ async fn h11_a_script_can_be_ended_although_others_wait_behind_it() {
 }
 
 #[tokio::test]
-async fn h11_a_script_can_be_ended_although_others_took_the_connections_that_were_kept() {
+async fn h11_a_script_can_be_killed_after_the_spares_were_taken() {
     let lab = Lab::committing().await;
     let stalled = stall(&lab).await;
     let mut waiting = Vec::new();
@@ -313,7 +313,7 @@ async fn h11_a_script_can_be_ended_although_others_took_the_connections_that_wer
 }
 
 #[tokio::test]
-async fn h11_a_script_can_be_ended_although_the_shared_connection_is_lost_and_none_can_be_made() {
+async fn h11_a_script_can_be_killed_after_the_shared_connection_is_lost() {
     let lab = Lab::committing().await;
     let (mut killer, mut other) = (lab.client().await, lab.client().await);
     for client in [&mut killer, &mut other] {
@@ -322,7 +322,7 @@ async fn h11_a_script_can_be_ended_although_the_shared_connection_is_lost_and_no
     lab.env.sleep(Duration::from_millis(100)).await;
     let mut control = lab.server.control(&lab.env).await;
     let id = shared_connection_id(&mut control).await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     let script = "while true do end";
     direct
         .send(format!(
@@ -352,9 +352,9 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
             lab.env.sleep(Duration::from_millis(10)).await;
         }
     };
-    lab.env.timeout(SOON, spares).await.unwrap();
+    lab.env.timeout(TIMEOUT, spares).await.unwrap();
     let id = shared_connection_id(&mut control).await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct
         .send(format!(
             "CONFIG SET requirepass secret\r\nCLIENT KILL ID {id}\r\n"
@@ -368,13 +368,13 @@ async fn a_new_password_applies_to_new_clients_once_the_shared_connection_is_end
 }
 
 #[tokio::test]
-async fn who_goes_while_nothing_can_be_sent_is_seen_to_go() {
-    let lab = Lab::with(Plan {
+async fn a_disconnect_is_noticed_while_the_server_is_busy() {
+    let lab = Lab::with_options(LabOptions {
         clients_max: 3,
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let mut idle = lab.client().await;
     idle.exchange("PING\r\n", "+PONG\r\n").await;
     let stalled = stall(&lab).await;
@@ -386,31 +386,31 @@ async fn who_goes_while_nothing_can_be_sent_is_seen_to_go() {
 }
 
 #[tokio::test]
-async fn a_request_behind_a_script_that_does_not_end_is_refused_and_nobody_is_dropped_at_the_deadline() {
-    let lab = Lab::with(Plan {
-        release_deadline: 4 * A_WHILE,
-        ..Plan::default()
+async fn an_endless_script_causes_refusals_but_closes_no_client() {
+    let lab = Lab::with_options(LabOptions {
+        release_deadline: 4 * QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let stalled = stall(&lab).await;
-    let (mut waits, mut killer) = (lab.client().await, lab.client().await);
+    let (mut waiting_client, mut killer) = (lab.client().await, lab.client().await);
     for _ in 0..6 {
-        waits.send("INCR n\r\n").await;
-        waits.expect_busy().await;
-        lab.env.sleep(A_WHILE).await;
+        waiting_client.send("INCR n\r\n").await;
+        waiting_client.expect_busy().await;
+        lab.env.sleep(QUIET_PERIOD).await;
     }
     end_stall(&lab, &mut killer, stalled).await;
     killer.exchange("EXISTS n\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
-async fn a_client_whose_commands_no_shared_connection_takes_keeps_its_own() {
+async fn a_client_with_inline_commands_keeps_its_dedicated_connection() {
     let lab = Lab::committing().await;
     let before = connections(&lab).await;
     let mut client = lab.client().await;
     for _ in 0..40 {
-        client.send_as_it_is("GET k\r\n").await;
+        client.send_raw("GET k\r\n").await;
         client.expect("$-1\r\n").await;
     }
     lab.env.sleep(Duration::from_millis(50)).await;
@@ -421,11 +421,11 @@ async fn a_client_whose_commands_no_shared_connection_takes_keeps_its_own() {
 }
 
 #[tokio::test]
-async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
+async fn the_servers_idle_timeout_spares_the_shared_connection() {
     let lab = Lab::committing().await;
     let mut control = lab.server.control(&lab.env).await;
     let mut shared = async || {
-        let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
+        let list = control.call(&[b"CLIENT", b"LIST"], TIMEOUT).await.unwrap();
         let list = list.as_str().unwrap().to_owned();
         let line = list.lines().find(|l| l.contains("name=redoubt-shared"));
         line.map(|l| l.split(' ').next().unwrap().to_owned())
@@ -436,7 +436,7 @@ async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
     assert!(before.is_some());
     let mut other = lab.server.control(&lab.env).await;
     let timeout: &[&[u8]] = &[b"CONFIG", b"SET", b"timeout", b"5"];
-    other.call(timeout, SOON).await.unwrap();
+    other.call(timeout, TIMEOUT).await.unwrap();
     // A server checks each client about once a second. The test's own connection must not be idle for too long either.
     for _ in 0..4 {
         lab.env.sleep(Duration::from_secs(2)).await;
@@ -445,17 +445,17 @@ async fn a_server_that_closes_idle_connections_leaves_the_shared_one() {
 }
 
 #[tokio::test]
-async fn who_waits_for_an_answer_when_the_connection_is_lost_is_dropped_and_nobody_else() {
+async fn a_lost_connection_closes_only_clients_that_await_replies() {
     let lab = Lab::committing().await;
     let (mut idle, mut waiting) = (lab.client().await, lab.client().await);
     idle.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
     let pause: &[&[u8]] = &[b"CLIENT", b"PAUSE", b"60000", b"WRITE"];
-    control.call(pause, SOON).await.unwrap();
+    control.call(pause, TIMEOUT).await.unwrap();
     waiting.send_unanswered("SET k w\r\n").await;
     let kill: &[&[u8]] = &[b"CLIENT", b"KILL", b"TYPE", b"normal"];
-    control.call(kill, SOON).await.unwrap();
-    control.call(&[b"CLIENT", b"UNPAUSE"], SOON).await.unwrap();
+    control.call(kill, TIMEOUT).await.unwrap();
+    control.call(&[b"CLIENT", b"UNPAUSE"], TIMEOUT).await.unwrap();
     waiting.expect_end().await;
     idle.exchange("GET k\r\n", "$1\r\nv\r\n").await;
     assert_eq!(lab.session.ended(), None);
@@ -475,7 +475,7 @@ async fn hostile_neighbours_change_nothing_for_the_others() {
     let mut good = lab.client().await;
     for round in 0..50usize {
         let mut neighbour = lab.client().await;
-        neighbour.send_as_it_is(bad[round % bad.len()]).await;
+        neighbour.send_raw(bad[round % bad.len()]).await;
         good.send(format!("SET k {round}\r\nGET k\r\nINCR n\r\n")).await;
         let len = round.to_string().len();
         good.expect(format!("+OK\r\n${len}\r\n{round}\r\n:{}\r\n", round + 1))
@@ -484,46 +484,49 @@ async fn hostile_neighbours_change_nothing_for_the_others() {
 }
 
 #[tokio::test]
-async fn who_needs_a_connection_of_its_own_when_there_may_be_no_more_is_told_so() {
-    let plan = Plan {
-        own_max: 1,
-        ..Plan::default()
+async fn a_client_beyond_the_dedicated_limit_gets_an_error() {
+    let plan = LabOptions {
+        dedicated_max: 1,
+        ..LabOptions::default()
     };
-    let lab = Lab::with(plan).await;
-    lab.commit_ever();
+    let lab = Lab::with_options(plan).await;
+    lab.commit_forever();
     let (mut first, mut second) = (lab.client().await, lab.client().await);
     first.exchange("WATCH k\r\n", "+OK\r\n").await;
     second.send("WATCH k\r\n").await;
-    assert_eq!(second.rest().await, b"-ERR max number of clients reached\r\n");
+    assert_eq!(
+        second.read_to_end().await,
+        b"-ERR max number of clients reached\r\n"
+    );
     drop(first);
-    lab.env.sleep(A_WHILE).await;
+    lab.env.sleep(QUIET_PERIOD).await;
     let mut third = lab.client().await;
     third.exchange("WATCH k\r\n", "+OK\r\n").await;
 }
 
 #[tokio::test]
-async fn an_error_about_its_connection_does_not_stand_among_a_clients_answers() {
-    let plan = Plan {
-        own_max: 0,
-        ..Plan::default()
+async fn a_connection_error_never_appears_among_a_clients_replies() {
+    let plan = LabOptions {
+        dedicated_max: 0,
+        ..LabOptions::default()
     };
-    let lab = Lab::with(plan).await;
-    lab.commit_ever();
+    let lab = Lab::with_options(plan).await;
+    lab.commit_forever();
     let mut client = lab.client().await;
     let value = "v".repeat(60_000);
     client
-        .send_as_it_is(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$60000\r\n{value}\r\n"))
+        .send_raw(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$60000\r\n{value}\r\n"))
         .await;
     client.expect("+OK\r\n").await;
-    let answer = format!("$60000\r\n{value}\r\n");
+    let reply = format!("$60000\r\n{value}\r\n");
     // The unread replies exceed the socket buffers. The client must then move to a dedicated connection, but none is allowed.
     client
-        .send_as_it_is("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(1200))
+        .send_raw("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(1200))
         .await;
-    lab.env.sleep(A_WHILE).await;
-    let got = client.rest().await;
-    let whole = answer.repeat(got.len() / answer.len() + 1);
-    assert!(got.len() < 1200 * answer.len(), "it was not closed");
+    lab.env.sleep(QUIET_PERIOD).await;
+    let got = client.read_to_end().await;
+    let whole = reply.repeat(got.len() / reply.len() + 1);
+    assert!(got.len() < 1200 * reply.len(), "it was not closed");
     assert!(
         whole.as_bytes().starts_with(&got),
         "something else than its answers came"
@@ -533,19 +536,19 @@ async fn an_error_about_its_connection_does_not_stand_among_a_clients_answers() 
 #[tokio::test]
 async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connections() {
     let lab = Lab::with_threads().await;
-    lab.commit_ever();
+    lab.commit_forever();
     let mut control = lab.server.control(&lab.env).await;
     let all_connected = async {
         loop {
-            let list = control.call(&[b"CLIENT", b"LIST"], SOON).await.unwrap();
+            let list = control.call(&[b"CLIENT", b"LIST"], TIMEOUT).await.unwrap();
             if list.as_str().unwrap().matches("name=redoubt-shared").count() == 3 {
                 break;
             }
         }
     };
-    lab.env.timeout(SOON, all_connected).await.unwrap();
+    lab.env.timeout(TIMEOUT, all_connected).await.unwrap();
     let full = control
-        .call(&[b"CONFIG", b"SET", b"maxclients", b"1"], SOON)
+        .call(&[b"CONFIG", b"SET", b"maxclients", b"1"], TIMEOUT)
         .await;
     assert_eq!(full.unwrap().as_error(), None);
     for mut client in [lab.client().await, lab.client().await, lab.client().await] {
@@ -554,19 +557,19 @@ async fn every_thread_takes_plain_clients_when_the_server_takes_no_more_connecti
 }
 
 #[tokio::test]
-async fn a_script_asks_for_no_fence_where_nothing_may_be_shared() {
-    let lab = Lab::with(Plan {
-        fence_failing_max: A_WHILE,
-        ..Plan::default()
+async fn a_script_requests_no_barrier_when_sharing_is_impossible() {
+    let lab = Lab::with_options(LabOptions {
+        barrier_failing_max: QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
-    let mut direct = lab.direct().await;
+    lab.commit_forever();
+    let mut direct = lab.direct_client().await;
     direct.exchange("ACL SETUSER default -echo\r\n", "+OK\r\n").await;
     let (mut first, mut client) = (lab.client().await, lab.client().await);
     first.exchange("PING\r\n", "+PONG\r\n").await;
-    lab.env.sleep(A_WHILE).await;
+    lab.env.sleep(QUIET_PERIOD).await;
     client.exchange("EVAL return(1) 0\r\n", ":1\r\n").await;
-    lab.env.sleep(4 * A_WHILE).await;
+    lab.env.sleep(4 * QUIET_PERIOD).await;
     assert_eq!(lab.session.ended(), None);
 }

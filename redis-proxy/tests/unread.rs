@@ -1,7 +1,7 @@
 //! Tests how much memory unread replies take on a shared connection.
 
-use crate::lab::{Lab, Plan, SOON};
-use redoubt_types::limits::{GUEST_UNANSWERED_FIRST, GUEST_UNANSWERED_MAX};
+use crate::lab::{Lab, LabOptions, TIMEOUT};
+use redoubt_types::limits::{SHARED_CLIENT_IN_FLIGHT_INITIAL, SHARED_CLIENT_IN_FLIGHT_MAX};
 use std::time::Duration;
 
 const MIB: usize = 1024 * 1024;
@@ -15,27 +15,30 @@ fn memory() -> u64 {
 }
 
 #[tokio::test]
-async fn a_pipeline_of_large_answers_takes_little_memory() {
+async fn a_pipeline_of_large_replies_takes_little_memory() {
     const VALUE: usize = 10 * 1024 * 1024;
     let lab = Lab::committing().await;
     let mut control = lab.server.control(&lab.env).await;
     let value = vec![b'x'; VALUE];
     let set: &[&[u8]] = &[b"SET", b"k", &value];
-    control.call(set, SOON).await.unwrap();
+    control.call(set, TIMEOUT).await.unwrap();
     let mut client = lab.client().await;
     client.exchange("PING\r\n", "+PONG\r\n").await;
     let before = memory();
     // The replies add up to 600 MB.
     client.send("GET k\r\n".repeat(60)).await;
-    let mut most = 0;
+    let mut peak_growth = 0;
     for _ in 0..150 {
         lab.env.sleep(Duration::from_millis(10)).await;
-        most = most.max(memory().saturating_sub(before));
+        peak_growth = peak_growth.max(memory().saturating_sub(before));
     }
-    println!("{} MB more in memory at most", most / 1024 / 1024);
+    println!("{} MB more in memory at most", peak_growth / 1024 / 1024);
     // A full buffer is doubled and its contents are copied, so it briefly takes three times its size.
-    let bound = 3 * GUEST_UNANSWERED_FIRST * VALUE;
-    assert!(most < bound as u64, "{most} bytes, more than {bound}");
+    let bound = 3 * SHARED_CLIENT_IN_FLIGHT_INITIAL * VALUE;
+    assert!(
+        peak_growth < bound as u64,
+        "{peak_growth} bytes, more than {bound}"
+    );
     for _ in 0..20 {
         client.expect(format!("${VALUE}\r\n")).await;
         client.expect(&value).await;
@@ -44,22 +47,24 @@ async fn a_pipeline_of_large_answers_takes_little_memory() {
 }
 
 #[tokio::test]
-async fn a_client_whose_unread_replies_exceed_the_budget_is_closed_and_readers_of_large_values_are_not() {
-    let lab = Lab::with(Plan {
+async fn only_a_client_over_the_reply_budget_is_closed() {
+    let lab = Lab::with_options(LabOptions {
         reply_bytes_max: 8 * MIB,
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let value = vec![b'x'; 2 * MIB];
     let mut control = lab.server.control(&lab.env).await;
-    control.call(&[b"SET", b"k", &value], SOON).await.unwrap();
+    control.call(&[b"SET", b"k", &value], TIMEOUT).await.unwrap();
     let mut greedy = lab.client().await;
     // Begin with small replies, because the proxy then allows this client a longer pipeline.
-    greedy.send("PING\r\n".repeat(GUEST_UNANSWERED_MAX)).await;
-    greedy.expect("+PONG\r\n".repeat(GUEST_UNANSWERED_MAX)).await;
+    greedy.send("PING\r\n".repeat(SHARED_CLIENT_IN_FLIGHT_MAX)).await;
+    greedy
+        .expect("+PONG\r\n".repeat(SHARED_CLIENT_IN_FLIGHT_MAX))
+        .await;
     greedy.send("GET k\r\n".repeat(32)).await;
-    assert_eq!(greedy.rest().await.len(), 0);
+    assert_eq!(greedy.read_to_end().await.len(), 0);
 
     let readers = (0..8).map(|_| async {
         let mut reader = lab.client().await;

@@ -13,20 +13,20 @@ use std::time::Duration;
 /// Archives.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Archives (docs/archive.md)")]
-pub(crate) struct Archiving {
+pub(crate) struct ArchiveFlags {
     /// Archive the journal and its bases in a directory, or at s3://bucket/path, gs://bucket/path or az://container/path.
     /// Credentials come from the store's usual environment variables. Several replays may share an archive.
     #[arg(long, value_name = "URL", env = "REDOUBT_ARCHIVE")]
     archive: Option<String>,
     /// Maximum time until a write is archived. This much can be lost if all journal nodes are lost at once.
-    #[arg(long, value_name = "DURATION", value_parser = duration, default_value_t = Shown(SPAN_AGE_MAX))]
-    archive_every: Shown,
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value_t = DurationArg(SPAN_AGE_MAX))]
+    archive_every: DurationArg,
     /// How far back a restore from the archive can go, such as 30d. Everything is kept by default.
     #[arg(long, value_name = "DURATION", value_parser = duration, requires = "archive")]
-    archive_keep: Option<Shown>,
+    archive_keep: Option<DurationArg>,
     /// Time between checks of the whole archive. 0s turns them off.
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1d")]
-    archive_verify_every: Shown,
+    archive_verify_every: DurationArg,
     /// Read the journal from this archive instead of from the nodes.
     #[arg(long, value_name = "URL", conflicts_with = "archive")]
     from_archive: Option<String>,
@@ -34,30 +34,30 @@ pub(crate) struct Archiving {
 
 /// A duration as it is written on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Shown(Duration);
+struct DurationArg(Duration);
 
-impl std::fmt::Display for Shown {
+impl std::fmt::Display for DurationArg {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}s", self.0.as_secs())
     }
 }
 
-fn duration(text: &str) -> Result<Shown, String> {
-    redoubt_config::duration(text).map(Shown)
+fn duration(text: &str) -> Result<DurationArg, String> {
+    redoubt_config::duration(text).map(DurationArg)
 }
 
-impl Archiving {
+impl ArchiveFlags {
     /// Returns the environment for reading the journal. With `--from-archive`, it also points `config` at the archive. The archive then
     /// acts as a single node that only the returned environment can reach.
     pub(crate) async fn source(&self, config: &mut Config, env: Env) -> Result<Env, ArchiveError> {
         let Some(url) = &self.from_archive else {
             return Ok(env);
         };
-        let shelf = Archive::at(url)?.find(config.cluster, &config.journal).await?;
+        let journal_archive = Archive::at(url)?.find(config.cluster, &config.journal).await?;
         config.endpoints = vec![ENDPOINT.to_owned()];
         // An archive can't accept a new base.
         config.fold = None;
-        serve(&env, shelf).await
+        serve(&env, journal_archive).await
     }
 
     /// Starts archiving the journal, if configured. Dropping the returned task stops it.
@@ -91,10 +91,10 @@ mod tests {
 
     #[test]
     fn durations_are_written_with_their_unit() {
-        assert_eq!(duration("30d"), Ok(Shown(Duration::from_secs(30 * 86_400))));
+        assert_eq!(duration("30d"), Ok(DurationArg(Duration::from_secs(30 * 86_400))));
         assert_eq!(
-            duration(&Shown(SPAN_AGE_MAX).to_string()),
-            Ok(Shown(SPAN_AGE_MAX))
+            duration(&DurationArg(SPAN_AGE_MAX).to_string()),
+            Ok(DurationArg(SPAN_AGE_MAX))
         );
         for bad in ["", "30", "d", "99999999999999999999d", "9999999999999999999d"] {
             assert!(duration(bad).is_err(), "{bad}");

@@ -30,11 +30,11 @@ pub struct Config {
     /// This replay's name in `redoubt status`.
     pub name: String,
     /// Where the metrics are served.
-    pub metrics: Option<redoubt_metrics::Place>,
+    pub metrics: Option<redoubt_metrics::MetricsPort>,
     /// The options that all its ports share.
     pub ports: PortOptions,
     /// The settings of compaction. `None` turns compaction off.
-    pub fold: Option<FoldConfig>,
+    pub fold: Option<CompactionConfig>,
 }
 
 /// Which replicas a replay admits. The default requires no password.
@@ -59,7 +59,7 @@ pub struct ScratchConfig {
 
 /// The settings of compaction.
 #[derive(Clone, Debug)]
-pub struct FoldConfig {
+pub struct CompactionConfig {
     /// The scratch server that writes the bases.
     pub scratch: ScratchConfig,
     /// The maximum upload rate. The nodes get the base one after another. `None` means no limit.
@@ -91,7 +91,7 @@ pub(crate) const UPSTREAMS_AGE_MAX: Duration = Duration::from_secs(5);
 /// The most addresses whose full syncs are remembered after their links have closed.
 pub(crate) const REPLICA_ADDRESSES_MAX: usize = 1024;
 /// The most differing replicas that one report names. Nodes accept no more.
-pub(crate) const DIFFERING_TOLD_MAX: usize = 64;
+pub(crate) const DIFFERING_REPORTED_MAX: usize = 64;
 /// The longest time from connecting to a complete PSYNC. A stock replica needs a few round trips, and itself waits 5 s for each reply.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 /// How long a replica may be silent before its link is closed. This is the default `repl-timeout` of a stock master. Replicas acknowledge
@@ -132,7 +132,7 @@ pub(crate) const FEED_STALL_MAX: Duration = Duration::from_secs(60);
 /// The longest wait for one reply of a server that is rebuilt. Dropping or loading a base takes a while.
 pub(crate) const SERVER_DEADLINE: Duration = Duration::from_secs(20);
 /// The largest reply of a server that is rebuilt. INFO and FUNCTION LIST of an empty server are a few KB.
-pub(crate) const SERVER_ANSWER_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const SERVER_REPLY_BYTES_MAX: usize = 1024 * 1024;
 
 /// Compaction: how long a scratch server may take to start.
 pub(crate) const SCRATCH_START_DEADLINE: Duration = Duration::from_secs(30);
@@ -144,17 +144,17 @@ pub(crate) const SCRATCH_SAVE_DEADLINE: Duration = Duration::from_secs(1800);
 pub(crate) const LIVE_REPLICA_WAIT: Duration = Duration::from_secs(4);
 /// Compaction: how long a live replica may take to name the offset of its RDB. It may first wait for a running child process, and for
 /// further replicas (`repl-diskless-sync-delay`).
-pub(crate) const LIVE_ANSWER_DEADLINE: Duration = Duration::from_secs(300);
+pub(crate) const LIVE_REPLY_DEADLINE: Duration = Duration::from_secs(300);
 /// Compaction: how long a live replica may be silent. It sends newlines while it forks, and then the RDB as it writes it.
 pub(crate) const LIVE_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Compaction: how long the journal may be silent before the compaction fails.
 pub(crate) const JOURNAL_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Compaction: how often to check that the scratch server is compatible with the journal's master.
-pub(crate) const FOLD_DOUBT_EVERY: Duration = Duration::from_secs(15);
+pub(crate) const COMPACTION_CHECK_EVERY: Duration = Duration::from_secs(15);
 /// Compaction: how long to wait for the journal to commit the offset of a master's RDB. An election takes less.
 pub(crate) const MASTER_COMMIT_WAIT: Duration = Duration::from_secs(2);
 /// Compaction: how long to wait for a journal that has no quorum.
-pub(crate) const FOLD_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
+pub(crate) const COMPACTION_CONFIRM_DEADLINE: Duration = Duration::from_secs(30);
 /// Compaction: how often the tail is compared with the offset of a master's RDB.
 pub(crate) const COMMIT_POLL_EVERY: Duration = Duration::from_millis(100);
 /// Compaction: the size of one read from an RDB.

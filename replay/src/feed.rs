@@ -7,7 +7,7 @@
 use crate::config::{FEED_FULL_SYNCS_MAX, FEED_POLL_EVERY, FEED_STALL_MAX};
 use crate::error::Error;
 use crate::master::{Shared, Span, accept, listen_on};
-use crate::server::{Server, ServerError};
+use crate::server::{ServerConnection, ServerError};
 use redoubt_client::Client;
 use redoubt_env::{Env, Task, planted};
 use redoubt_resp::info::{ReplicationInfo, Role};
@@ -53,7 +53,7 @@ impl Feed {
         base: Option<Base>,
         goal: Offset,
     ) -> Result<Self, Error> {
-        let listener = listen_on(env, &format!("{}:0", bracketed(host)), &PortOptions::default()).await?;
+        let listener = listen_on(env, &format!("{}:0", bracket_ipv6(host)), &PortOptions::default()).await?;
         let address = listener.local_addr();
         let port = address.rsplit(':').next().unwrap_or_default().to_owned();
         let shared = Arc::new(Shared::for_rebuild(
@@ -75,14 +75,14 @@ impl Feed {
     ///
     /// # Errors
     /// When the server fails or stops making progress. It then remains a replica.
-    pub(crate) async fn bring(
+    pub(crate) async fn drive_to_goal(
         &self,
-        server: &mut Server,
+        server: &mut ServerConnection,
         progress: &mut (impl FnMut(Progress) + Send),
     ) -> Result<ReplId, ServerError> {
         let (env, goal) = (&self.shared.env, self.goal);
         server.replicate_from(&self.host, &self.port).await?;
-        let (mut fed, mut moved) = (Offset::ZERO, env.now());
+        let (mut fed, mut progressed_at) = (Offset::ZERO, env.now());
         loop {
             env.sleep(FEED_POLL_EVERY).await;
             let replication = server.replication().await?;
@@ -92,7 +92,7 @@ impl Feed {
             };
             if let Some((replid, sent)) = served
                 && sent == goal
-                && arrived(&replication, replid, goal)
+                && has_reached_goal(&replication, replid, goal)
             {
                 progress(Progress { fed: goal, goal });
                 return Ok(replid);
@@ -100,16 +100,16 @@ impl Feed {
             // Only a new highest offset is progress. A link that keeps reconnecting is not.
             let now = replication.slave_repl_offset.filter(|_| replication.link_up);
             if let Some(now) = now.filter(|now| *now > fed) {
-                (fed, moved) = (now, env.now());
+                (fed, progressed_at) = (now, env.now());
                 progress(Progress { fed, goal });
             }
             // Loading a base counts as progress, however long it takes. The link that sends the base closes if the server stops reading.
             if replication.sync_in_progress && full_syncs <= FEED_FULL_SYNCS_MAX {
-                moved = env.now();
+                progressed_at = env.now();
             }
-            if env.now().since(moved) > FEED_STALL_MAX {
+            if env.now().since(progressed_at) > FEED_STALL_MAX {
                 let link = if replication.link_up { "up" } else { "down" };
-                let trouble = self.shared.registry().trouble().map(|t| format!(": {t}"));
+                let trouble = self.shared.registry().last_error().map(|t| format!(": {t}"));
                 return Err(ServerError::Unexpected(format!(
                     "it stood at {fed} of {goal} for {FEED_STALL_MAX:?}, its link is {link}{}",
                     trouble.unwrap_or_default()
@@ -122,7 +122,7 @@ impl Feed {
 /// Whether a server holds exactly the stream up to `goal`, under the `replid` that its link was given.
 ///
 /// The offset alone proves nothing: a failed full sync leaves `master_repl_offset` at the goal, with no keys and the link down.
-fn arrived(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool {
+fn has_reached_goal(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool {
     if planted::on("h16_offset_alone") {
         return replication.offset == goal;
     }
@@ -134,7 +134,7 @@ fn arrived(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool 
         && replication.replid == replid
 }
 
-fn bracketed(ip: &str) -> String {
+fn bracket_ipv6(ip: &str) -> String {
     if ip.contains(':') {
         format!("[{ip}]")
     } else {
@@ -160,13 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn h16_an_offset_without_a_link_is_not_taken_for_the_data() {
+    fn h16_a_matching_offset_counts_only_while_the_link_is_up() {
         let (x, goal) = (ReplId::parse(X.as_bytes()).unwrap(), Offset::new(90));
-        assert!(arrived(&replica("up", 90), x, goal));
-        assert!(!arrived(&replica("down", 90), x, goal));
-        assert!(!arrived(&replica("up", 89), x, goal));
-        assert!(!arrived(&replica("up", 91), x, goal));
-        assert!(!arrived(
+        assert!(has_reached_goal(&replica("up", 90), x, goal));
+        assert!(!has_reached_goal(&replica("down", 90), x, goal));
+        assert!(!has_reached_goal(&replica("up", 89), x, goal));
+        assert!(!has_reached_goal(&replica("up", 91), x, goal));
+        assert!(!has_reached_goal(
             &replica("up", 90),
             ReplId::parse(NONE.as_bytes()).unwrap(),
             goal
@@ -176,6 +176,6 @@ mod tests {
             role: Role::Master,
             ..master
         };
-        assert!(!arrived(&master, x, goal));
+        assert!(!has_reached_goal(&master, x, goal));
     }
 }

@@ -5,7 +5,7 @@ use redoubt_config::bytes;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::ClientFiles;
-use redoubt_replay::{FoldConfig, ScratchConfig};
+use redoubt_replay::{CompactionConfig, ScratchConfig};
 use redoubt_resp::psync::Auth;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ enum Switch {
 /// The compaction flags.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Compaction")]
-pub(crate) struct Folding {
+pub(crate) struct CompactionFlags {
     /// Whether this replay takes turns at compacting the journal into a new base. Also accepted as --fold.
     #[arg(long, alias = "fold", value_enum, default_value = "on")]
     compact: Switch,
@@ -49,12 +49,16 @@ pub(crate) struct Folding {
     replica_password_file: Option<PathBuf>,
 }
 
-impl Folding {
+impl CompactionFlags {
     /// Returns the compaction settings, or `None` if compaction is off. `tls` is for connections to replicas.
     ///
     /// # Errors
     /// When the password can't be read.
-    pub(crate) fn config(self, env: &Env, tls: Option<ClientFiles>) -> Result<Option<FoldConfig>, String> {
+    pub(crate) fn config(
+        self,
+        env: &Env,
+        tls: Option<ClientFiles>,
+    ) -> Result<Option<CompactionConfig>, String> {
         if self.compact == Switch::Off {
             return Ok(None);
         }
@@ -69,7 +73,7 @@ impl Folding {
                 })
             }
         };
-        Ok(Some(FoldConfig {
+        Ok(Some(CompactionConfig {
             scratch: ScratchConfig {
                 server: self.redis_server,
                 modules: self.redis_module,

@@ -6,14 +6,14 @@ use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::tls::{ClientFiles, Identity};
 use redoubt_replay::Config;
-use redoubt_replay::sink::{Endpoint, Filter, SinkConfig, follow, let_go};
+use redoubt_replay::sink::{Endpoint, Filter, SinkConfig, detach, follow};
 use redoubt_types::Db;
 use std::path::PathBuf;
 
 /// Client mode.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Client mode (docs/client-mode.md)")]
-pub(crate) struct Into {
+pub(crate) struct ClientModeFlags {
     /// Apply the journal to this server as an ordinary client, instead of serving replicas. Use it for servers that refuse
     /// REPLICAOF. The URL is redis://[[user]:password@]host[:port], the same with rediss:// for TLS, or
     /// unix://[[user]:password@]/path. The server must be empty or an earlier target, and must have no other writer. Its keys expire
@@ -67,9 +67,9 @@ pub(crate) struct Into {
 
 /// Accepts only a key that can't be mistaken for a database number or an option among a command's arguments.
 fn position_key(text: &str) -> Result<String, String> {
-    let plain =
+    let is_valid =
         !text.is_empty() && text.len() <= 200 && text.contains(':') && !text.contains(char::is_whitespace);
-    if plain {
+    if is_valid {
         Ok(text.to_owned())
     } else {
         Err("up to 200 characters with a colon among them, and no space".to_owned())
@@ -77,8 +77,8 @@ fn position_key(text: &str) -> Result<String, String> {
 }
 
 fn command_name(text: &str) -> Result<String, String> {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    if !text.is_empty() && text.chars().all(plain) {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    if !text.is_empty() && text.chars().all(is_valid) {
         Ok(text.to_ascii_lowercase())
     } else {
         Err("a command's name is made of letters, digits, '.', '-' and '_'".to_owned())
@@ -91,7 +91,7 @@ fn has_password(word: &str) -> bool {
     target.is_ok_and(|target| target.has_password())
 }
 
-impl Into {
+impl ClientModeFlags {
     /// Returns the target, if client mode is requested.
     pub(crate) fn target(&self) -> Option<Endpoint> {
         self.into.clone()
@@ -113,12 +113,12 @@ impl Into {
         if std::env::args_os().any(|word| has_password(&word.to_string_lossy())) {
             tracing::warn!("`ps` shows the password in --into to every user: use --into-password-file");
         }
-        let own = self.into_cert.zip(self.into_key);
-        let identity = own.map(|(cert, key)| Identity { cert, key });
+        let cert_and_key = self.into_cert.zip(self.into_key);
+        let identity = cert_and_key.map(|(cert, key)| Identity { cert, key });
         let tls = self.into_ca.map(|ca| ClientFiles { ca, identity });
         let net = target.reloadable_net(&env, tls, &config.ports.reloads)?;
         if self.let_go {
-            let done = let_go(&env, net, &target, &self.position_key).await?;
+            let done = detach(&env, net, &target, &self.position_key).await?;
             tracing::info!(
                 offset = done.at.get(),
                 keys = done.keys,

@@ -26,14 +26,14 @@ mod tests {
 
     #[test]
     fn keys_are_counted_in_every_database() {
-        let of = |text: &[u8]| {
+        let counts_in = |text: &[u8]| {
             let keys = keys_by_db(parse_info(text));
             keys.map(|(db, keys)| (db.get(), keys)).collect::<Vec<_>>()
         };
         let text = b"# Keyspace\r\ndb0:keys=3,expires=0,avg_ttl=0\r\ndb11:keys=4,expires=0,avg_ttl=0\r\n";
-        assert_eq!(of(text), [(0, 3), (11, 4)]);
-        assert_eq!(of(b"# Keyspace\r\n"), []);
-        assert_eq!(of(b"db0:something else\r\n"), [(0, 1)]);
-        assert_eq!(of(b"dbx:keys=1\r\n"), []);
+        assert_eq!(counts_in(text), [(0, 3), (11, 4)]);
+        assert_eq!(counts_in(b"# Keyspace\r\n"), []);
+        assert_eq!(counts_in(b"db0:something else\r\n"), [(0, 1)]);
+        assert_eq!(counts_in(b"dbx:keys=1\r\n"), []);
     }
 }

@@ -26,7 +26,7 @@ mod server;
 pub mod sink;
 mod source;
 
-pub use config::{Access, Config, FoldConfig, ScratchConfig};
+pub use config::{Access, CompactionConfig, Config, ScratchConfig};
 pub use error::Error;
 pub use feed::Progress;
 pub use master::Replay;

@@ -5,19 +5,19 @@ mod folding;
 mod into;
 mod secure;
 
-use archiving::Archiving;
+use archiving::ArchiveFlags;
 use clap::Parser;
-use folding::Folding;
-use into::Into;
+use folding::CompactionFlags;
+use into::ClientModeFlags;
 use redoubt_client::{parse_listed_address, refuse_url};
 use redoubt_config::{Program, Service};
 use redoubt_env::{Env, ServiceState, raise_open_files};
-use redoubt_metrics::Place;
+use redoubt_metrics::MetricsPort;
 use redoubt_replay::{Access, Config, run};
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use redoubt_security::{ClusterTls, PortRoles, Reloads};
 use redoubt_types::{ClusterId, JournalName};
-use secure::Secure;
+use secure::TlsFlags;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
@@ -61,20 +61,20 @@ struct Flags {
     #[arg(long, value_name = "N", default_value_t = CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
     connection_rate_max: u32,
     #[command(flatten)]
-    secure: Secure,
+    secure: TlsFlags,
     #[command(flatten)]
-    folding: Folding,
+    folding: CompactionFlags,
     #[command(flatten)]
-    archiving: Archiving,
+    archiving: ArchiveFlags,
     #[command(flatten)]
-    into: Into,
+    into: ClientModeFlags,
     #[command(flatten)]
     tls: ClusterTls,
 }
 
 fn main() -> ExitCode {
     let (flags, source) = match redoubt_config::arguments::<Flags>(Program::Replay) {
-        Ok(given) => given,
+        Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
     let service = Service::start(source);
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match runtime.block_on(until_signal(flags, service)) {
+    match runtime.block_on(run_until_signal(flags, service)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             tracing::error!("{e}");
@@ -99,7 +99,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs until SIGTERM or SIGINT. The links are then dropped, and their replicas can later resume at their offsets.
-async fn until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
+async fn run_until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std::error::Error>> {
     let mut term = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let env = Env::real();
@@ -108,42 +108,42 @@ async fn until_signal(flags: Flags, service: Service) -> Result<(), Box<dyn std:
         biased;
         _ = term.recv() => tracing::info!("stopping at SIGTERM"),
         _ = interrupt.recv() => tracing::info!("stopping at SIGINT"),
-        ended = work(flags, env.clone(), reloads) => return ended,
+        ended = run_mode(flags, env.clone(), reloads) => return ended,
     }
-    env.tell_service_manager(ServiceState::Stopping);
+    env.notify_service_manager(ServiceState::Stopping);
     Ok(())
 }
 
 /// Runs the mode that the flags select.
-async fn work(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dyn std::error::Error>> {
+async fn run_mode(flags: Flags, env: Env, reloads: Reloads) -> Result<(), Box<dyn std::error::Error>> {
     let env = flags.tls.reloadable_towards_nodes(&env, &reloads)?;
     let ports = PortOptions {
         connection_rate_max: flags.connection_rate_max,
         reloads,
     };
     let target = flags.into.target();
-    let own_name = target
+    let default_name = target
         .as_ref()
         .map_or("replay-1".to_owned(), |t| format!("into-{}", t.address()));
-    let towards_replicas = flags.secure.towards_replicas();
+    let replica_tls = flags.secure.client_files();
     let mut config = Config {
         listen: flags.listen,
         access: Access {
             password_file: flags.listen_password_file,
             roles: PortRoles::new(&env, &flags.tls, flags.secure.tls_client_role)?,
         },
-        tls: flags.secure.files(),
+        tls: flags.secure.server_files(),
         endpoints: flags.endpoints,
         journal: flags.journal,
         cluster: flags.cluster,
-        name: flags.name.unwrap_or(own_name),
-        metrics: flags.metrics.map(|address| Place {
+        name: flags.name.unwrap_or(default_name),
+        metrics: flags.metrics.map(|address| MetricsPort {
             address,
             token_file: flags.metrics_token_file,
             ports: ports.clone(),
         }),
         ports,
-        fold: flags.folding.config(&env, towards_replicas)?,
+        fold: flags.folding.config(&env, replica_tls)?,
     };
     let env = flags.archiving.source(&mut config, env).await?;
     let _archiving = flags.archiving.start(&config, &env)?;

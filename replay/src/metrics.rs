@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::master::Shared;
 use redoubt_client::Client;
 use redoubt_env::{Env, Task};
-use redoubt_metrics::{Page, Place, Value};
+use redoubt_metrics::{MetricsPort, Page, Value};
 use redoubt_types::Offset;
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(crate) struct Replica<'a> {
 ///
 /// # Errors
 /// When the address can't be bound.
-pub(crate) async fn serve<F, P>(env: &Env, place: &Place, page: F) -> Result<Task<()>, Error>
+pub(crate) async fn serve<F, P>(env: &Env, place: &MetricsPort, page: F) -> Result<Task<()>, Error>
 where
     F: Fn() -> P + Send + Sync + 'static,
     P: Future<Output = Page> + Send + 'static,
@@ -50,7 +50,7 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
             registry.all_full_syncs(),
         )
     };
-    let all: Vec<_> = reports
+    let replica_metrics: Vec<_> = reports
         .iter()
         .map(|report| Replica {
             address: &report.address,
@@ -58,11 +58,13 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
             acked: report.acked,
         })
         .collect();
-    replicas(&mut page, &all, tail);
+    replicas(&mut page, &replica_metrics, tail);
     page.gauges(
         "replica_differs",
         "A replica that holds something else than the journal says: 1 until it has loaded a base",
-        differing.into_iter().map(|address| of(&address, true)),
+        differing
+            .into_iter()
+            .map(|address| replica_sample(&address, true)),
     );
     let exposures = shared.exposures.iter();
     page.gauges(
@@ -72,18 +74,22 @@ pub(crate) async fn page(shared: Arc<Shared>) -> Page {
             .map(|(setting, warning)| (vec![("setting", (*setting).to_owned())], warning.is_some().into())),
     );
     page.counter("full_syncs", "Replicas that were given a base", full_syncs);
-    let folds = *shared.folds();
+    let compactions = *shared.compaction_counters();
     page.counter(
         "compactions_done",
         "Compactions that gave the journal a new base",
-        folds.done,
+        compactions.done,
     );
-    page.counter("compactions_failed", "Compactions that failed", folds.failed);
-    if let Some(last) = folds.last {
+    page.counter(
+        "compactions_failed",
+        "Compactions that failed",
+        compactions.failed,
+    );
+    if let Some(last) = compactions.last {
         page.gauge(
             "last_compaction_duration_seconds",
             "How long the last successful compaction took",
-            last.took,
+            last.duration,
         );
         page.gauge(
             "last_compaction_base_bytes",
@@ -117,7 +123,7 @@ pub(crate) async fn tail(page: &mut Page, client: &Client) -> Option<Offset> {
 pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<Offset>) {
     let states = replicas.iter().flat_map(|replica| {
         STATES.map(|state| {
-            let (mut labels, value) = of(replica.address, replica.state == state);
+            let (mut labels, value) = replica_sample(replica.address, replica.state == state);
             labels.push(("state", state.to_owned()));
             (labels, value)
         })
@@ -126,12 +132,14 @@ pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<O
     page.gauges(
         "replica_acked_offset_bytes",
         "What a replica has acknowledged",
-        replicas.iter().map(|replica| of(replica.address, replica.acked)),
+        replicas
+            .iter()
+            .map(|replica| replica_sample(replica.address, replica.acked)),
     );
     let lags = tail.into_iter().flat_map(|tail| {
         replicas
             .iter()
-            .map(move |replica| of(replica.address, tail.since(replica.acked).unwrap_or(0)))
+            .map(move |replica| replica_sample(replica.address, tail.since(replica.acked).unwrap_or(0)))
     });
     page.gauges(
         "replica_lag_bytes",
@@ -140,6 +148,6 @@ pub(crate) fn replicas(page: &mut Page, replicas: &[Replica<'_>], tail: Option<O
     );
 }
 
-fn of(replica: &str, value: impl Into<Value>) -> (Vec<(&'static str, String)>, Value) {
+fn replica_sample(replica: &str, value: impl Into<Value>) -> (Vec<(&'static str, String)>, Value) {
     (vec![("replica", replica.to_owned())], value.into())
 }

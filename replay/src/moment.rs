@@ -1,7 +1,7 @@
 //! Resolves a *moment* (the tail, an offset, a txid or a time) to a position in the journal and a base to start from.
 
 use crate::config::{JOURNAL_SILENCE_MAX, REBUILD_CONFIRM_DEADLINE};
-use crate::source::{HistoryError, Moment, Standpoint, find};
+use crate::source::{HistoryError, Moment, StreamPosition, find_position};
 use bytes::{Buf, BytesMut};
 use redoubt_client::{Client, ClientError, TailEvent};
 use redoubt_env::Env;
@@ -9,9 +9,9 @@ use redoubt_resp::stream::commands;
 use redoubt_types::{Base, Chain, Offset, Txid, WallTime};
 
 /// The commands that a stream may hold before the first write. A master pings its replicas even if no client writes.
-const NO_WRITES: [&str; 5] = ["PING", "SELECT", "REPLCONF", "PUBLISH", "SPUBLISH"];
+const NON_WRITE_COMMANDS: [&str; 5] = ["PING", "SELECT", "REPLCONF", "PUBLISH", "SPUBLISH"];
 /// A command longer than this counts as a write, without being read to its end.
-const NO_WRITE_BYTES_MAX: usize = 64 * 1024;
+const NON_WRITE_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a moment can't be resolved.
 #[derive(Debug, thiserror::Error)]
@@ -72,10 +72,10 @@ pub enum MomentError {
 }
 
 /// A position in the journal, and the base from which to reach it.
-pub(crate) struct Place {
+pub(crate) struct RestorePoint {
     /// The base to start from. `None` means an empty dataset at offset 0.
     pub(crate) base: Option<Base>,
-    pub(crate) here: Standpoint,
+    pub(crate) position: StreamPosition,
     /// The latest capture time of any earlier transaction. `None` for the tail, which is resolved without reading the stream.
     pub(crate) captured: Option<WallTime>,
 }
@@ -84,16 +84,16 @@ pub(crate) struct Place {
 ///
 /// # Errors
 /// When the moment is outside the retained history or before the first write, or the journal can't be read.
-pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Result<Place, MomentError> {
+pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Result<RestorePoint, MomentError> {
     let journal = client.describe(REBUILD_CONFIRM_DEADLINE).await?;
-    let position = journal.position;
+    let tail_position = journal.position;
     match moment {
-        Moment::Offset(asked) if asked > position.tail => {
-            let tail = position.tail;
+        Moment::Offset(asked) if asked > tail_position.tail => {
+            let tail = tail_position.tail;
             return Err(MomentError::BeyondTail { asked, tail });
         }
-        Moment::Txid(asked) if asked.get() > position.groups => {
-            let last = position.groups;
+        Moment::Txid(asked) if asked.get() > tail_position.groups => {
+            let last = tail_position.groups;
             return Err(MomentError::NoGroup { asked, last });
         }
         _ => {}
@@ -106,8 +106,9 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
         .into_iter()
         .chain(bases)
         .collect();
-    let is_behind = |base: &&Option<Base>| moment.is_behind(&Standpoint::of(base.as_ref()));
-    let Some(base) = starts.iter().rev().find(is_behind).cloned() else {
+    let is_before_moment =
+        |base: &&Option<Base>| moment.is_at_or_after(&StreamPosition::at_base(base.as_ref()));
+    let Some(base) = starts.iter().rev().find(is_before_moment).cloned() else {
         let oldest = starts.first().and_then(Option::as_ref);
         return Err(match oldest {
             Some(base) if is_adopted(base) => MomentError::BeforeAdoption {
@@ -119,30 +120,38 @@ pub(crate) async fn resolve(env: &Env, client: &Client, moment: Moment) -> Resul
             },
         });
     };
-    let from = Standpoint::of(base.as_ref());
+    let from = StreamPosition::at_base(base.as_ref());
     if moment == Moment::Tail {
-        let here = Standpoint {
-            at: position.tail,
-            chain: position.tail_chain,
-            groups: position.groups,
-            db: position.db,
+        let position = StreamPosition {
+            at: tail_position.tail,
+            chain: tail_position.tail_chain,
+            transactions: tail_position.groups,
+            db: tail_position.db,
             captured: from.captured,
         };
         let captured = None;
-        return Ok(Place { base, here, captured });
+        return Ok(RestorePoint {
+            base,
+            position,
+            captured,
+        });
     }
-    let here = find(env, client, from, moment, position.tail).await?;
+    let position = find_position(env, client, from, moment, tail_position.tail).await?;
     if base.is_none() {
         // Refuse a moment before the first write. The user could mistake an empty dataset for the wanted data.
-        let (at, captured) = first_write(env, client, position.tail)
+        let (at, captured) = first_write(env, client, tail_position.tail)
             .await?
             .ok_or(MomentError::NothingWritten)?;
-        if here.at <= at {
+        if position.at <= at {
             return Err(MomentError::BeforeFirstWrite { at, captured });
         }
     }
-    let captured = Some(here.captured);
-    Ok(Place { base, here, captured })
+    let captured = Some(position.captured);
+    Ok(RestorePoint {
+        base,
+        position,
+        captured,
+    })
 }
 
 /// Whether the journal begins with `base`, the dataset of an adopted server.
@@ -168,17 +177,17 @@ async fn first_write(
             TailEvent::End => return Err(HistoryError::Short(tail)),
         };
         unread.extend_from_slice(&entry.bytes);
-        let mut passed = 0;
+        let mut consumed = 0;
         for command in commands(&unread) {
             let command = command?;
-            if !NO_WRITES.iter().any(|name| command.is(name)) {
+            if !NON_WRITE_COMMANDS.iter().any(|name| command.is(name)) {
                 return Ok(Some((at, entry.captured)));
             }
-            passed += command.raw.len();
+            consumed += command.raw.len();
             at = at.advance(command.raw.len() as u64);
         }
-        unread.advance(passed);
-        if unread.len() > NO_WRITE_BYTES_MAX {
+        unread.advance(consumed);
+        if unread.len() > NON_WRITE_BYTES_MAX {
             return Ok(Some((at, entry.captured)));
         }
     }

@@ -4,10 +4,10 @@
 //! with their expiry times. A replica that loads it keeps those keys until its master deletes them, and a master drops them at once.
 
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
-use crate::moment::{MomentError, Place, resolve};
-use crate::scratch::{Content, Scratch, ScratchError, clear_litter};
-use crate::sink::{GiveError, Given, Recipient, give, named};
-use crate::source::{Moment, Standpoint};
+use crate::moment::{MomentError, RestorePoint, resolve};
+use crate::scratch::{RdbContent, Scratch, ScratchError, remove_orphans};
+use crate::sink::{GiveError, Given, Recipient, dataset_name, restore_live};
+use crate::source::{Moment, StreamPosition};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::net::{BoxFuture, Net};
@@ -62,54 +62,58 @@ impl From<ScratchError> for RestoreError {
 }
 
 /// A restored RDB in a scratch server's directory. Dropping it removes the directory.
-struct Made {
+struct RestoredDataset {
     server: Scratch,
-    here: Standpoint,
-    content: Content,
+    position: StreamPosition,
+    content: RdbContent,
     cluster: ClusterId,
     report: RestoreReport,
 }
 
 /// Makes the RDB. The future is boxed so that only this crate compiles it.
-fn make<'a>(
+fn make_dataset<'a>(
     env: &'a Env,
     client: &'a Client,
     moment: Moment,
     scratch: &'a ScratchConfig,
     progress: &'a (dyn Fn(String) + Send + Sync),
-) -> BoxFuture<'a, Result<Made, RestoreError>> {
-    Box::pin(make_unboxed(env, client, moment, scratch, progress))
+) -> BoxFuture<'a, Result<RestoredDataset, RestoreError>> {
+    Box::pin(make_dataset_unboxed(env, client, moment, scratch, progress))
 }
 
-async fn make_unboxed(
+async fn make_dataset_unboxed(
     env: &Env,
     client: &Client,
     moment: Moment,
     scratch: &ScratchConfig,
     progress: &(dyn Fn(String) + Send + Sync),
-) -> Result<Made, RestoreError> {
-    let Place { base, here, captured } = resolve(env, client, moment).await?;
-    progress(format!("restoring offset {}", here.at));
+) -> Result<RestoredDataset, RestoreError> {
+    let RestorePoint {
+        base,
+        position,
+        captured,
+    } = resolve(env, client, moment).await?;
+    progress(format!("restoring offset {}", position.at));
     let journal = client
         .describe(REBUILD_CONFIRM_DEADLINE)
         .await
         .map_err(MomentError::from)?;
     // A restore that was killed may have left its files.
-    clear_litter(env, &scratch.dir);
+    remove_orphans(env, &scratch.dir);
     let mut server = Scratch::start(env, scratch, &journal).await?;
-    let known = std::future::ready(Ok(here));
-    let (here, content) = server.make(client, base, here.at, known, progress).await?;
+    let known = std::future::ready(Ok(position));
+    let (position, content) = server.make(client, base, position.at, known, progress).await?;
     let report = RestoreReport {
-        at: here.at,
-        groups: here.groups,
+        at: position.at,
+        groups: position.transactions,
         captured,
         keys: content.summary.keys,
         bytes: content.summary.bytes,
         server: content.summary.server.clone().unwrap_or_default(),
     };
-    Ok(Made {
+    Ok(RestoredDataset {
         server,
-        here,
+        position,
         content,
         cluster: journal.cluster,
         report,
@@ -129,17 +133,17 @@ pub async fn restore(
     path: &Path,
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<RestoreReport, RestoreError> {
-    let made = make(env, client, moment, scratch, &progress).await?;
+    let dataset = make_dataset(env, client, moment, scratch, &progress).await?;
     // The server has already synced the file. Use a hard link, because a rename would replace a file that has appeared at `path` meanwhile.
-    let placed = std::fs::hard_link(made.server.rdb(), path).and_then(|()| {
+    let linked = std::fs::hard_link(dataset.server.rdb(), path).and_then(|()| {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         env.files().sync_dir(dir.unwrap_or(Path::new(".")))
     });
-    placed.map_err(|source| RestoreError::Write {
+    linked.map_err(|source| RestoreError::Write {
         path: path.to_owned(),
         source,
     })?;
-    Ok(made.report)
+    Ok(dataset.report)
 }
 
 /// Writes the journal's dataset as of `moment` to a server that is in use, as one of its clients. The target may be the journal's own
@@ -155,9 +159,17 @@ pub async fn restore_into(
     (net, to): (Arc<dyn Net>, &Recipient),
     progress: impl Fn(String) + Send + Sync,
 ) -> Result<(RestoreReport, Given), RestoreError> {
-    let made = make(env, client, moment, scratch, &progress).await?;
-    let what = named(made.cluster, made.here.at, &to.filter);
-    let rdb = made.server.rdb();
-    let given = give(env, net, to, (&rdb, &made.content.summary), &what, &progress).await?;
-    Ok((made.report, given))
+    let dataset = make_dataset(env, client, moment, scratch, &progress).await?;
+    let restore_name = dataset_name(dataset.cluster, dataset.position.at, &to.filter);
+    let rdb = dataset.server.rdb();
+    let given = restore_live(
+        env,
+        net,
+        to,
+        (&rdb, &dataset.content.summary),
+        &restore_name,
+        &progress,
+    )
+    .await?;
+    Ok((dataset.report, given))
 }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// What such replicas are shown.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Replicas over TLS (tls-replication yes)")]
-pub(crate) struct Secure {
+pub(crate) struct TlsFlags {
     /// Address for replicas that use TLS, which they name in `replicaof`.
     #[arg(long, value_name = "HOST:PORT", requires_all = ["tls_cert", "tls_key"], value_parser = refuse_url)]
     tls_listen: Option<String>,
@@ -28,9 +28,9 @@ pub(crate) struct Secure {
     pub(crate) tls_client_role: ClientRole,
 }
 
-impl Secure {
+impl TlsFlags {
     /// Returns the TLS files for connections from this replay to replicas.
-    pub(crate) fn towards_replicas(&self) -> Option<ClientFiles> {
+    pub(crate) fn client_files(&self) -> Option<ClientFiles> {
         let identity = Identity {
             cert: self.tls_cert.clone()?,
             key: self.tls_key.clone()?,
@@ -42,7 +42,7 @@ impl Secure {
     }
 
     /// Returns the address and certificate files of the TLS port, or `None` if there is no TLS port.
-    pub(crate) fn files(self) -> Option<(String, ServerFiles)> {
+    pub(crate) fn server_files(self) -> Option<(String, ServerFiles)> {
         let identity = Identity {
             cert: self.tls_cert?,
             key: self.tls_key?,

@@ -1,6 +1,6 @@
 //! Queries and controls a stock server that is fed the journal, over one RESP connection.
 
-use crate::config::{SERVER_ANSWER_BYTES_MAX, SERVER_DEADLINE};
+use crate::config::{SERVER_DEADLINE, SERVER_REPLY_BYTES_MAX};
 use crate::keyspace::keys_by_db;
 use redoubt_env::Env;
 use redoubt_resp::info::{
@@ -24,8 +24,8 @@ pub(crate) enum ServerError {
     Reply(#[from] ReplyError),
     #[error("it does not answer as a redis-server: {0}")]
     Info(#[from] InfoError),
-    #[error("it answered {command} with: {answer}")]
-    Refused { command: String, answer: String },
+    #[error("it answered {command} with: {reply}")]
+    Refused { command: String, reply: String },
     #[error("{0}")]
     Unexpected(String),
 }
@@ -41,50 +41,53 @@ pub(crate) struct ServerState {
 }
 
 /// A connection to the server.
-pub(crate) struct Server {
+pub(crate) struct ServerConnection {
     env: Env,
     conn: Connection,
 }
 
-impl Server {
+impl ServerConnection {
     /// Connects to `address` (`host:port`).
     pub(crate) async fn connect(env: &Env, address: &str) -> Result<Self, ServerError> {
         let connecting = env.timeout(SERVER_DEADLINE, env.net().connect(address)).await;
         let conn = connecting
             .map_err(|_| ServerError::Silent("a connection attempt".to_owned(), SERVER_DEADLINE))??;
-        Ok(Server {
+        Ok(ServerConnection {
             env: env.clone(),
-            conn: Connection::new(conn, 4096).with_reply_limit(SERVER_ANSWER_BYTES_MAX),
+            conn: Connection::new(conn, 4096).with_reply_limit(SERVER_REPLY_BYTES_MAX),
         })
     }
 
     /// Detaches the server over a new connection, because the first connection may be broken.
-    pub(crate) async fn release(
+    pub(crate) async fn reconnect_and_detach(
         env: &Env,
         address: &str,
         master_password: Option<&str>,
     ) -> Result<(), ServerError> {
-        Server::connect(env, address).await?.let_go(master_password).await
+        ServerConnection::connect(env, address)
+            .await?
+            .detach(master_password)
+            .await
     }
 
     /// Returns the IP address at which the server sees this program. The server can connect back to that address, unless there is address
     /// translation in between.
-    pub(crate) async fn this_side(&mut self) -> Result<String, ServerError> {
-        let answer = self.call(&["CLIENT", "INFO"]).await?;
-        let address = answer
+    pub(crate) async fn local_address(&mut self) -> Result<String, ServerError> {
+        let reply = self.call(&["CLIENT", "INFO"]).await?;
+        let address = reply
             .as_str()
             .and_then(|t| t.split(' ').find_map(|field| field.strip_prefix("addr=")));
         let ip = address
             .and_then(|a| a.rsplit_once(':'))
             .map(|(ip, _)| ip.trim_matches(['[', ']']));
         ip.map(str::to_owned)
-            .ok_or_else(|| unexpected("CLIENT INFO", &answer))
+            .ok_or_else(|| unexpected("CLIENT INFO", &reply))
     }
 
     /// Reads the state that decides whether the server is a valid target for a rebuild.
     pub(crate) async fn state(&mut self) -> Result<ServerState, ServerError> {
-        let answer = self.call(&["INFO"]).await?;
-        let text = answer.as_bytes().ok_or_else(|| unexpected("INFO", &answer))?;
+        let reply = self.call(&["INFO"]).await?;
+        let text = reply.as_bytes().ok_or_else(|| unexpected("INFO", &reply))?;
         let server = parse_server(text)?;
         let replication = parse_replication(text)?;
         let keys = keys_by_db(parse_info(text)).map(|(_, keys)| keys).sum();
@@ -100,31 +103,31 @@ impl Server {
     }
 
     async fn functions(&mut self) -> Result<usize, ServerError> {
-        let answer = self.call(&["FUNCTION", "LIST"]).await?;
-        answer
+        let reply = self.call(&["FUNCTION", "LIST"]).await?;
+        reply
             .as_array()
             .map(<[Value]>::len)
-            .ok_or_else(|| unexpected("FUNCTION LIST", &answer))
+            .ok_or_else(|| unexpected("FUNCTION LIST", &reply))
     }
 
     /// Reads the replication section of INFO.
     pub(crate) async fn replication(&mut self) -> Result<ReplicationInfo, ServerError> {
-        let answer = self.call(&["INFO", "replication"]).await?;
-        let text = answer
+        let reply = self.call(&["INFO", "replication"]).await?;
+        let text = reply
             .as_bytes()
-            .ok_or_else(|| unexpected("INFO replication", &answer))?;
+            .ok_or_else(|| unexpected("INFO replication", &reply))?;
         Ok(parse_replication(text)?)
     }
 
     /// Makes the server a replica of `host:port`.
     pub(crate) async fn replicate_from(&mut self, host: &str, port: &str) -> Result<(), ServerError> {
-        self.ok(&["REPLICAOF", host, port]).await
+        self.call_expecting_ok(&["REPLICAOF", host, port]).await
     }
 
     /// Returns the password that the server sends to its master, or an empty string if it has none.
     pub(crate) async fn master_password(&mut self) -> Result<String, ServerError> {
-        let answer = self.call(&["CONFIG", "GET", "masterauth"]).await?;
-        let password = answer.field("masterauth").and_then(Value::as_str);
+        let reply = self.call(&["CONFIG", "GET", "masterauth"]).await?;
+        let password = reply.field("masterauth").and_then(Value::as_str);
         password
             .map(str::to_owned)
             .ok_or_else(|| ServerError::Unexpected("its masterauth can't be read".to_owned()))
@@ -132,9 +135,12 @@ impl Server {
 
     /// Sets the password that the server sends to its master.
     pub(crate) async fn set_master_password(&mut self, password: &str) -> Result<(), ServerError> {
-        // Replace the errors of `ok`, because they would quote the password.
+        // Replace the errors of `call_expecting_ok`, because they would quote the password.
         let command = "CONFIG SET masterauth".to_owned();
-        match self.ok(&["CONFIG", "SET", "masterauth", password]).await {
+        match self
+            .call_expecting_ok(&["CONFIG", "SET", "masterauth", password])
+            .await
+        {
             Err(ServerError::Silent(_, deadline)) => Err(ServerError::Silent(command, deadline)),
             Err(ServerError::Refused { .. }) => Err(ServerError::Unexpected(format!("it refused {command}"))),
             other => other,
@@ -142,8 +148,8 @@ impl Server {
     }
 
     /// Makes the server a master again, and restores its `master_password` if one is given.
-    pub(crate) async fn let_go(&mut self, master_password: Option<&str>) -> Result<(), ServerError> {
-        self.ok(&["REPLICAOF", "NO", "ONE"]).await?;
+    pub(crate) async fn detach(&mut self, master_password: Option<&str>) -> Result<(), ServerError> {
+        self.call_expecting_ok(&["REPLICAOF", "NO", "ONE"]).await?;
         match master_password {
             Some(password) => self.set_master_password(password).await,
             None => Ok(()),
@@ -152,41 +158,44 @@ impl Server {
 
     /// Returns the server's identity, and its modules with their versions.
     pub(crate) async fn identity(&mut self) -> Result<(ServerInfo, Vec<(String, u64)>), ServerError> {
-        let answer = self.call(&["INFO", "everything"]).await?;
-        let text = answer
+        let reply = self.call(&["INFO", "everything"]).await?;
+        let text = reply
             .as_bytes()
-            .ok_or_else(|| unexpected("INFO everything", &answer))?;
+            .ok_or_else(|| unexpected("INFO everything", &reply))?;
         // A module's line looks like `module:name=bf,ver=20802,api=1,…`.
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let modules = modules.filter_map(|(_, value)| {
             let value = std::str::from_utf8(value).ok()?;
-            let of = |key| value.split(',').find_map(|f| f.strip_prefix(key));
-            Some((of("name=")?.to_owned(), of("ver=")?.parse().ok()?))
+            let field_value = |key| value.split(',').find_map(|f| f.strip_prefix(key));
+            Some((
+                field_value("name=")?.to_owned(),
+                field_value("ver=")?.parse().ok()?,
+            ))
         });
         Ok((parse_server(text)?, modules.collect()))
     }
 
     /// Returns the reply to `FUNCTION DUMP`, which shows the version of the server's RDB format.
     pub(crate) async fn function_dump(&mut self) -> Result<Vec<u8>, ServerError> {
-        let answer = self.call(&["FUNCTION", "DUMP"]).await?;
-        Ok(answer.as_bytes().unwrap_or_default().to_vec())
+        let reply = self.call(&["FUNCTION", "DUMP"]).await?;
+        Ok(reply.as_bytes().unwrap_or_default().to_vec())
     }
 
     /// Makes the server write its RDB in the foreground. It answers no client meanwhile.
     pub(crate) async fn save(&mut self, deadline: Duration) -> Result<(), ServerError> {
-        let answer = self.call_within(deadline, &["SAVE"]).await?;
-        match answer.as_str() {
+        let reply = self.call_within(deadline, &["SAVE"]).await?;
+        match reply.as_str() {
             Some("OK") => Ok(()),
-            _ => Err(unexpected("SAVE", &answer)),
+            _ => Err(unexpected("SAVE", &reply)),
         }
     }
 
-    async fn ok(&mut self, command: &[&str]) -> Result<(), ServerError> {
-        let answer = self.call(command).await?;
+    async fn call_expecting_ok(&mut self, command: &[&str]) -> Result<(), ServerError> {
+        let reply = self.call(command).await?;
         // A server that is already in the requested state adds text after the OK.
-        match answer.as_str() {
+        match reply.as_str() {
             Some(text) if text.starts_with("OK") => Ok(()),
-            _ => Err(unexpected(&command.join(" "), &answer)),
+            _ => Err(unexpected(&command.join(" "), &reply)),
         }
     }
 
@@ -198,14 +207,14 @@ impl Server {
     async fn call_within(&mut self, deadline: Duration, command: &[&str]) -> Result<Value, ServerError> {
         let name = command.join(" ");
         let env = self.env.clone();
-        let answered = env.timeout(deadline, self.exchange(command)).await;
-        let answer = answered.map_err(|_| ServerError::Silent(name.clone(), deadline))??;
-        match answer.as_error() {
+        let exchanged = env.timeout(deadline, self.exchange(command)).await;
+        let reply = exchanged.map_err(|_| ServerError::Silent(name.clone(), deadline))??;
+        match reply.as_error() {
             Some(error) => Err(ServerError::Refused {
                 command: name,
-                answer: error.to_owned(),
+                reply: error.to_owned(),
             }),
-            None => Ok(answer),
+            None => Ok(reply),
         }
     }
 
@@ -215,7 +224,7 @@ impl Server {
             Error::Reply(error) => error.into(),
             Error::Closed => ServerError::Closed,
             Error::TooLong => ServerError::Unexpected(format!(
-                "its answer to {} has more than {SERVER_ANSWER_BYTES_MAX} bytes",
+                "its answer to {} has more than {SERVER_REPLY_BYTES_MAX} bytes",
                 command[0]
             )),
             other => ServerError::Unexpected(other.to_string()),
@@ -223,13 +232,13 @@ impl Server {
     }
 }
 
-fn unexpected(command: &str, answer: &Value) -> ServerError {
-    let mut text = format!("{answer:?}");
+fn unexpected(command: &str, reply: &Value) -> ServerError {
+    let mut text = format!("{reply:?}");
     if let Some((end, _)) = text.char_indices().nth(200) {
         text.truncate(end);
     }
     ServerError::Refused {
         command: command.to_owned(),
-        answer: text,
+        reply: text,
     }
 }

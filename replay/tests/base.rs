@@ -3,7 +3,7 @@
 use crate::common::bases::{Fault, base_at_tail};
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::{Redis, until};
-use crate::common::{replay, told_full_syncs};
+use crate::common::{replay, reported_full_syncs};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,7 +24,7 @@ fn write_keys(journal: &FakeJournal) -> u64 {
 }
 
 /// Makes the dataset of `redis` the journal's base at its tail, and trims the stream before it.
-async fn fold(journal: &FakeJournal, redis: &Redis) {
+async fn compact(journal: &FakeJournal, redis: &Redis) {
     let rdb = redis.rdb().await;
     assert!(rdb.len() > 4 * BASE_CHUNK_BYTES, "{} bytes", rdb.len());
     let base = base_at_tail(journal, &rdb);
@@ -39,22 +39,22 @@ async fn digest(redis: &Redis) -> String {
 const DEBUG: [&str; 2] = ["--enable-debug-command", "local"];
 
 #[tokio::test]
-async fn h19_a_replica_begins_from_the_base_and_is_equal_to_one_that_had_every_byte() {
+async fn h19_a_replica_from_a_base_equals_a_replica_from_the_stream() {
     let (journal, node) = FakeJournal::promoted().await;
     let at = write_keys(&journal);
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let master = format!("127.0.0.1 {}", replay.port);
     let args = ["--replicaof", &master, DEBUG[0], DEBUG[1]];
     let first = Redis::start(&args).await;
-    first.fed_to(at).await;
-    fold(&journal, &first).await;
+    first.wait_for_offset(at).await;
+    compact(&journal, &first).await;
     journal.promote('c');
     let second = Redis::start(&args).await;
-    second.fed_to(at).await;
+    second.wait_for_offset(at).await;
     // The next command runs in the database that was selected before the base.
     let tail = journal.append(&[&["SET", "after", "1"], &["APPEND", "k7", "tail"]]);
     for redis in [&first, &second] {
-        redis.fed_to(tail).await;
+        redis.wait_for_offset(tail).await;
         assert_eq!(redis.call(&["-n", "3", "GET", "after"]).await, "1");
         assert_eq!(redis.replication("master_replid").await, replid('c').to_string());
     }
@@ -65,7 +65,7 @@ async fn h19_a_replica_begins_from_the_base_and_is_equal_to_one_that_had_every_b
     );
     assert_eq!((second.full_syncs(), first.full_syncs()), (1, 1));
     until("the journal was told", async || {
-        told_full_syncs(&journal, &second) == Some(1)
+        reported_full_syncs(&journal, &second) == Some(1)
     })
     .await;
 }
@@ -75,11 +75,11 @@ async fn h16_a_base_that_is_damaged_or_gone_midway_never_looks_whole() {
     let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
-    first.fed_to(write_keys(&journal)).await;
-    fold(&journal, &first).await;
+    first.wait_for_offset(write_keys(&journal)).await;
+    compact(&journal, &first).await;
     for fault in [Fault::Corrupt, Fault::Gone] {
         journal.bases.set_fault(Some(fault));
-        let before = journal.bases.given();
+        let before = journal.bases.downloads();
         let mut conn = tokio::net::TcpStream::connect(&replay.address).await.unwrap();
         conn.write_all(b"REPLCONF capa psync2\r\nPSYNC ? -1\r\n")
             .await
@@ -97,36 +97,43 @@ async fn h16_a_base_that_is_damaged_or_gone_midway_never_looks_whole() {
             .await
             .expect("the link is closed");
         let base = journal.bases.current().unwrap();
-        assert!(journal.bases.given() > before);
+        assert!(journal.bases.downloads() > before);
         let head = format!("+FULLRESYNC {} {}\r\n${}\r\n", replid('b'), base.at(), base.bytes);
         let at = got
             .windows(head.len())
             .position(|w| w == head.as_bytes())
             .expect("a full sync");
-        let given = (got.len() - at - head.len()) as u64;
-        assert!(given < base.bytes, "{fault:?}: {given} of {} bytes", base.bytes);
+        let bytes_received = (got.len() - at - head.len()) as u64;
+        assert!(
+            bytes_received < base.bytes,
+            "{fault:?}: {bytes_received} of {} bytes",
+            base.bytes
+        );
     }
     // A stock replica retries until it gets an intact base.
     let second = replay.replica().await;
-    let before = journal.bases.given();
-    until("it has asked twice", async || journal.bases.given() > before + 1).await;
+    let before = journal.bases.downloads();
+    until("it has asked twice", async || {
+        journal.bases.downloads() > before + 1
+    })
+    .await;
     assert_eq!(second.call(&["DBSIZE"]).await, "0");
     journal.bases.set_fault(None);
-    second.fed_to(journal.place().1).await;
+    second.wait_for_offset(journal.tail_position().1).await;
     assert_eq!(second.call(&["-n", "3", "GET", "count"]).await, "1");
 }
 
 #[tokio::test]
-async fn h24_a_base_that_a_replica_cannot_load_is_refused_before_it_gives_up_what_it_has() {
+async fn h24_an_unloadable_base_is_refused_before_the_replica_drops_its_data() {
     let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
-    first.fed_to(write_keys(&journal)).await;
+    first.wait_for_offset(write_keys(&journal)).await;
     let rdb = first.rdb().await;
     let mut base = base_at_tail(&journal, &rdb);
     (base.rdb_version, base.server) = (12, "redis 7.4.1".to_owned());
     journal.bases.set(base, rdb);
-    let ask = async |version: &str| {
+    let request_full_sync = async |version: &str| {
         let mut conn = tokio::net::TcpStream::connect(&replay.address).await.unwrap();
         let request = format!("REPLCONF capa psync2\r\n{version}PSYNC ? -1\r\n");
         conn.write_all(request.as_bytes()).await.unwrap();
@@ -139,20 +146,20 @@ async fn h24_a_base_that_a_replica_cannot_load_is_refused_before_it_gives_up_wha
         }
         text
     };
-    let text = ask("REPLCONF version 8.1.1\r\n").await;
+    let text = request_full_sync("REPLCONF version 8.1.1\r\n").await;
     assert!(
         text.contains("-NOMASTERLINK") && text.contains("redis 7.4.1") && text.contains("8.1.1"),
         "{text}"
     );
-    assert!(ask("").await.contains("+FULLRESYNC"));
+    assert!(request_full_sync("").await.contains("+FULLRESYNC"));
 }
 
 #[tokio::test]
-async fn a_base_that_cannot_be_had_costs_a_replica_nothing() {
+async fn a_replica_keeps_its_data_when_the_base_is_unavailable() {
     let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let first = replay.replica().await;
-    first.fed_to(write_keys(&journal)).await;
+    first.wait_for_offset(write_keys(&journal)).await;
     // No node has this base, and the stream before it is trimmed.
     let mut base = base_at_tail(&journal, &first.rdb().await);
     base.name.checksum ^= 1;

@@ -3,10 +3,10 @@
 use crate::common::bases::chain_of;
 use crate::common::journal::{FakeJournal, FakeNode};
 use crate::common::redis::{Redis, until};
-use crate::common::{Running, folding_replay, replay, told_full_syncs};
+use crate::common::{RunningReplay, compacting_replay, replay, reported_full_syncs};
 use redoubt_env::ports::free_port;
 use redoubt_proto::v1::FoldState;
-use redoubt_replay::{FoldConfig, ScratchConfig};
+use redoubt_replay::{CompactionConfig, ScratchConfig};
 use redoubt_types::{BaseChecksum, Offset};
 use std::path::Path;
 use std::time::Duration;
@@ -18,21 +18,21 @@ const DEBUG: [&str; 2] = ["--enable-debug-command", "local"];
 const NO_SYNC_DELAY: [&str; 2] = ["--repl-diskless-sync-delay", "0"];
 
 /// A journal with one node, a replay that compacts, and the directory of its scratch servers.
-struct Bench {
+struct Fixture {
     journal: FakeJournal,
     _node: FakeNode,
-    replay: Running,
+    replay: RunningReplay,
     dir: TempDir,
 }
 
-impl Bench {
+impl Fixture {
     async fn new() -> Self {
         let journal = FakeJournal::new('a');
         journal.promote('b');
         journal.set_server("redis 7.0.15, 16 databases");
         let node = journal.node("journal-1", None).await;
         let dir = tempfile::tempdir().unwrap();
-        let fold = FoldConfig {
+        let compaction = CompactionConfig {
             tls: None,
             scratch: ScratchConfig {
                 server: "redis-server".into(),
@@ -42,8 +42,8 @@ impl Bench {
             bytes_per_second_max: None,
             auth: None,
         };
-        let replay = folding_replay("127.0.0.1:0", &[&node], Some(fold)).await;
-        Bench {
+        let replay = compacting_replay("127.0.0.1:0", &[&node], Some(compaction)).await;
+        Fixture {
             journal,
             _node: node,
             replay,
@@ -67,21 +67,21 @@ impl Bench {
     }
 
     /// Lets the replay compact, and waits until the compaction ends. Returns its error, if any.
-    async fn fold(&self) -> Result<(), String> {
+    async fn compact(&self) -> Result<(), String> {
         let before = self.outcomes().len();
-        self.journal.bases.set_turn(true);
-        let how_far = || self.journal.bases.offers().last().map(|o| o.message.clone());
+        self.journal.bases.set_may_compact(true);
+        let progress = || self.journal.bases.offers().last().map(|o| o.message.clone());
         let begun = std::time::Instant::now();
         while self.outcomes().len() == before {
             assert!(
                 begun.elapsed() < Duration::from_secs(100),
                 "it does not end: {:?}",
-                how_far()
+                progress()
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         let (state, message) = self.outcomes()[before].clone();
-        assert!(is_clear(self.dir.path()), "something is left of the fold");
+        assert!(is_empty_dir(self.dir.path()), "something is left of the fold");
         match state {
             FoldState::Done => Ok(()),
             _ => Err(message),
@@ -91,8 +91,8 @@ impl Bench {
 
 /// Waits until the replica holds `tail` and the replay reports it as online. A replica sends its first acknowledgement up to a second after
 /// it has loaded its base. A compaction during that second would find no live replica.
-async fn follows(journal: &FakeJournal, replica: &Redis, tail: u64) {
-    replica.fed_to(tail).await;
+async fn wait_until_following(journal: &FakeJournal, replica: &Redis, tail: u64) {
+    replica.wait_for_offset(tail).await;
     let address = format!("127.0.0.1:{}", replica.port);
     let is_online = async || {
         journal
@@ -103,7 +103,7 @@ async fn follows(journal: &FakeJournal, replica: &Redis, tail: u64) {
     until("the replica is reported online", is_online).await;
 }
 
-fn is_clear(dir: &Path) -> bool {
+fn is_empty_dir(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().next().is_none()
 }
 
@@ -123,16 +123,16 @@ fn write_keys(journal: &FakeJournal, from: u32) -> u64 {
 }
 
 #[tokio::test]
-async fn h19_a_base_is_what_the_editlogs_come_to_with_the_selected_database() {
-    let bench = Bench::new().await;
+async fn h19_a_base_matches_the_stream_and_keeps_the_selected_database() {
+    let bench = Fixture::new().await;
     let journal = &bench.journal;
     let first = bench.replica(&[]).await;
     let mut previous = None;
     for round in 0..3 {
         let tail = write_keys(journal, round * 200);
-        follows(journal, &first, tail).await;
-        let (replid, at, chain, groups, db) = journal.place();
-        bench.fold().await.unwrap();
+        wait_until_following(journal, &first, tail).await;
+        let (replid, at, chain, transactions, db) = journal.tail_position();
+        bench.compact().await.unwrap();
         let (base, from) = journal.bases.commits()[round as usize].clone();
         assert_eq!(from, previous, "it names what it was made from");
         previous = Some(base.name);
@@ -144,7 +144,7 @@ async fn h19_a_base_is_what_the_editlogs_come_to_with_the_selected_database() {
                 base.groups,
                 base.db.get()
             ),
-            (replid, at, chain, groups, db)
+            (replid, at, chain, transactions, db)
         );
         assert_eq!(base.chain, chain_of(&journal.bytes()));
         let rdb = journal.bases.rdb(base.name);
@@ -161,7 +161,7 @@ async fn h19_a_base_is_what_the_editlogs_come_to_with_the_selected_database() {
     let second = bench.replica(&[]).await;
     let tail = journal.append(&[&["SET", "after", "1"], &["APPEND", "k7", "tail"]]);
     for redis in [&first, &second] {
-        redis.fed_to(tail).await;
+        redis.wait_for_offset(tail).await;
         assert_eq!(redis.call(&["-n", "3", "GET", "after"]).await, "1");
     }
     let digest = async |redis: &Redis| redis.call(&["DEBUG", "DIGEST"]).await;
@@ -170,20 +170,20 @@ async fn h19_a_base_is_what_the_editlogs_come_to_with_the_selected_database() {
 }
 
 #[tokio::test]
-async fn h20_what_has_expired_lives_on_in_a_base_until_the_stream_deletes_it() {
-    let bench = Bench::new().await;
+async fn h20_expired_keys_stay_in_a_base_until_the_stream_deletes_them() {
+    let bench = Fixture::new().await;
     let journal = &bench.journal;
     let first = bench.replica(&[]).await;
     let tail = journal.append(&[&["SELECT", "0"], &["SET", "cnt", "5", "PXAT", "1600000000000"]]);
-    follows(journal, &first, tail).await;
-    bench.fold().await.unwrap();
+    wait_until_following(journal, &first, tail).await;
+    bench.compact().await.unwrap();
     journal.trim(tail);
     let tail = journal.append(&[&["INCR", "cnt"], &["PERSIST", "cnt"]]);
-    follows(journal, &first, tail).await;
-    bench.fold().await.unwrap();
+    wait_until_following(journal, &first, tail).await;
+    bench.compact().await.unwrap();
     journal.trim(tail);
     let second = bench.replica(&[]).await;
-    second.fed_to(tail).await;
+    second.wait_for_offset(tail).await;
     for redis in [&first, &second] {
         assert_eq!(redis.call(&["GET", "cnt"]).await, "6");
     }
@@ -191,13 +191,13 @@ async fn h20_what_has_expired_lives_on_in_a_base_until_the_stream_deletes_it() {
 
 #[tokio::test]
 async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
-    let bench = Bench::new().await;
+    let bench = Fixture::new().await;
     let journal = &bench.journal;
     let replica = bench.replica(&["--replica-read-only", "no"]).await;
     let tail = write_keys(journal, 0);
-    follows(journal, &replica, tail).await;
+    wait_until_following(journal, &replica, tail).await;
     assert_eq!(replica.call(&["-n", "3", "SET", "k7", "tampered"]).await, "OK");
-    let why = bench.fold().await.unwrap_err();
+    let why = bench.compact().await.unwrap_err();
     let address = format!("127.0.0.1:{}", replica.port);
     assert!(why.contains(&address) && why.contains("differs"), "{why}");
     assert_eq!(journal.bases.commits(), [], "nothing comes of it");
@@ -206,26 +206,26 @@ async fn h19_a_replica_that_was_written_to_is_named_and_gets_a_full_sync() {
     })
     .await;
     until("it has had a full sync", async || {
-        told_full_syncs(journal, &replica) == Some(2)
+        reported_full_syncs(journal, &replica) == Some(2)
     })
     .await;
-    follows(journal, &replica, tail).await;
+    wait_until_following(journal, &replica, tail).await;
     assert_ne!(replica.call(&["-n", "3", "GET", "k7"]).await, "tampered");
     until("it is not named any more", async || {
         journal.differing().last().is_some_and(Vec::is_empty)
     })
     .await;
-    bench.fold().await.unwrap();
+    bench.compact().await.unwrap();
     assert_eq!(journal.bases.commits().len(), 1);
 }
 
 #[tokio::test]
 async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
-    let bench = Bench::new().await;
+    let bench = Fixture::new().await;
     let journal = &bench.journal;
     let tail = write_keys(journal, 0);
     let replica = bench.replica(&[]).await;
-    follows(journal, &replica, tail).await;
+    wait_until_following(journal, &replica, tail).await;
     assert_eq!(
         replica
             .call(&["REPLICAOF", "127.0.0.1", &free_port().to_string()])
@@ -246,12 +246,12 @@ async fn a_compaction_waits_for_a_replica_that_is_about_to_follow() {
             .call(&["REPLICAOF", "127.0.0.1", &bench.replay.port])
             .await
     };
-    assert_eq!(tokio::join!(bench.fold(), returns), (Ok(()), "OK".to_owned()));
+    assert_eq!(tokio::join!(bench.compact(), returns), (Ok(()), "OK".to_owned()));
 }
 
 #[tokio::test]
 async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
-    let bench = Bench::new().await;
+    let bench = Fixture::new().await;
     let journal = &bench.journal;
     // A second journal feeds the master. It holds the same stream, plus further writes that the first journal has not committed.
     let written = FakeJournal::new('a');
@@ -263,9 +263,9 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
     journal.set_master(format!("127.0.0.1:{}", master.port));
     write_keys(journal, 0);
     write_keys(&written, 0);
-    let compact_ahead = async |then: &dyn Fn()| {
+    let compact_ahead = async |while_waiting: &dyn Fn()| {
         let offset = written.append(&[&["INCR", "count"]]);
-        master.fed_to(offset).await;
+        master.wait_for_offset(offset).await;
         let waits = format!("waiting until offset {offset} is committed");
         let meanwhile = async {
             let offers = || journal.bases.offers();
@@ -273,9 +273,9 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
                 offers().iter().any(|offer| offer.message == waits)
             })
             .await;
-            then();
+            while_waiting();
         };
-        (tokio::join!(bench.fold(), meanwhile).0, offset)
+        (tokio::join!(bench.compact(), meanwhile).0, offset)
     };
     let commits = || _ = journal.append(&[&["INCR", "count"]]);
     let (outcome, committed) = compact_ahead(&commits).await;
@@ -297,37 +297,37 @@ async fn h19_a_master_gives_a_base_only_once_its_offset_is_committed() {
 }
 
 #[tokio::test]
-async fn why_nothing_is_folded_is_said() {
-    let bench = Bench::new().await;
+async fn a_failed_compaction_reports_its_reason() {
+    let bench = Fixture::new().await;
     let journal = &bench.journal;
     // The replay checks the writer's version before its first offer, and again 15 s later. The version must change between the two checks.
     until("the first offer", async || !journal.bases.offers().is_empty()).await;
     journal.set_server("redis 99.0.0, 16 databases");
-    let why = bench.fold().await.unwrap_err();
+    let why = bench.compact().await.unwrap_err();
     assert!(why.contains("redis 99.0.0 or newer"), "{why}");
     journal.set_server("redis 7.0.15, 16 databases");
     let tail = write_keys(journal, 0);
     let replica = bench.replica(&[]).await;
-    follows(journal, &replica, tail).await;
+    wait_until_following(journal, &replica, tail).await;
     drop(replica);
     until("nobody follows", async || journal.reports().is_empty()).await;
-    let why = bench.fold().await.unwrap_err();
+    let why = bench.compact().await.unwrap_err();
     assert!(why.contains("no live replica"), "{why}");
     let replica = bench.replica(&[]).await;
-    follows(journal, &replica, tail).await;
+    wait_until_following(journal, &replica, tail).await;
     journal.set_server("redis 7.0.15, 2 databases");
-    let why = bench.fold().await.unwrap_err();
+    let why = bench.compact().await.unwrap_err();
     assert!(why.contains("commands of the journal failed"), "{why}");
     journal.set_server("redis 7.0.15, 16 databases");
-    bench.fold().await.unwrap();
-    let why = bench.fold().await.unwrap_err();
+    bench.compact().await.unwrap();
+    let why = bench.compact().await.unwrap_err();
     assert!(why.contains("no further than the base"), "{why}");
     assert_eq!(journal.bases.commits().len(), 1);
     assert_eq!(journal.bases.commits()[0].0.at(), Offset::new(tail));
 }
 
 #[tokio::test]
-async fn what_a_killed_replay_left_is_removed_by_the_next() {
+async fn the_next_replay_removes_the_files_of_a_killed_replay() {
     let journal = FakeJournal::new('a');
     journal.promote('b');
     let node = journal.node("journal-1", None).await;
@@ -358,25 +358,25 @@ async fn what_a_killed_replay_left_is_removed_by_the_next() {
         journal.append(&[&["SET", &format!("k{i}"), &large]]);
     }
     let tail = journal.append(&[&["SET", "k", "v"]]);
-    follows(&journal, &replica, tail).await;
-    journal.bases.set_turn(true);
-    let giving = async || {
+    wait_until_following(&journal, &replica, tail).await;
+    journal.bases.set_may_compact(true);
+    let is_uploading = async || {
         let offers = journal.bases.offers();
         offers.last().is_some_and(|o| o.message.contains("giving"))
     };
-    until("it uploads", giving).await;
+    until("it uploads", is_uploading).await;
     replay.kill().await.unwrap();
-    assert!(!is_clear(dir.path()), "it was within the fold");
+    assert!(!is_empty_dir(dir.path()), "it was within the fold");
     let left = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
-    journal.bases.set_turn(false);
+    journal.bases.set_may_compact(false);
     let _replay = start();
-    until("the litter is gone", async || is_clear(dir.path())).await;
+    until("the litter is gone", async || is_empty_dir(dir.path())).await;
     let path = left.path();
-    let nobody = std::fs::read_dir("/proc").unwrap().flatten().all(|process| {
+    let has_exited = std::fs::read_dir("/proc").unwrap().flatten().all(|process| {
         std::fs::read_link(process.path().join("cwd")).is_ok_and(|cwd| !cwd.starts_with(&path))
             || std::fs::read_link(process.path().join("cwd")).is_err()
     });
-    assert!(nobody, "the scratch server runs on");
+    assert!(has_exited, "the scratch server runs on");
     assert_eq!(journal.bases.commits(), [], "nothing of it counts");
 }
 

@@ -41,7 +41,7 @@ async fn journal(damaged: Option<usize>) -> (FakeJournal, FakeNode, u64) {
 }
 
 /// Starts the program, and returns it with its port.
-async fn program(node: &FakeNode, flags: &[&str]) -> (Child, String) {
+async fn start_program(node: &FakeNode, flags: &[&str]) -> (Child, String) {
     let port = free_port().to_string();
     let listen = format!("127.0.0.1:{port}");
     let child = Command::new(env!("CARGO_BIN_EXE_redoubt-replay"))
@@ -72,7 +72,7 @@ async fn scratch_master_port(dir: &Path) -> Option<String> {
 }
 
 #[tokio::test]
-async fn h28_the_ports_that_feed_a_scratch_server_and_a_rebuilt_one_refuse_strangers() {
+async fn h28_the_ports_for_restore_and_rebuild_require_a_password() {
     // No server gets past the damaged entry, so both ports stay open.
     let (_journal, node, _) = journal(Some(0)).await;
     let config = ClientConfig {
@@ -88,7 +88,7 @@ async fn h28_the_ports_that_feed_a_scratch_server_and_a_rebuilt_one_refuse_stran
         dir: dir.path().to_owned(),
     };
     let target = Redis::start(&[]).await;
-    let (into, file) = (format!("127.0.0.1:{}", target.port), dir.path().join("out.rdb"));
+    let (target_address, file) = (format!("127.0.0.1:{}", target.port), dir.path().join("out.rdb"));
     let strangers = async {
         let ports = async || {
             let rebuilt = Some(target.replication("master_port").await).filter(|port| !port.is_empty());
@@ -96,15 +96,15 @@ async fn h28_the_ports_that_feed_a_scratch_server_and_a_rebuilt_one_refuse_stran
         };
         until("both servers are replicas", async || ports().await.is_some()).await;
         for port in ports().await.unwrap() {
-            let (_, answer) = psync(&port).await;
-            assert!(answer.contains("password"), "{answer}");
+            let (_, reply) = psync(&port).await;
+            assert!(reply.contains("password"), "{reply}");
         }
     };
     tokio::select! {
         biased;
         () = strangers => {}
         ended = restore(&env, &client, Moment::Tail, &scratch, &file, |_| {}) => panic!("{ended:?}"),
-        ended = rebuild(env.clone(), client.clone(), &into, Moment::Tail, |_| {}) => panic!("{ended:?}"),
+        ended = rebuild(env.clone(), client.clone(), &target_address, Moment::Tail, |_| {}) => panic!("{ended:?}"),
     }
 }
 
@@ -114,13 +114,13 @@ async fn a_port_with_a_password_feeds_only_replicas_that_show_it() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("password");
     std::fs::write(&file, "first\n").unwrap();
-    let (_replay, port) = program(&node, &["--listen-password-file", file.to_str().unwrap()]).await;
+    let (_replay, port) = start_program(&node, &["--listen-password-file", file.to_str().unwrap()]).await;
     let master = format!("127.0.0.1 {port}");
     let replica = async |password| Redis::start(&["--replicaof", &master, "--masterauth", password]).await;
-    let (_, answer) = psync(&port).await;
+    let (_, reply) = psync(&port).await;
     assert!(
-        answer.starts_with("-NOMASTERLINK") && answer.contains("masterauth"),
-        "{answer}"
+        reply.starts_with("-NOMASTERLINK") && reply.contains("masterauth"),
+        "{reply}"
     );
     let ping = Command::new("redis-cli")
         .args(["-p", &port, "PING"])
@@ -132,8 +132,8 @@ async fn a_port_with_a_password_feeds_only_replicas_that_show_it() {
     assert_eq!(early.full_syncs(), 0);
     // The servers get a new password one by one, so the replay accepts both.
     std::fs::write(&file, "second\n").unwrap();
-    replica("first").await.fed_to(tail).await;
-    early.fed_to(tail).await;
+    replica("first").await.wait_for_offset(tail).await;
+    early.wait_for_offset(tail).await;
 }
 
 #[tokio::test]
@@ -161,26 +161,26 @@ async fn h29_a_replica_is_online_only_once_it_has_caught_up() {
 }
 
 #[tokio::test]
-async fn stalled_replicas_stay_within_the_budget_and_a_healthy_one_goes_on() {
+async fn stalled_replicas_stay_within_the_budget_and_block_no_other_replica() {
     const BUDGET_KIB: u64 = 192 * 1024;
     let (journal, node, mut tail) = journal(None).await;
     let value = "v".repeat(60_000);
     for _ in 0..150 {
         tail = journal.append(&[&["SET", "k", &value]]);
     }
-    let (replay, port) = program(&node, &[]).await;
+    let (replay, port) = start_program(&node, &[]).await;
     let mut stalled = Vec::new();
     for _ in 0..100 {
         stalled.push(psync(&port).await);
     }
     let healthy = Redis::start(&["--replicaof", &format!("127.0.0.1 {port}")]).await;
-    healthy.fed_to(tail).await;
+    healthy.wait_for_offset(tail).await;
     let sent = Cell::new(0);
-    let rests = async || {
+    let has_stopped_reading = async || {
         tokio::time::sleep(Duration::from_millis(300)).await;
         sent.replace(node.entries_sent()) == sent.get()
     };
-    until("the replay reads no more", rests).await;
+    until("the replay reads no more", has_stopped_reading).await;
     let status = std::fs::read_to_string(format!("/proc/{}/status", replay.id().unwrap())).unwrap();
     let peak = status
         .lines()

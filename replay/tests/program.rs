@@ -18,7 +18,7 @@ fn start(args: &[&str]) -> Child {
         .unwrap()
 }
 
-async fn ended(child: Child) -> (Output, String) {
+async fn wait_for_exit(child: Child) -> (Output, String) {
     let output = tokio::time::timeout(Duration::from_secs(10), child.wait_with_output()).await;
     let output = output.expect("the program goes on").unwrap();
     let log = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -29,13 +29,13 @@ async fn ended(child: Child) -> (Output, String) {
 async fn a_port_in_use_is_a_clear_error() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let (output, log) = ended(start(&["--listen", &address, "--endpoints", "127.0.0.1:1"])).await;
+    let (output, log) = wait_for_exit(start(&["--listen", &address, "--endpoints", "127.0.0.1:1"])).await;
     assert!(!output.status.success());
     assert!(log.contains(&format!("can't listen on {address}")), "{log}");
 }
 
 #[tokio::test]
-async fn without_endpoints_it_says_what_is_missing() {
+async fn a_missing_endpoints_flag_is_named_in_the_error() {
     let mut program = Command::new(env!("CARGO_BIN_EXE_redoubt-replay"));
     let output = program.env_remove("REDOUBT_ENDPOINTS").output().await.unwrap();
     assert!(!output.status.success());
@@ -43,7 +43,7 @@ async fn without_endpoints_it_says_what_is_missing() {
 }
 
 #[tokio::test]
-async fn it_serves_until_a_signal_and_then_stops_at_once() {
+async fn the_replay_serves_until_a_signal_and_then_stops_at_once() {
     let (journal, node) = FakeJournal::promoted().await;
     let tail = journal.append(&[&["SELECT", "0"], &["SET", "k", "v"]]);
     for signal in [Signal::TERM, Signal::INT] {
@@ -55,11 +55,11 @@ async fn it_serves_until_a_signal_and_then_stops_at_once() {
             &node.endpoint,
         ]);
         let redis = Redis::start(&["--replicaof", &format!("127.0.0.1 {port}")]).await;
-        redis.fed_to(tail).await;
+        redis.wait_for_offset(tail).await;
         assert_eq!(redis.call(&["GET", "k"]).await, "v");
         let pid = Pid::from_raw(program.id().unwrap() as i32).unwrap();
         kill_process(pid, signal).unwrap();
-        let (output, log) = ended(program).await;
+        let (output, log) = wait_for_exit(program).await;
         assert!(output.status.success(), "{log}");
         assert_eq!(log.matches("full sync").count(), 1, "{log}");
     }

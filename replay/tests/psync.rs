@@ -3,7 +3,7 @@
 use crate::common;
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::until;
-use crate::common::{replay, told_full_syncs};
+use crate::common::{replay, reported_full_syncs};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -18,7 +18,7 @@ fn write(journal: &FakeJournal, tag: &str) -> u64 {
     journal.append(&[&["SELECT", "3"], &["SET", &format!("c{tag}"), "3"], &["PING"]])
 }
 
-async fn holds(redis: &common::redis::Redis, tag: &str) {
+async fn assert_has_writes(redis: &common::redis::Redis, tag: &str) {
     assert_eq!(redis.call(&["GET", &format!("a{tag}")]).await, "1");
     assert_eq!(redis.call(&["GET", &format!("b{tag}")]).await, "2");
     assert_eq!(redis.call(&["-n", "3", "GET", &format!("c{tag}")]).await, "3");
@@ -31,23 +31,23 @@ async fn a_stock_server_is_fed_the_journal() {
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
     // The replica gets both the earlier and the later writes, under the newest replid.
-    redis.fed_to(write(&journal, "2")).await;
-    holds(&redis, "1").await;
-    holds(&redis, "2").await;
+    redis.wait_for_offset(write(&journal, "2")).await;
+    assert_has_writes(&redis, "1").await;
+    assert_has_writes(&redis, "2").await;
     assert_eq!(redis.call(&["GET", "count"]).await, "2");
     assert_eq!(redis.replication("master_replid").await, replid('b').to_string());
     until("the journal was told", async || {
-        told_full_syncs(&journal, &redis) == Some(1)
+        reported_full_syncs(&journal, &redis) == Some(1)
     })
     .await;
     let tail = write(&journal, "3");
-    let shown = || {
+    let is_reported = || {
         journal
             .reports()
             .iter()
             .any(|r| r.acked == tail && r.sent == tail && r.state == "online")
     };
-    until("the acknowledged offset was told", async || shown()).await;
+    until("the acknowledged offset was told", async || is_reported()).await;
 }
 
 #[tokio::test]
@@ -55,12 +55,12 @@ async fn a_cut_link_continues_without_a_full_sync() {
     let (journal, node) = FakeJournal::promoted().await;
     let first = replay("127.0.0.1:0", &[&node]).await;
     let mut redis = first.replica().await;
-    redis.fed_to(write(&journal, "1")).await;
+    redis.wait_for_offset(write(&journal, "1")).await;
 
     // The replica closes the link.
     redis.call(&["CLIENT", "KILL", "TYPE", "MASTER"]).await;
-    redis.fed_to(write(&journal, "2")).await;
-    assert_eq!((redis.full_syncs(), redis.continues()), (1, 1));
+    redis.wait_for_offset(write(&journal, "2")).await;
+    assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 1));
 
     // The replay stops and starts again.
     let (address, port) = (first.address.clone(), first.port.clone());
@@ -71,10 +71,10 @@ async fn a_cut_link_continues_without_a_full_sync() {
     .await;
     let tail = write(&journal, "3");
     let _second = replay(&address, &[&node]).await;
-    redis.fed_to(tail).await;
-    assert_eq!((redis.full_syncs(), redis.continues()), (1, 2));
+    redis.wait_for_offset(tail).await;
+    assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 2));
     until("the journal was told", async || {
-        told_full_syncs(&journal, &redis) == Some(0)
+        reported_full_syncs(&journal, &redis) == Some(0)
     })
     .await;
 
@@ -82,36 +82,39 @@ async fn a_cut_link_continues_without_a_full_sync() {
     redis
         .restart(&["--replicaof", &format!("127.0.0.1 {port}")])
         .await;
-    redis.fed_to(write(&journal, "4")).await;
-    holds(&redis, "4").await;
+    redis.wait_for_offset(write(&journal, "4")).await;
+    assert_has_writes(&redis, "4").await;
     assert_eq!(redis.call(&["GET", "count"]).await, "4");
-    assert_eq!((redis.full_syncs(), redis.continues()), (1, 3));
+    assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 3));
 }
 
 #[tokio::test]
-async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sync() {
+async fn h15_promotions_with_or_without_writes_need_no_further_full_sync() {
     let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
     let ended_b = write(&journal, "1");
-    redis.fed_to(ended_b).await;
+    redis.wait_for_offset(ended_b).await;
 
     // This epoch never writes, but the replica must still learn its replid.
     journal.promote('c');
-    let learnt = async |digit| redis.replication("master_replid").await == replid(digit).to_string();
+    let has_replid = async |digit| redis.replication("master_replid").await == replid(digit).to_string();
     until("the replica has the replid that wrote nothing", async || {
-        learnt('c').await
+        has_replid('c').await
     })
     .await;
     // Another promotion follows, and its writes come at once.
     journal.promote('d');
     let tail = write(&journal, "2");
-    until("the replica has the newest replid", async || learnt('d').await).await;
-    redis.fed_to(tail).await;
-    holds(&redis, "2").await;
-    assert_eq!((redis.full_syncs(), redis.continues()), (1, 2));
+    until("the replica has the newest replid", async || {
+        has_replid('d').await
+    })
+    .await;
+    redis.wait_for_offset(tail).await;
+    assert_has_writes(&redis, "2").await;
+    assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 2));
     until("the journal was told", async || {
-        told_full_syncs(&journal, &redis) == Some(1)
+        reported_full_syncs(&journal, &redis) == Some(1)
     })
     .await;
     // The old replid ends exactly where the new one began. A later promotion of this replica depends on that.
@@ -137,11 +140,11 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
     write(&journal, "1");
     let redis = replay.replica().await;
     let tail = write(&journal, "2");
-    redis.fed_to(tail).await;
+    redis.wait_for_offset(tail).await;
 
     // The nodes restart without a quorum, and show less than they have served.
     journal.set_quorum(false);
-    journal.show(Some(3));
+    journal.set_visible_entries(Some(3));
     redis.call(&["CLIENT", "KILL", "TYPE", "MASTER"]).await;
     // At this step of the handshake, a stock server tolerates a silent master for 5 s. Wait longer than that.
     tokio::time::sleep(Duration::from_secs(7)).await;
@@ -152,12 +155,12 @@ async fn h08_without_a_quorum_a_replica_waits_and_takes_no_full_sync() {
         "newlines kept the replica waiting"
     );
 
-    journal.show(None);
+    journal.set_visible_entries(None);
     journal.set_quorum(true);
-    redis.fed_to(tail).await;
-    redis.fed_to(write(&journal, "3")).await;
-    holds(&redis, "3").await;
-    assert_eq!((redis.full_syncs(), redis.continues()), (1, 1));
+    redis.wait_for_offset(tail).await;
+    redis.wait_for_offset(write(&journal, "3")).await;
+    assert_has_writes(&redis, "3").await;
+    assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 1));
 }
 
 #[tokio::test]
@@ -173,8 +176,8 @@ async fn h07_a_damaged_record_is_read_from_another_node() {
     let replay = replay("127.0.0.1:0", &[&one, &two]).await;
     let redis = replay.replica().await;
     for tag in ["2", "3", "4"] {
-        redis.fed_to(write(&journal, tag)).await;
-        holds(&redis, tag).await;
+        redis.wait_for_offset(write(&journal, tag)).await;
+        assert_has_writes(&redis, tag).await;
     }
     assert!(
         one.damage_sent() + two.damage_sent() > 0,
@@ -190,13 +193,13 @@ async fn a_foreign_replica_takes_a_full_sync() {
     let redis = common::redis::Redis::start(&[]).await;
     redis.call(&["SET", "stale", "1"]).await;
     redis.call(&["REPLICAOF", "127.0.0.1", &replay.port]).await;
-    redis.fed_to(write(&journal, "1")).await;
-    holds(&redis, "1").await;
+    redis.wait_for_offset(write(&journal, "1")).await;
+    assert_has_writes(&redis, "1").await;
     assert_eq!(redis.call(&["EXISTS", "stale"]).await, "0");
 }
 
 #[tokio::test]
-async fn garbage_on_the_port_is_answered_or_closed_and_harms_nobody() {
+async fn garbage_on_the_port_does_not_disturb_a_replica() {
     let (journal, node) = FakeJournal::promoted().await;
     let replay = replay("127.0.0.1:0", &[&node]).await;
     let redis = replay.replica().await;
@@ -215,15 +218,15 @@ async fn garbage_on_the_port_is_answered_or_closed_and_harms_nobody() {
         // The replay may close the connection before all bytes are written.
         let _ = conn.write_all(bytes).await;
         let _ = conn.shutdown().await;
-        let mut answer = Vec::new();
-        let ended = tokio::time::timeout(Duration::from_secs(5), conn.read_to_end(&mut answer)).await;
+        let mut reply = Vec::new();
+        let ended = tokio::time::timeout(Duration::from_secs(5), conn.read_to_end(&mut reply)).await;
         assert!(
             ended.is_ok(),
             "not closed after {:?}",
             String::from_utf8_lossy(&bytes[..bytes.len().min(40)])
         );
-        assert!(!answer.starts_with(b"+FULLRESYNC"));
+        assert!(!reply.starts_with(b"+FULLRESYNC"));
     }
-    redis.fed_to(write(&journal, "1")).await;
-    assert_eq!((redis.full_syncs(), redis.continues()), (1, 0));
+    redis.wait_for_offset(write(&journal, "1")).await;
+    assert_eq!((redis.full_syncs(), redis.partial_resyncs()), (1, 0));
 }

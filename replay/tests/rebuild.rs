@@ -11,21 +11,28 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-async fn rebuild_into(node: &FakeNode, into: &str) -> Result<RebuildReport, RebuildError> {
+async fn rebuild_into(node: &FakeNode, target: &str) -> Result<RebuildReport, RebuildError> {
     let env = Env::real();
     let config = ClientConfig {
         endpoints: vec![node.endpoint.clone()],
         journal: Default::default(),
         cluster: None,
     };
-    rebuild(env.clone(), Client::new(env, config), into, Moment::Tail, |_| {}).await
+    rebuild(
+        env.clone(),
+        Client::new(env, config),
+        target,
+        Moment::Tail,
+        |_| {},
+    )
+    .await
 }
 
 fn address(redis: &Redis) -> String {
     format!("127.0.0.1:{}", redis.port)
 }
 
-async fn filled() -> (FakeJournal, FakeNode, u64) {
+async fn filled_journal() -> (FakeJournal, FakeNode, u64) {
     let (journal, node) = FakeJournal::promoted().await;
     journal.append(&[
         &["SELECT", "0"],
@@ -40,7 +47,7 @@ async fn filled() -> (FakeJournal, FakeNode, u64) {
 
 #[tokio::test]
 async fn an_empty_server_becomes_equal_to_the_tail() {
-    let (journal, node, tail) = filled().await;
+    let (journal, node, tail) = filled_journal().await;
     let redis = Redis::start(&["--masterauth", "its-own"]).await;
     let report = rebuild_into(&node, &address(&redis)).await.unwrap();
     assert_eq!(
@@ -70,7 +77,7 @@ async fn an_empty_server_becomes_equal_to_the_tail() {
 
 #[tokio::test]
 async fn a_server_that_refuses_config_is_rebuilt_too() {
-    let (_journal, node, _) = filled().await;
+    let (_journal, node, _) = filled_journal().await;
     let redis = Redis::start(&["--rename-command", "CONFIG", "HIDDEN"]).await;
     assert_eq!(rebuild_into(&node, &address(&redis)).await.unwrap().keys, 3);
 }
@@ -90,7 +97,7 @@ async fn an_empty_journal_gives_an_empty_server() {
 
 #[tokio::test]
 async fn an_emptied_replica_is_not_continued_but_rebuilt() {
-    let (_journal, node, tail) = filled().await;
+    let (_journal, node, tail) = filled_journal().await;
     let redis = Redis::start(&[]).await;
     rebuild_into(&node, &address(&redis)).await.unwrap();
     // The server knows the journal's replid up to the tail, so its PSYNC would normally get +CONTINUE.
@@ -101,8 +108,8 @@ async fn an_emptied_replica_is_not_continued_but_rebuilt() {
 }
 
 #[tokio::test]
-async fn h22_a_server_that_holds_anything_is_left_as_it_was() {
-    let (_journal, node, _) = filled().await;
+async fn h22_a_server_that_is_not_empty_is_left_unchanged() {
+    let (_journal, node, _) = filled_journal().await;
     let redis = Redis::start(&[]).await;
     redis.call(&["-n", "9", "SET", "mine", "1"]).await;
     let unfit = async || match rebuild_into(&node, &address(&redis)).await {
@@ -123,8 +130,8 @@ async fn h22_a_server_that_holds_anything_is_left_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_server_that_is_not_there_is_said_to_be_so() {
-    let (_journal, node, _) = filled().await;
+async fn an_unreachable_server_is_reported() {
+    let (_journal, node, _) = filled_journal().await;
     let nowhere = format!("127.0.0.1:{}", free_port());
     assert!(matches!(
         rebuild_into(&node, &nowhere).await,
@@ -133,8 +140,8 @@ async fn a_server_that_is_not_there_is_said_to_be_so() {
 }
 
 #[tokio::test]
-async fn a_live_journal_is_cut_at_the_tail_of_the_start() {
-    let (journal, node, _) = filled().await;
+async fn a_rebuild_ignores_writes_made_after_it_began() {
+    let (journal, node, _) = filled_journal().await;
     let redis = Redis::start(&[]).await;
     let counts = Mutex::new(BTreeMap::new());
     let writing = async {
@@ -165,7 +172,7 @@ async fn a_live_journal_is_cut_at_the_tail_of_the_start() {
 }
 
 #[tokio::test]
-async fn a_rebuild_that_fails_midway_lets_the_server_go_and_says_so() {
+async fn a_failed_rebuild_detaches_the_server_and_reports_it() {
     let journal = FakeJournal::new('a');
     // The only copy of the second record is damaged: the server can't be fed to the tail.
     let node = journal.node("journal-1", Some(1)).await;

@@ -2,25 +2,25 @@
 
 use crate::common::journal::{FakeJournal, replid};
 use crate::common::redis::until;
-use crate::common::{Running, replay};
+use crate::common::{RunningReplay, replay};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// A replica that is only a socket.
-struct Raw(TcpStream);
+struct RawReplica(TcpStream);
 
-impl Raw {
+impl RawReplica {
     /// Connects, runs the handshake and sends PSYNC.
-    async fn ask(replay: &Running, psync: &str) -> Raw {
-        let mut raw = Raw(TcpStream::connect(&replay.address).await.unwrap());
-        for (line, answer) in [
+    async fn connect(replay: &RunningReplay, psync: &str) -> RawReplica {
+        let mut raw = RawReplica(TcpStream::connect(&replay.address).await.unwrap());
+        for (line, reply) in [
             ("PING", "+PONG"),
             ("REPLCONF listening-port 7777", "+OK"),
             ("REPLCONF capa eof capa psync2", "+OK"),
         ] {
             raw.0.write_all(format!("{line}\r\n").as_bytes()).await.unwrap();
-            assert_eq!(raw.line().await, answer);
+            assert_eq!(raw.read_line().await, reply);
         }
         raw.0
             .write_all(format!("PSYNC {psync}\r\n").as_bytes())
@@ -29,7 +29,7 @@ impl Raw {
         raw
     }
 
-    async fn line(&mut self) -> String {
+    async fn read_line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             line.push(self.0.read_u8().await.unwrap());
@@ -38,28 +38,28 @@ impl Raw {
     }
 
     /// Reads the `+FULLRESYNC` reply and the empty base.
-    async fn takes_base(&mut self, digit: char) {
-        assert_eq!(self.line().await, format!("+FULLRESYNC {} 0", replid(digit)));
-        assert_eq!(self.line().await, "$18");
-        self.takes(b"REDIS0009").await;
+    async fn expect_base(&mut self, digit: char) {
+        assert_eq!(self.read_line().await, format!("+FULLRESYNC {} 0", replid(digit)));
+        assert_eq!(self.read_line().await, "$18");
+        self.expect_bytes(b"REDIS0009").await;
         self.0.read_exact(&mut [0; 9]).await.unwrap();
     }
 
-    async fn takes(&mut self, expected: &[u8]) {
+    async fn expect_bytes(&mut self, expected: &[u8]) {
         let mut got = vec![0; expected.len()];
         self.0.read_exact(&mut got).await.unwrap();
         assert!(got == expected, "the stream's bytes differ");
     }
 
     /// Asserts that nothing arrives for `d`.
-    async fn silent_for(&mut self, d: Duration) {
+    async fn expect_silence(&mut self, d: Duration) {
         let mut byte = [0];
         let read = tokio::time::timeout(d, self.0.read(&mut byte)).await;
         assert!(read.is_err(), "got {read:?} {byte:?}");
     }
 
     /// Asserts that the link closes without another byte.
-    async fn closed(&mut self) {
+    async fn expect_close(&mut self) {
         let mut rest = Vec::new();
         let closed = tokio::time::timeout(Duration::from_secs(5), self.0.read_to_end(&mut rest)).await;
         closed.expect("the link was not closed").unwrap();
@@ -68,29 +68,29 @@ impl Raw {
 }
 
 #[tokio::test]
-async fn h15_no_byte_is_added_to_a_stream_and_its_link_closes_behind_the_last_one_of_its_replid() {
+async fn h15_a_link_adds_no_bytes_and_closes_where_its_replid_ends() {
     let (journal, node) = FakeJournal::promoted().await;
     journal.append(&[&["SELECT", "0"], &["SET", "a", "1"]]);
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    let mut raw = Raw::ask(&replay, "? -1").await;
-    raw.takes_base('b').await;
-    raw.takes(&journal.bytes()).await;
+    let mut raw = RawReplica::connect(&replay, "? -1").await;
+    raw.expect_base('b').await;
+    raw.expect_bytes(&journal.bytes()).await;
     // Wait longer than any keepalive interval, including a master's PING every second.
-    raw.silent_for(Duration::from_millis(3500)).await;
+    raw.expect_silence(Duration::from_millis(3500)).await;
     let (before, middle) = (
         journal.bytes().len(),
         journal.append(&[&["SET", "b", "2"]]) as usize,
     );
     journal.promote('c');
     journal.append(&[&["SET", "c", "3"]]);
-    raw.takes(&journal.bytes()[before..middle]).await;
-    raw.closed().await;
+    raw.expect_bytes(&journal.bytes()[before..middle]).await;
+    raw.expect_close().await;
 
     // The replica reconnects at the end of its replid, and continues under the newest one.
-    let mut raw = Raw::ask(&replay, &format!("{} {}", replid('b'), middle + 1)).await;
-    assert_eq!(raw.line().await, format!("+CONTINUE {}", replid('c')));
-    raw.takes(&journal.bytes()[middle..]).await;
-    raw.silent_for(Duration::from_millis(1500)).await;
+    let mut raw = RawReplica::connect(&replay, &format!("{} {}", replid('b'), middle + 1)).await;
+    assert_eq!(raw.read_line().await, format!("+CONTINUE {}", replid('c')));
+    raw.expect_bytes(&journal.bytes()[middle..]).await;
+    raw.expect_silence(Duration::from_millis(1500)).await;
 }
 
 #[tokio::test]
@@ -102,14 +102,14 @@ async fn h15_a_full_sync_goes_through_all_replids_under_the_newest() {
         journal.append(&[&["SET", "k", "v"]]);
     }
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    let mut raw = Raw::ask(&replay, "? -1").await;
-    raw.takes_base('d').await;
-    raw.takes(&journal.bytes()).await;
-    raw.silent_for(Duration::from_millis(300)).await;
+    let mut raw = RawReplica::connect(&replay, "? -1").await;
+    raw.expect_base('d').await;
+    raw.expect_bytes(&journal.bytes()).await;
+    raw.expect_silence(Duration::from_millis(300)).await;
 }
 
 #[tokio::test]
-async fn a_replica_that_holds_what_the_history_does_not_takes_a_full_sync() {
+async fn a_replica_outside_the_journals_history_takes_a_full_sync() {
     let (journal, node) = FakeJournal::promoted().await;
     let end_of_b = journal.append(&[&["SET", "k", "v"]]);
     journal.promote('c');
@@ -117,23 +117,23 @@ async fn a_replica_that_holds_what_the_history_does_not_takes_a_full_sync() {
     let replay = replay("127.0.0.1:0", &[&node]).await;
     // These requests are past the end of a replid, beyond the tail, and under an unknown replid.
     for (digit, next) in [('b', end_of_b + 2), ('c', tail + 2), ('e', 1)] {
-        let mut raw = Raw::ask(&replay, &format!("{} {next}", replid(digit))).await;
-        raw.takes_base('c').await;
+        let mut raw = RawReplica::connect(&replay, &format!("{} {next}", replid(digit))).await;
+        raw.expect_base('c').await;
     }
-    let mut raw = Raw::ask(&replay, &format!("{} {}", replid('c'), tail + 1)).await;
-    assert_eq!(raw.line().await, format!("+CONTINUE {}", replid('c')));
+    let mut raw = RawReplica::connect(&replay, &format!("{} {}", replid('c'), tail + 1)).await;
+    assert_eq!(raw.read_line().await, format!("+CONTINUE {}", replid('c')));
 }
 
 #[tokio::test]
-async fn a_replica_that_does_not_read_is_not_read_ahead_for() {
+async fn a_stalled_replica_causes_only_bounded_read_ahead() {
     let (journal, node) = FakeJournal::promoted().await;
     let value = "x".repeat(64 * 1024 - 100);
     for _ in 0..1000 {
         journal.append(&[&["SET", "k", &value]]);
     }
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    let mut raw = Raw::ask(&replay, "? -1").await;
-    raw.takes_base('b').await;
+    let mut raw = RawReplica::connect(&replay, "? -1").await;
+    raw.expect_base('b').await;
     let mut sent = 0;
     // Wait until the node sends no more entries.
     loop {
@@ -147,26 +147,26 @@ async fn a_replica_that_does_not_read_is_not_read_ahead_for() {
         sent < 700,
         "{sent} entries of 64 KB were read for a replica that takes none"
     );
-    raw.takes(&journal.bytes()).await;
+    raw.expect_bytes(&journal.bytes()).await;
 }
 
 #[tokio::test]
-async fn many_replicas_are_served_and_one_that_goes_away_is_forgotten() {
+async fn many_replicas_are_served_and_forgotten_when_they_disconnect() {
     let (journal, node) = FakeJournal::promoted().await;
     journal.append(&[&["SET", "k", "v"]]);
     let replay = replay("127.0.0.1:0", &[&node]).await;
-    let mut raws = Vec::new();
+    let mut replicas = Vec::new();
     for _ in 0..50 {
-        raws.push(Raw::ask(&replay, "? -1").await);
+        replicas.push(RawReplica::connect(&replay, "? -1").await);
     }
-    for raw in &mut raws {
-        raw.takes_base('b').await;
-        raw.takes(&journal.bytes()).await;
+    for raw in &mut replicas {
+        raw.expect_base('b').await;
+        raw.expect_bytes(&journal.bytes()).await;
     }
     until("the address is told once", async || journal.reports().len() == 1).await;
     assert_eq!(journal.reports()[0].address, "127.0.0.1:7777");
     assert_eq!(journal.reports()[0].full_syncs, 50);
-    drop(raws);
+    drop(replicas);
     until("none is told", async || journal.reports().is_empty()).await;
 }
 
@@ -193,6 +193,6 @@ async fn idle_connections_are_bounded_in_number_and_time() {
         closed_within(&mut idle[255], Duration::from_secs(12)).await,
         "the handshake has a deadline"
     );
-    let mut raw = Raw::ask(&replay, "? -1").await;
-    raw.takes_base('b').await;
+    let mut raw = RawReplica::connect(&replay, "? -1").await;
+    raw.expect_base('b').await;
 }

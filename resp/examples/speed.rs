@@ -35,7 +35,7 @@ fn measure(name: &str, bytes: &[u8], mut round: impl FnMut(&[u8]) -> usize) {
     );
 }
 
-fn requests(input: &[u8], chunk: usize) -> usize {
+fn count_requests(input: &[u8], chunk: usize) -> usize {
     let mut scanner = RequestScanner::new();
     let mut buffer = BytesMut::with_capacity(chunk);
     let mut ended = 0;
@@ -61,11 +61,11 @@ fn main() {
             encode_command(&[b"SET", format!("key:{i:012}").as_bytes(), &value], &mut sets);
         }
         measure(&format!("stream, SET of {size} B"), &sets, |bytes| {
-            let (mut scanner, mut groups) = (StreamScanner::default(), 0);
+            let (mut scanner, mut transactions) = (StreamScanner::default(), 0);
             for part in bytes.chunks(CHUNK) {
-                scanner.scan(part, |_| groups += 1).unwrap();
+                scanner.scan(part, |_| transactions += 1).unwrap();
             }
-            groups
+            transactions
         });
         measure(&format!("stream::commands, SET of {size} B"), &sets, |bytes| {
             commands(bytes).count()
@@ -73,12 +73,12 @@ fn main() {
         measure(
             &format!("request, SET of {size} B, 64 KiB reads"),
             &sets,
-            |bytes| requests(bytes, CHUNK),
+            |bytes| count_requests(bytes, CHUNK),
         );
         measure(
             &format!("request, SET of {size} B, 2 KiB reads"),
             &sets,
-            |bytes| requests(bytes, 2048),
+            |bytes| count_requests(bytes, 2048),
         );
     }
     let oks = b"+OK\r\n".repeat(COMMANDS);

@@ -12,7 +12,7 @@ const TEXT_BYTES_MAX: usize = 256;
 
 /// A server's capabilities, as a session record describes them: `redis 7.4.1, 16 databases, module bf 20802`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fitness {
+pub struct ServerCapabilities {
     flavor: Flavor,
     version: (u32, u32, u32),
     /// `None` in older records, which lack this field.
@@ -21,7 +21,7 @@ pub struct Fitness {
     modules: Vec<(String, u64)>,
 }
 
-fn word(flavor: Flavor) -> &'static str {
+fn flavor_name(flavor: Flavor) -> &'static str {
     match flavor {
         Flavor::Redis => "redis",
         Flavor::Valkey => "valkey",
@@ -29,11 +29,11 @@ fn word(flavor: Flavor) -> &'static str {
     }
 }
 
-impl Fitness {
+impl ServerCapabilities {
     /// Describes a server from its INFO, its number of databases, and its modules with their versions.
     pub fn new(server: &ServerInfo, databases: u64, mut modules: Vec<(String, u64)>) -> Self {
         modules.sort();
-        Fitness {
+        ServerCapabilities {
             flavor: server.flavor,
             version: server.version,
             databases: Some(databases),
@@ -52,8 +52,8 @@ impl Fitness {
         let (kind, version) = parts.next()?.split_once(' ')?;
         let flavors = [Flavor::Redis, Flavor::Valkey, Flavor::Other];
         let mut numbers = version.split('.').map(|n| n.parse().ok());
-        let mut found = Fitness {
-            flavor: flavors.into_iter().find(|f| word(*f) == kind)?,
+        let mut found = ServerCapabilities {
+            flavor: flavors.into_iter().find(|f| flavor_name(*f) == kind)?,
             version: (numbers.next()??, numbers.next()??, numbers.next()??),
             databases: None,
             modules: Vec::new(),
@@ -72,22 +72,22 @@ impl Fitness {
     /// Returns the server's name and version.
     pub fn name(&self) -> String {
         let (major, minor, patch) = self.version;
-        format!("{} {major}.{minor}.{patch}", word(self.flavor))
+        format!("{} {major}.{minor}.{patch}", flavor_name(self.flavor))
     }
 
     /// Returns the reason why this server could skip a command that the server `last` wrote, or `None` if it could skip none.
-    pub fn passes_over(&self, last: &Fitness) -> Option<String> {
+    pub fn passes_over(&self, last: &ServerCapabilities) -> Option<String> {
         let older = if self.flavor == last.flavor {
             self.version < last.version
         } else {
             // Valkey forked from Redis 7.2. Each product understands the other's stream up to that version.
             let common = last.flavor != Flavor::Other && (last.version.0, last.version.1) <= (7, 2);
-            let reads_it = match self.flavor {
+            let understands_stream = match self.flavor {
                 Flavor::Redis => self.version >= (7, 2, 0),
                 Flavor::Valkey => true,
                 Flavor::Other => false,
             };
-            !(common && reads_it)
+            !(common && understands_stream)
         };
         if older {
             return Some(format!(
@@ -121,7 +121,7 @@ impl Fitness {
     }
 }
 
-impl fmt::Display for Fitness {
+impl fmt::Display for ServerCapabilities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = self.name();
         if let Some(databases) = self.databases {
@@ -141,12 +141,12 @@ impl fmt::Display for Fitness {
 mod tests {
     use super::*;
 
-    fn fitness(text: &str) -> Fitness {
-        Fitness::parse(text).unwrap()
+    fn fitness(text: &str) -> ServerCapabilities {
+        ServerCapabilities::parse(text).unwrap()
     }
 
     #[test]
-    fn what_is_recorded_is_read_again() {
+    fn a_description_survives_a_round_trip() {
         for text in [
             "redis 7.0.15, 16 databases",
             "valkey 9.1.2, 4 databases, module lua 1",
@@ -156,7 +156,7 @@ mod tests {
         ] {
             assert_eq!(fitness(text).to_string(), text);
         }
-        for odd in [
+        for invalid in [
             "",
             "redis",
             "redis 7",
@@ -164,21 +164,21 @@ mod tests {
             "disque 1.0.0",
             "redis 7.0.15, 16 cows",
         ] {
-            assert_eq!(Fitness::parse(odd), None, "{odd:?}");
+            assert_eq!(ServerCapabilities::parse(invalid), None, "{invalid:?}");
         }
     }
 
     #[test]
-    fn what_would_be_too_long_for_a_record_is_left_out() {
+    fn modules_that_do_not_fit_in_a_record_are_omitted() {
         let mut long = fitness("redis 7.4.1, 16 databases");
         long.modules = (0..40).map(|n| (format!("module-{n}"), 1)).collect();
         let text = long.to_string();
         assert!(text.len() <= TEXT_BYTES_MAX, "{text}");
-        assert!(Fitness::parse(&text).unwrap().modules.len() > 5);
+        assert!(ServerCapabilities::parse(&text).unwrap().modules.len() > 5);
     }
 
     #[test]
-    fn h17_an_older_server_would_pass_over_what_a_newer_one_wrote() {
+    fn h17_an_older_server_could_skip_a_newer_servers_commands() {
         let fits = |own: &str, last: &str| fitness(own).passes_over(&fitness(last)).is_none();
         // 8.0.6 sends HSETEX where 8.0.2 sent HSET.
         for (newer, older) in [
@@ -205,19 +205,23 @@ mod tests {
     #[test]
     fn h17_databases_and_modules_must_be_those_of_the_last_master() {
         let last = fitness("redis 7.4.1, 32 databases, module bf 20802");
-        let told = |own: &str| fitness(own).passes_over(&last);
+        let skip_reason = |own: &str| fitness(own).passes_over(&last);
         assert_eq!(
-            told("redis 7.4.1, 32 databases, module bf 20900, module search 1"),
+            skip_reason("redis 7.4.1, 32 databases, module bf 20900, module search 1"),
             None
         );
         assert!(
-            told("redis 7.4.1, 16 databases, module bf 20802")
+            skip_reason("redis 7.4.1, 16 databases, module bf 20802")
                 .unwrap()
                 .contains("--databases 32")
         );
-        assert!(told("redis 7.4.1, 32 databases").unwrap().contains("bf 20802"));
         assert!(
-            told("redis 7.4.1, 32 databases, module bf 20801")
+            skip_reason("redis 7.4.1, 32 databases")
+                .unwrap()
+                .contains("bf 20802")
+        );
+        assert!(
+            skip_reason("redis 7.4.1, 32 databases, module bf 20801")
                 .unwrap()
                 .contains("bf 20802")
         );

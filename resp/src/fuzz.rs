@@ -45,34 +45,34 @@ pub fn run(name: &str, bytes: &[u8]) {
 }
 
 /// The number of leading input bytes that specify how the rest is split.
-pub const CUT_BYTES: usize = 4;
+pub const SPLIT_HEADER_BYTES: usize = 4;
 /// An escape for a run of equal bytes. The next byte gives the count, and the one after it the value.
-const MANY: u8 = 0xf5;
-/// The run after [`MANY`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the parsers'
+const RUN_ESCAPE: u8 = 0xf5;
+/// The run after [`RUN_ESCAPE`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the parsers'
 /// limits.
-const MANY_BYTES: usize = 500;
+const RUN_UNIT_BYTES: usize = 500;
 /// The maximum size of an expanded input: a few times the buffer limit for a command.
 const BYTES_MAX: usize = 300_000;
 
 /// A fuzz input: bytes, and how they are split.
-pub struct Cut {
+pub struct SplitInput {
     /// The expanded bytes.
     pub bytes: Vec<u8>,
-    lengths: [usize; CUT_BYTES],
+    lengths: [usize; SPLIT_HEADER_BYTES],
 }
 
-impl Cut {
+impl SplitInput {
     /// Decodes an input. A small input can expand to a large one, because the fuzzer is faster with small inputs.
-    pub fn of(input: &[u8]) -> Option<Self> {
-        let (cuts, mut rest) = input.split_first_chunk::<CUT_BYTES>()?;
+    pub fn decode(input: &[u8]) -> Option<Self> {
+        let (split_bytes, mut rest) = input.split_first_chunk::<SPLIT_HEADER_BYTES>()?;
         let mut bytes = Vec::new();
         while let [first, tail @ ..] = rest
             && bytes.len() < BYTES_MAX
         {
             rest = match tail {
-                [count, byte, behind @ ..] if *first == MANY => {
-                    bytes.resize(bytes.len() + usize::from(*count) * MANY_BYTES, *byte);
-                    behind
+                [count, byte, remainder @ ..] if *first == RUN_ESCAPE => {
+                    bytes.resize(bytes.len() + usize::from(*count) * RUN_UNIT_BYTES, *byte);
+                    remainder
                 }
                 _ => {
                     bytes.push(*first);
@@ -80,10 +80,10 @@ impl Cut {
                 }
             };
         }
-        let mut lengths = cuts.map(|n| usize::from(n) + 1);
+        let mut lengths = split_bytes.map(|n| usize::from(n) + 1);
         // Using only one-byte pieces would make large inputs slow, and find nothing new.
-        lengths[CUT_BYTES - 1] *= 1 + bytes.len() / 500;
-        Some(Cut { bytes, lengths })
+        lengths[SPLIT_HEADER_BYTES - 1] *= 1 + bytes.len() / 500;
+        Some(SplitInput { bytes, lengths })
     }
 
     /// Returns the bytes in pieces.
@@ -92,8 +92,8 @@ impl Cut {
         let mut lengths = self.lengths.iter().cycle();
         std::iter::from_fn(move || {
             let n = (*lengths.next()?).min(rest.len());
-            let (piece, behind) = rest.split_at(n);
-            rest = behind;
+            let (piece, remainder) = rest.split_at(n);
+            rest = remainder;
             (n > 0).then_some(piece)
         })
     }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seed_corpus_is_there_and_every_target_takes_it() {
+    fn every_target_accepts_its_seed_corpus() {
         target::take_seeds(&TARGETS);
     }
 
@@ -143,10 +143,10 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_the_bytes() {
-        let cut = Cut::of(&[0, 6, 2, 40, b'a', MANY, 3, b'b', b'c', MANY]).unwrap();
-        assert_eq!(cut.bytes.len(), 1 + 3 * MANY_BYTES + 2);
-        assert_eq!(cut.pieces().collect::<Vec<_>>().concat(), cut.bytes);
-        assert!(cut.pieces().count() > 4);
+    fn the_pieces_add_up_to_the_expanded_bytes() {
+        let split = SplitInput::decode(&[0, 6, 2, 40, b'a', RUN_ESCAPE, 3, b'b', b'c', RUN_ESCAPE]).unwrap();
+        assert_eq!(split.bytes.len(), 1 + 3 * RUN_UNIT_BYTES + 2);
+        assert_eq!(split.pieces().collect::<Vec<_>>().concat(), split.bytes);
+        assert!(split.pieces().count() > 4);
     }
 }

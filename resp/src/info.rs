@@ -4,7 +4,7 @@
 //! master's whole, well-formed reply is valid, because it names role, replid and offset at once (H9, H25). This module knows no
 //! connections, sessions or time. The caller checks that the replid is the session's.
 
-use crate::number::{signed, unsigned};
+use crate::number::{parse_signed, parse_unsigned};
 use crate::reply::Value;
 use redoubt_types::{Offset, ReplId, RunId};
 
@@ -40,7 +40,7 @@ impl<'a> Info<'a> {
 
     /// Returns the value of the field `name`, if it is a plain unsigned number.
     pub fn number(self, name: &str) -> Option<u64> {
-        unsigned(self.get(name)?.as_bytes())
+        parse_unsigned(self.get(name)?.as_bytes())
     }
 }
 
@@ -52,7 +52,7 @@ pub struct InfoError {
     pub field: &'static str,
 }
 
-fn wrong(field: &'static str) -> InfoError {
+fn bad_field(field: &'static str) -> InfoError {
     InfoError { field }
 }
 
@@ -128,33 +128,35 @@ pub fn parse_replication(text: &[u8]) -> Result<ReplicationInfo, InfoError> {
     };
     for (name, value) in parse_info(text).fields() {
         let text = || std::str::from_utf8(value).ok().map(str::to_owned);
-        let number = |field| unsigned(value).ok_or_else(|| wrong(field));
+        let number = |field| parse_unsigned(value).ok_or_else(|| bad_field(field));
         match name {
-            b"role" => role = Some(parse_role(value).ok_or_else(|| wrong("role"))?),
+            b"role" => role = Some(parse_role(value).ok_or_else(|| bad_field("role"))?),
             b"master_replid" => replid = ReplId::parse(value).ok(),
-            b"master_replid2" => replid2 = Some(ReplId::parse(value).map_err(|_| wrong("master_replid2"))?),
-            b"master_repl_offset" => offset = unsigned(value).map(Offset::new),
+            b"master_replid2" => {
+                replid2 = Some(ReplId::parse(value).map_err(|_| bad_field("master_replid2"))?)
+            }
+            b"master_repl_offset" => offset = parse_unsigned(value).map(Offset::new),
             b"second_repl_offset" => {
-                second_offset = Some(signed(value).ok_or_else(|| wrong("second_repl_offset"))?);
+                second_offset = Some(parse_signed(value).ok_or_else(|| bad_field("second_repl_offset"))?);
             }
             b"master_link_status" => found.link_up = value == b"up",
-            b"slave_repl_offset" => found.slave_repl_offset = unsigned(value).map(Offset::new),
+            b"slave_repl_offset" => found.slave_repl_offset = parse_unsigned(value).map(Offset::new),
             b"repl_backlog_size" => found.backlog_size = number("repl_backlog_size")?,
             b"repl_backlog_histlen" => found.backlog_histlen = number("repl_backlog_histlen")?,
             b"repl_backlog_first_byte_offset" => {
                 found.backlog_first_byte_offset = number("repl_backlog_first_byte_offset")?;
             }
             b"master_host" => found.master_host = text(),
-            b"master_port" => found.master_port = unsigned(value).and_then(|n| u16::try_from(n).ok()),
+            b"master_port" => found.master_port = parse_unsigned(value).and_then(|n| u16::try_from(n).ok()),
             b"master_sync_in_progress" => found.sync_in_progress = value == b"1",
             b"connected_slaves" => found.connected_slaves = number("connected_slaves")?,
             _ => {}
         }
     }
-    found.role = role.ok_or_else(|| wrong("role"))?;
-    found.replid = replid.ok_or_else(|| wrong("master_replid"))?;
+    found.role = role.ok_or_else(|| bad_field("role"))?;
+    found.replid = replid.ok_or_else(|| bad_field("master_replid"))?;
     found.replid2 = replid2.filter(|id| id.as_bytes() != &[b'0'; 40]);
-    found.offset = offset.ok_or_else(|| wrong("master_repl_offset"))?;
+    found.offset = offset.ok_or_else(|| bad_field("master_repl_offset"))?;
     // The server prints N + 1, the first byte that the second replid does not cover, so the end is N. The number in PSYNC counts in the
     // same way. Without a second replid, the server prints -1.
     found.second_offset = found.replid2.and(second_offset.and_then(Offset::from_psync));
@@ -209,7 +211,7 @@ pub fn parse_server(text: &[u8]) -> Result<ServerInfo, InfoError> {
     let (flavor, version) = match (info.get("valkey_version"), info.get("redis_version")) {
         (Some(valkey), _) => (
             Flavor::Valkey,
-            parse_version(valkey).ok_or_else(|| wrong("valkey_version"))?,
+            parse_version(valkey).ok_or_else(|| bad_field("valkey_version"))?,
         ),
         (None, redis) => {
             let forked =
@@ -219,12 +221,12 @@ pub fn parse_server(text: &[u8]) -> Result<ServerInfo, InfoError> {
                 flavor,
                 redis
                     .and_then(parse_version)
-                    .ok_or_else(|| wrong("redis_version"))?,
+                    .ok_or_else(|| bad_field("redis_version"))?,
             )
         }
     };
     Ok(ServerInfo {
-        run_id: run_id.ok_or_else(|| wrong("run_id"))?,
+        run_id: run_id.ok_or_else(|| bad_field("run_id"))?,
         version,
         flavor,
         loading: info.number("loading").is_some_and(|n| n != 0),
@@ -246,7 +248,7 @@ fn parse_version(text: &str) -> Option<(u32, u32, u32)> {
 
 /// The meaning of a reply to the barrier, `INFO replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FenceAnswer {
+pub enum BarrierReply {
     /// The server is a master. If a reply was *received* before the barrier was sent, the effects of its command end at or before `offset`.
     Master {
         /// The history that the offset belongs to. A replid other than the session's ends the session.
@@ -263,17 +265,17 @@ pub enum FenceAnswer {
 }
 
 /// Classifies the reply to `INFO replication`. Only a master's well-formed reply gives a barrier offset.
-pub fn fence_of(answer: &Value) -> FenceAnswer {
-    if let Some(error) = answer.as_error() {
+pub fn classify_barrier_reply(reply: &Value) -> BarrierReply {
+    if let Some(error) = reply.as_error() {
         let busy = ["BUSY ", "LOADING "].iter().any(|code| error.starts_with(code));
         return if busy {
-            FenceAnswer::Busy
+            BarrierReply::Busy
         } else {
-            FenceAnswer::Malformed
+            BarrierReply::Malformed
         };
     }
-    let Value::Bulk(text) = answer else {
-        return FenceAnswer::Malformed;
+    let Value::Bulk(text) = reply else {
+        return BarrierReply::Malformed;
     };
     match parse_replication(text) {
         Ok(ReplicationInfo {
@@ -281,11 +283,11 @@ pub fn fence_of(answer: &Value) -> FenceAnswer {
             replid,
             offset,
             ..
-        }) => FenceAnswer::Master { replid, offset },
+        }) => BarrierReply::Master { replid, offset },
         Ok(ReplicationInfo {
             role: Role::Replica, ..
-        }) => FenceAnswer::NotMaster,
-        Err(_) => FenceAnswer::Malformed,
+        }) => BarrierReply::NotMaster,
+        Err(_) => BarrierReply::Malformed,
     }
 }
 

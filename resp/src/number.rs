@@ -34,7 +34,7 @@ impl Digits {
 /// Parses `<kind><digits>\r\n` at the start of `bytes`, and returns the number and the header's length. Returns `None` if it is incomplete
 /// *or* malformed. The caller then parses byte by byte, so that only one place produces errors.
 #[inline]
-pub(crate) fn whole_header(kind: u8, bytes: &[u8]) -> Option<(u64, usize)> {
+pub(crate) fn parse_complete_header(kind: u8, bytes: &[u8]) -> Option<(u64, usize)> {
     if *bytes.first()? != kind {
         return None;
     }
@@ -62,7 +62,7 @@ pub(crate) fn whole_header(kind: u8, bytes: &[u8]) -> Option<(u64, usize)> {
 }
 
 /// Parses all of `text` as a signed decimal, as strictly as Redis does.
-pub(crate) fn signed(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse_signed(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
         _ => (false, text),
@@ -88,8 +88,8 @@ pub(crate) fn signed(text: &[u8]) -> Option<i64> {
 }
 
 /// Parses all of `text` as an unsigned decimal.
-pub(crate) fn unsigned(text: &[u8]) -> Option<u64> {
-    signed(text).and_then(|n| u64::try_from(n).ok())
+pub(crate) fn parse_unsigned(text: &[u8]) -> Option<u64> {
+    parse_signed(text).and_then(|n| u64::try_from(n).ok())
 }
 
 #[cfg(test)]
@@ -113,12 +113,12 @@ mod tests {
             ("1 ", None),
             ("1x", None),
         ] {
-            assert_eq!(signed(text.as_bytes()), want, "{text:?}");
+            assert_eq!(parse_signed(text.as_bytes()), want, "{text:?}");
         }
     }
 
     #[test]
-    fn a_whole_header_is_what_its_bytes_are() {
+    fn a_complete_header_parses_like_its_single_bytes() {
         for (text, want) in [
             ("*3\r\n", Some((3, 4))),
             ("*0\r\nx", Some((0, 4))),
@@ -133,7 +133,7 @@ mod tests {
             ("*-1\r\n", None),
             ("", None),
         ] {
-            assert_eq!(whole_header(b'*', text.as_bytes()), want, "{text:?}");
+            assert_eq!(parse_complete_header(b'*', text.as_bytes()), want, "{text:?}");
             let mut digits = Some(Digits::default());
             for byte in text.bytes().skip(1).take_while(|b| *b != b'\r') {
                 digits = digits.and_then(|d| d.push(byte));

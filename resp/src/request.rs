@@ -12,7 +12,7 @@ mod inline;
 #[cfg(any(test, fuzzing))]
 pub(crate) use inline::split_args as split_line;
 
-use crate::number::{signed, whole_header};
+use crate::number::{parse_complete_header, parse_signed};
 use bytes::{Buf, Bytes, BytesMut};
 use redoubt_types::limits::{
     BULK_BYTES_MAX, LINE_BYTES_MAX, REQUEST_HEAD_ARG_BYTES_MAX, REQUEST_HEAD_ARGS_MAX,
@@ -61,10 +61,10 @@ impl RequestHead {
     /// command.
     pub fn whole(bytes: &Bytes) -> Option<Self> {
         let args = if bytes.first() == Some(&b'*') {
-            let (count, mut at) = whole_header(b'*', bytes)?;
+            let (count, mut at) = parse_complete_header(b'*', bytes)?;
             let mut args = Vec::new();
             for _ in 0..count {
-                let (len, header) = whole_header(b'$', bytes.get(at..)?)?;
+                let (len, header) = parse_complete_header(b'$', bytes.get(at..)?)?;
                 let start = at + header;
                 let end = start.checked_add(usize::try_from(len).ok()?)?;
                 args.push((end <= bytes.len()).then(|| bytes.slice(start..end))?);
@@ -140,7 +140,7 @@ pub struct RequestScanner {
     spans: [Span; REQUEST_HEAD_ARGS_MAX],
     span_count: usize,
     /// The index up to which the input is known to contain no line end.
-    searched: usize,
+    searched_end: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -207,10 +207,10 @@ impl RequestScanner {
                 return Ok(None);
             };
             if first != b'*' {
-                match self.inline(input)? {
-                    Inline::Incomplete => return Ok(None),
-                    Inline::Empty => {}
-                    Inline::Head(head) => return Ok(Some(RequestEvent::Head(head))),
+                match self.parse_inline(input)? {
+                    InlineOutcome::Incomplete => return Ok(None),
+                    InlineOutcome::Empty => {}
+                    InlineOutcome::Head(head) => return Ok(Some(RequestEvent::Head(head))),
                 }
             } else if !self.begin_multibulk(input)? {
                 return Ok(None);
@@ -221,21 +221,21 @@ impl RequestScanner {
         let complete = self.walk(window)?;
         // An argument's length precedes its bytes. If the argument won't fit in the buffer, forward the command at once, so that the server
         // can refuse it without waiting.
-        let reaches_beyond = self.next_at > REQUEST_HOLD_BYTES_MAX;
-        if !complete && !reaches_beyond && window.len() < REQUEST_HOLD_BYTES_MAX {
+        let exceeds_buffer = self.next_at > REQUEST_HOLD_BYTES_MAX;
+        if !complete && !exceeds_buffer && window.len() < REQUEST_HOLD_BYTES_MAX {
             return Ok(None);
         }
         // An argument that doesn't fit is the last one that `walk` reached. The head omits it, even if a part of it has arrived.
-        let is_spanned = self.arg_count as u64 - self.args_left <= REQUEST_HEAD_ARGS_MAX as u64;
-        let shown = self.span_count - usize::from(reaches_beyond && is_spanned);
-        let piece = self.walked(window.len());
+        let last_arg_has_span = self.arg_count as u64 - self.args_left <= REQUEST_HEAD_ARGS_MAX as u64;
+        let head_arg_count = self.span_count - usize::from(exceeds_buffer && last_arg_has_span);
+        let piece = self.walked_len(window.len());
         // The piece may lack an argument's final CR LF, but it contains the bytes of all arguments of the head.
         let bytes = input.split_to(piece).freeze();
-        let args = self.spans[..shown]
+        let args = self.spans[..head_arg_count]
             .iter()
             .map(|s| bytes.slice(s.start..s.start + s.len))
             .collect();
-        self.took(piece);
+        self.record_consumed(piece);
         self.phase = if complete { Phase::Start } else { Phase::Streaming };
         self.pending = Some((bytes, complete));
         Ok(Some(RequestEvent::Head(RequestHead {
@@ -247,7 +247,7 @@ impl RequestScanner {
     /// Returns the next bytes of a command whose head was returned. Bytes that precede an error are returned before the error.
     fn next_piece(&mut self, input: &mut BytesMut) -> Result<Option<RequestEvent>, RequestError> {
         let (last, piece, error) = match self.walk(input) {
-            Ok(last) => (last, self.walked(input.len()), None),
+            Ok(last) => (last, self.walked_len(input.len()), None),
             Err(e) => (
                 false,
                 if self.trailer_due {
@@ -262,7 +262,7 @@ impl RequestScanner {
             return error.map_or(Ok(None), Err);
         }
         let bytes = input.split_to(piece).freeze();
-        self.took(piece);
+        self.record_consumed(piece);
         if last {
             self.phase = Phase::Start;
         }
@@ -271,7 +271,7 @@ impl RequestScanner {
 
     /// Returns how many of the first `len` bytes `walk` has passed. An argument's CR and LF stay in the input until both have arrived, so
     /// that they are checked together.
-    fn walked(&self, len: usize) -> usize {
+    fn walked_len(&self, len: usize) -> usize {
         if self.next_at <= len {
             self.next_at
         } else {
@@ -279,25 +279,25 @@ impl RequestScanner {
         }
     }
 
-    fn took(&mut self, piece: usize) {
+    fn record_consumed(&mut self, piece: usize) {
         self.next_at -= piece;
-        self.searched = 0;
+        self.searched_end = 0;
     }
 
     /// Reads the header of a multibulk command at the front of `input`. Returns false if it is incomplete.
     fn begin_multibulk(&mut self, input: &mut BytesMut) -> Result<bool, RequestError> {
-        let (count, used) = match whole_header(b'*', input) {
+        let (count, used) = match parse_complete_header(b'*', input) {
             Some((count, used)) => (i64::try_from(count).ok(), used),
             None => match self.line_end(input, 0).map_err(|_| RequestError::TooBigCount)? {
                 None => return Ok(false),
-                Some(cr) => (signed(&input[1..cr]), cr + 2),
+                Some(cr) => (parse_signed(&input[1..cr]), cr + 2),
             },
         };
         if input[used - 1] != b'\n' {
             return Err(RequestError::InvalidMultibulkLength);
         }
         let count = count.ok_or(RequestError::InvalidMultibulkLength)?;
-        self.searched = 0;
+        self.searched_end = 0;
         if count <= 0 {
             input.advance(used);
             return Ok(true);
@@ -341,7 +341,7 @@ impl RequestScanner {
             self.next_at = start + len + 2;
             self.trailer_due = true;
             self.args_left -= 1;
-            self.searched = 0;
+            self.searched_end = 0;
         }
         Ok(false)
     }
@@ -349,9 +349,9 @@ impl RequestScanner {
     /// Parses the header at `next_at`. Returns the argument's length and the header's length, or `None` if it is incomplete.
     #[inline(always)]
     fn bulk_header(&mut self, bytes: &[u8]) -> Result<Option<(usize, usize)>, RequestError> {
-        let (len, header) = match whole_header(b'$', &bytes[self.next_at..]) {
+        let (len, header) = match parse_complete_header(b'$', &bytes[self.next_at..]) {
             Some(found) => found,
-            None => match self.odd_bulk_header(bytes)? {
+            None => match self.bulk_header_slow(bytes)? {
                 Some(found) => found,
                 None => return Ok(None),
             },
@@ -364,7 +364,7 @@ impl RequestScanner {
 
     /// The slow path for an incomplete or malformed header. It checks in the same order as Redis, to return the same error.
     #[inline(never)]
-    fn odd_bulk_header(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, RequestError> {
+    fn bulk_header_slow(&mut self, bytes: &[u8]) -> Result<Option<(u64, usize)>, RequestError> {
         let Some(cr) = self
             .line_end(bytes, self.next_at)
             .map_err(|_| RequestError::TooBigBulkCount)?
@@ -376,7 +376,7 @@ impl RequestScanner {
             Some(b'$') => {}
             first => return Err(RequestError::ExpectedDollar(first.copied().unwrap_or(b'\r'))),
         }
-        let len = signed(&line[1..])
+        let len = parse_signed(&line[1..])
             .and_then(|n| u64::try_from(n).ok())
             .ok_or(RequestError::InvalidBulkLength)?;
         if bytes[cr + 1] != b'\n' {
@@ -390,25 +390,25 @@ impl RequestScanner {
     fn line_end(&mut self, bytes: &[u8], from: usize) -> Result<Option<usize>, ()> {
         let limit = from + LINE_BYTES_MAX;
         let until = bytes.len().min(limit);
-        let begin = self.searched.clamp(from, until);
+        let begin = self.searched_end.clamp(from, until);
         match bytes[begin..until].iter().position(|b| *b == b'\r') {
             Some(at) if begin + at + 1 < bytes.len() => Ok(Some(begin + at)),
             Some(at) => {
-                self.searched = begin + at;
+                self.searched_end = begin + at;
                 Ok(None)
             }
             None if bytes.len() > limit => Err(()),
             None => {
-                self.searched = until;
+                self.searched_end = until;
                 Ok(None)
             }
         }
     }
 
     /// Parses an inline command at the front of `input`.
-    fn inline(&mut self, input: &mut BytesMut) -> Result<Inline, RequestError> {
+    fn parse_inline(&mut self, input: &mut BytesMut) -> Result<InlineOutcome, RequestError> {
         let until = input.len().min(LINE_BYTES_MAX + 1);
-        let begin = self.searched.min(until);
+        let begin = self.searched_end.min(until);
         let Some(lf) = input[begin..until]
             .iter()
             .position(|b| *b == b'\n')
@@ -417,15 +417,15 @@ impl RequestScanner {
             if input.len() > LINE_BYTES_MAX {
                 return Err(RequestError::TooBigInline);
             }
-            self.searched = until;
-            return Ok(Inline::Incomplete);
+            self.searched_end = until;
+            return Ok(InlineOutcome::Incomplete);
         };
-        self.searched = 0;
+        self.searched_end = 0;
         let line = input[..lf].strip_suffix(b"\r").unwrap_or(&input[..lf]);
         let args = inline::split_args(line).ok_or(RequestError::UnbalancedQuotes)?;
         if args.is_empty() {
             input.advance(lf + 1);
-            return Ok(Inline::Empty);
+            return Ok(InlineOutcome::Empty);
         }
         let arg_count = args.len();
         let args = args
@@ -437,11 +437,11 @@ impl RequestScanner {
             })
             .collect();
         self.pending = Some((input.split_to(lf + 1).freeze(), true));
-        Ok(Inline::Head(RequestHead { args, arg_count }))
+        Ok(InlineOutcome::Head(RequestHead { args, arg_count }))
     }
 }
 
-enum Inline {
+enum InlineOutcome {
     Incomplete,
     Empty,
     Head(RequestHead),

@@ -8,7 +8,7 @@ mod commands;
 
 pub use commands::{Command, Commands, commands, encode_command};
 
-use crate::number::{Digits, unsigned, whole_header};
+use crate::number::{Digits, parse_complete_header, parse_unsigned};
 use redoubt_types::Db;
 use redoubt_types::limits::{BULK_BYTES_MAX, RESP_ELEMENTS_MAX};
 
@@ -16,10 +16,10 @@ use redoubt_types::limits::{BULK_BYTES_MAX, RESP_ELEMENTS_MAX};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// A command does not begin with `*`.
-    #[error("a command of the stream must begin with '*', not {}", shown(*.0))]
+    #[error("a command of the stream must begin with '*', not {}", quote_byte(*.0))]
     NotAnArray(u8),
     /// An argument does not begin with `$`.
-    #[error("an argument in the stream must begin with '$', not {}", shown(*.0))]
+    #[error("an argument in the stream must begin with '$', not {}", quote_byte(*.0))]
     NotABulk(u8),
     /// The number of arguments is missing, not a plain decimal, or 0.
     #[error("a command of the stream has a malformed number of arguments")]
@@ -56,13 +56,13 @@ pub enum StreamError {
     Poisoned,
 }
 
-fn shown(byte: u8) -> String {
+fn quote_byte(byte: u8) -> String {
     format!("'{}'", byte.escape_ascii())
 }
 
 /// The end of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupEnd {
+pub struct TransactionEnd {
     /// The index after the transaction's last byte in the slice given to [`StreamScanner::scan`].
     pub end: usize,
     /// The database that is selected after it.
@@ -71,7 +71,7 @@ pub struct GroupEnd {
 
 /// The scanner needs only command names of up to 7 bytes and database numbers of up to 10 digits. It keeps one more byte, so that a longer
 /// argument can't be mistaken for either after truncation.
-const WORD_BYTES_MAX: usize = 11;
+const ARG_PREFIX_BYTES_MAX: usize = 11;
 /// Redis counts its databases in an `int`.
 const DB_MAX: u64 = i32::MAX as u64;
 
@@ -103,7 +103,7 @@ enum Phase {
 
 /// The kind of the current command, as far as it is known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Kind {
+enum CommandKind {
     /// Its first argument is not complete.
     #[default]
     Unnamed,
@@ -116,12 +116,12 @@ enum Kind {
 
 /// The beginning of a command's name or of SELECT's argument, kept while the argument is split across calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Word {
-    bytes: [u8; WORD_BYTES_MAX],
+struct ArgPrefix {
+    bytes: [u8; ARG_PREFIX_BYTES_MAX],
     len: u8,
 }
 
-impl Word {
+impl ArgPrefix {
     fn extend(&mut self, bytes: &[u8]) {
         for byte in bytes {
             if let Some(slot) = self.bytes.get_mut(usize::from(self.len)) {
@@ -147,14 +147,14 @@ pub struct StreamScanner {
     phase: Phase,
     /// The number of unfinished arguments of the current command.
     args_left: u64,
-    kind: Kind,
+    kind: CommandKind,
     /// The beginning of the current argument, if the scanner needs it and it is split across calls.
-    word: Word,
+    arg_prefix: ArgPrefix,
     in_multi: bool,
     /// The database after the last complete transaction.
     db: Db,
     /// The database after the last complete command, which may be inside an open MULTI.
-    db_within: Db,
+    pending_db: Db,
 }
 
 impl StreamScanner {
@@ -162,7 +162,7 @@ impl StreamScanner {
     pub fn with_db(db: Db) -> Self {
         StreamScanner {
             db,
-            db_within: db,
+            pending_db: db,
             ..StreamScanner::default()
         }
     }
@@ -182,7 +182,11 @@ impl StreamScanner {
     ///
     /// # Errors
     /// When the bytes are not a replication stream. The scanner is then poisoned.
-    pub fn scan(&mut self, bytes: &[u8], mut on_group: impl FnMut(GroupEnd)) -> Result<(), StreamError> {
+    pub fn scan(
+        &mut self,
+        bytes: &[u8],
+        mut on_transaction: impl FnMut(TransactionEnd),
+    ) -> Result<(), StreamError> {
         if self.phase == Phase::Poisoned {
             return Err(StreamError::Poisoned);
         }
@@ -192,8 +196,8 @@ impl StreamScanner {
                 Ok(Step { used, command_ended }) => {
                     pos += used;
                     if command_ended && !self.in_multi {
-                        self.db = self.db_within;
-                        on_group(GroupEnd {
+                        self.db = self.pending_db;
+                        on_transaction(TransactionEnd {
                             end: pos,
                             db: self.db,
                         });
@@ -213,29 +217,29 @@ impl StreamScanner {
     fn step(&mut self, bytes: &[u8]) -> Result<Step, StreamError> {
         match self.phase {
             Phase::Start => {
-                if let Some((count, used)) = whole_header(b'*', bytes) {
+                if let Some((count, used)) = parse_complete_header(b'*', bytes) {
                     self.begin_command(count)?;
-                    return Ok(Step::within(used));
+                    return Ok(Step::mid_command(used));
                 }
                 if bytes[0] != b'*' {
                     return Err(StreamError::NotAnArray(bytes[0]));
                 }
                 self.phase = Phase::Count(Digits::default());
-                Ok(Step::within(1))
+                Ok(Step::mid_command(1))
             }
             Phase::Bulk => self.step_bulk(bytes),
             Phase::Body(left) => {
-                let here = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-                if self.word_matters() {
-                    self.word.extend(&bytes[..here]);
+                let available = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
+                if self.needs_argument() {
+                    self.arg_prefix.extend(&bytes[..available]);
                 }
-                let left = left - here as u64;
+                let left = left - available as u64;
                 self.phase = if left == 0 {
                     Phase::BodyCr
                 } else {
                     Phase::Body(left)
                 };
-                Ok(Step::within(here))
+                Ok(Step::mid_command(available))
             }
             _ => self.step_byte(bytes[0]),
         }
@@ -244,7 +248,7 @@ impl StreamScanner {
     /// Scans an argument from its `$`. Nearly every argument has arrived whole, and then takes one step.
     #[inline(always)]
     fn step_bulk(&mut self, bytes: &[u8]) -> Result<Step, StreamError> {
-        if let Some((length, header)) = whole_header(b'$', bytes) {
+        if let Some((length, header)) = parse_complete_header(b'$', bytes) {
             check_length(length)?;
             let end = header + length as usize;
             if let Some(trailer) = bytes.get(end..end + 2) {
@@ -258,13 +262,13 @@ impl StreamScanner {
                 });
             }
             self.begin_body(length);
-            return Ok(Step::within(header));
+            return Ok(Step::mid_command(header));
         }
         if bytes[0] != b'$' {
             return Err(StreamError::NotABulk(bytes[0]));
         }
         self.phase = Phase::Length(Digits::default());
-        Ok(Step::within(1))
+        Ok(Step::mid_command(1))
     }
 
     /// The slow path for split input and errors, one byte at a time.
@@ -308,8 +312,8 @@ impl StreamScanner {
                 if byte != b'\n' {
                     return Err(StreamError::BadTrailer);
                 }
-                let word = std::mem::take(&mut self.word);
-                let command_ended = self.end_argument(word.as_slice())?;
+                let arg_prefix = std::mem::take(&mut self.arg_prefix);
+                let command_ended = self.end_argument(arg_prefix.as_slice())?;
                 return Ok(Step {
                     used: 1,
                     command_ended,
@@ -320,7 +324,7 @@ impl StreamScanner {
                 return Err(StreamError::Poisoned);
             }
         }
-        Ok(Step::within(1))
+        Ok(Step::mid_command(1))
     }
 
     fn begin_command(&mut self, count: u64) -> Result<(), StreamError> {
@@ -344,25 +348,25 @@ impl StreamScanner {
     }
 
     /// Whether the argument in progress is a command's name or SELECT's database.
-    fn word_matters(&self) -> bool {
-        matches!(self.kind, Kind::Unnamed | Kind::Select(None))
+    fn needs_argument(&self) -> bool {
+        matches!(self.kind, CommandKind::Unnamed | CommandKind::Select(None))
     }
 
-    /// Records a complete argument. If the scanner needs its content, `arg` holds at least the first `WORD_BYTES_MAX` bytes. Returns
+    /// Records a complete argument. If the scanner needs its content, `arg` holds at least the first `ARG_PREFIX_BYTES_MAX` bytes. Returns
     /// whether the command is complete.
     #[inline(always)]
     fn end_argument(&mut self, arg: &[u8]) -> Result<bool, StreamError> {
         self.args_left -= 1;
         match self.kind {
-            Kind::Plain => {}
-            Kind::Unnamed => self.kind = name_command(arg, self.args_left)?,
-            Kind::Select(_) => {
-                let db = unsigned(arg)
+            CommandKind::Plain => {}
+            CommandKind::Unnamed => self.kind = classify_command(arg, self.args_left)?,
+            CommandKind::Select(_) => {
+                let db = parse_unsigned(arg)
                     .filter(|n| *n <= DB_MAX)
                     .ok_or(StreamError::BadSelect)?;
-                self.kind = Kind::Select(Some(Db::new(db as u32)));
+                self.kind = CommandKind::Select(Some(Db::new(db as u32)));
             }
-            Kind::Multi | Kind::Exec => return Err(StreamError::BadArity),
+            CommandKind::Multi | CommandKind::Exec => return Err(StreamError::BadArity),
         }
         if self.args_left > 0 {
             self.phase = Phase::Bulk;
@@ -370,12 +374,12 @@ impl StreamScanner {
         }
         self.phase = Phase::Start;
         match std::mem::take(&mut self.kind) {
-            Kind::Multi if self.in_multi => return Err(StreamError::NestedMulti),
-            Kind::Multi => self.in_multi = true,
-            Kind::Exec if !self.in_multi => return Err(StreamError::ExecWithoutMulti),
-            Kind::Exec => self.in_multi = false,
-            Kind::Select(db) => self.db_within = db.ok_or(StreamError::BadSelect)?,
-            Kind::Plain | Kind::Unnamed => {}
+            CommandKind::Multi if self.in_multi => return Err(StreamError::NestedMulti),
+            CommandKind::Multi => self.in_multi = true,
+            CommandKind::Exec if !self.in_multi => return Err(StreamError::ExecWithoutMulti),
+            CommandKind::Exec => self.in_multi = false,
+            CommandKind::Select(db) => self.pending_db = db.ok_or(StreamError::BadSelect)?,
+            CommandKind::Plain | CommandKind::Unnamed => {}
         }
         Ok(true)
     }
@@ -388,7 +392,7 @@ struct Step {
 }
 
 impl Step {
-    fn within(used: usize) -> Self {
+    fn mid_command(used: usize) -> Self {
         Step {
             used,
             command_ended: false,
@@ -406,14 +410,14 @@ fn check_length(length: u64) -> Result<(), StreamError> {
 
 /// Classifies a command by its name, in any case, and the number of arguments after it.
 #[inline(always)]
-fn name_command(name: &[u8], args: u64) -> Result<Kind, StreamError> {
+fn classify_command(name: &[u8], args: u64) -> Result<CommandKind, StreamError> {
     // Only four lengths matter, and most commands differ in their length or first letter.
     let (kind, want) = match name.len() {
-        4 if name.eq_ignore_ascii_case(b"exec") => (Kind::Exec, 0),
-        5 if name.eq_ignore_ascii_case(b"multi") => (Kind::Multi, 0),
-        6 if name.eq_ignore_ascii_case(b"select") => (Kind::Select(None), 1),
+        4 if name.eq_ignore_ascii_case(b"exec") => (CommandKind::Exec, 0),
+        5 if name.eq_ignore_ascii_case(b"multi") => (CommandKind::Multi, 0),
+        6 if name.eq_ignore_ascii_case(b"select") => (CommandKind::Select(None), 1),
         7 if name.eq_ignore_ascii_case(b"discard") => return Err(StreamError::Discard),
-        _ => return Ok(Kind::Plain),
+        _ => return Ok(CommandKind::Plain),
     };
     if args == want {
         Ok(kind)

@@ -21,7 +21,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A redis-server that is killed on drop.
 struct Server(ServerProcess);
@@ -33,11 +33,11 @@ impl Server {
 
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(("127.0.0.1", self.0.port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         stream
     }
 
-    fn ask(&self, args: &[&str]) -> Value {
+    fn call(&self, args: &[&str]) -> Value {
         let args: Vec<&[u8]> = args.iter().map(|a| a.as_bytes()).collect();
         let mut out = BytesMut::new();
         encode_command(&args, &mut out);
@@ -48,18 +48,18 @@ impl Server {
             if let Some((value, _)) = parse_frame(&input).unwrap() {
                 return value;
             }
-            more(&mut stream, &mut input);
+            read_more(&mut stream, &mut input);
         }
     }
 
     fn replication(&self) -> redoubt_resp::info::ReplicationInfo {
-        let answer = self.ask(&["INFO", "replication"]);
-        parse_replication(answer.as_bytes().unwrap()).unwrap()
+        let reply = self.call(&["INFO", "replication"]);
+        parse_replication(reply.as_bytes().unwrap()).unwrap()
     }
 }
 
 /// Reads the available bytes, at least one.
-fn more(stream: &mut TcpStream, input: &mut BytesMut) {
+fn read_more(stream: &mut TcpStream, input: &mut BytesMut) {
     let mut buffer = [0; 4096];
     let n = stream.read(&mut buffer).unwrap();
     assert!(
@@ -73,7 +73,7 @@ fn more(stream: &mut TcpStream, input: &mut BytesMut) {
 /// Accepts a replica and runs the master's side of the handshake.
 fn accept(listener: &TcpListener) -> (TcpStream, PsyncRequest) {
     let (mut stream, _) = listener.accept().unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
     let (mut handshake, mut input, mut out) = (MasterHandshake::new(), BytesMut::new(), BytesMut::new());
     loop {
         let request = handshake.feed(&mut input, &mut out).unwrap();
@@ -82,7 +82,7 @@ fn accept(listener: &TcpListener) -> (TcpStream, PsyncRequest) {
             assert!(input.is_empty());
             return (stream, request);
         }
-        more(&mut stream, &mut input);
+        read_more(&mut stream, &mut input);
     }
 }
 
@@ -90,7 +90,7 @@ fn accept(listener: &TcpListener) -> (TcpStream, PsyncRequest) {
 fn await_ack(stream: &mut TcpStream, offset: Offset) {
     let (mut acks, mut input, mut last) = (ReplicaAcks::new(), BytesMut::new(), None);
     while last != Some(offset) {
-        more(stream, &mut input);
+        read_more(stream, &mut input);
         acks.feed(&mut input, |ack| last = Some(ack.offset)).unwrap();
         assert!(last <= Some(offset), "{last:?} was acknowledged of {offset}");
     }
@@ -109,7 +109,7 @@ fn ask_for_stream(server: &Server, replid: ReplId, held: Offset) -> HandshakeOut
     let mut handshake = ReplicaHandshake::start(identity, replid, held, &mut out);
     loop {
         stream.write_all(&out.split()).unwrap();
-        more(&mut stream, &mut input);
+        read_more(&mut stream, &mut input);
         if let Some(outcome) = handshake.feed(&mut input, &mut out).unwrap() {
             return outcome;
         }
@@ -117,7 +117,7 @@ fn ask_for_stream(server: &Server, replid: ReplId, held: Offset) -> HandshakeOut
 }
 
 #[test]
-fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_numbering_when_promoted() {
+fn a_stock_replica_syncs_resumes_and_keeps_its_offset_when_promoted() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let master_port = listener.local_addr().unwrap().port().to_string();
     let server = Server::start(&["--replicaof", "127.0.0.1", &master_port]);
@@ -169,7 +169,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
     await_ack(&mut link, held);
 
     // After a promotion the server has a new replid, and the old one stays valid up to exactly this offset.
-    assert_eq!(server.ask(&["REPLICAOF", "NO", "ONE"]).as_str(), Some("OK"));
+    assert_eq!(server.call(&["REPLICAOF", "NO", "ONE"]).as_str(), Some("OK"));
     let info = server.replication();
     assert_eq!((info.role, info.offset), (Role::Master, held));
     assert_eq!((info.replid2, info.second_offset), (Some(replid), Some(held)));
@@ -182,7 +182,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
         ask_for_stream(&server, replid, held.advance(1)),
         HandshakeOutcome::FullResync { .. }
     ));
-    let server_info = server.ask(&["INFO"]);
+    let server_info = server.call(&["INFO"]);
     let server_info = parse_server(server_info.as_bytes().unwrap()).unwrap();
     assert_eq!(
         (server_info.tcp_port, server_info.unexpected_error_replies),
@@ -192,7 +192,7 @@ fn a_stock_server_is_fed_from_nothing_continues_after_a_cut_and_keeps_the_number
 }
 
 #[test]
-fn a_refused_command_takes_the_place_of_an_unknown_one_in_order_and_aborts_its_transaction() {
+fn a_refusal_arrives_in_order_and_aborts_its_transaction() {
     let server = Server::start(&[]);
     let mut stream = server.connect();
     let mut sent = BytesMut::new();
@@ -216,7 +216,7 @@ fn a_refused_command_takes_the_place_of_an_unknown_one_in_order_and_aborts_its_t
     let (mut out, mut frames) = (BytesMut::new(), 0);
     while frames < 8 {
         let mut input = BytesMut::new();
-        more(&mut stream, &mut input);
+        read_more(&mut stream, &mut input);
         let refusal = |code: &[u8]| Some(Bytes::from([b"-ERR refused ", code].concat()));
         rewriter
             .rewrite(&input, &mut out, refusal, |_| frames += 1)
@@ -229,7 +229,7 @@ fn a_refused_command_takes_the_place_of_an_unknown_one_in_order_and_aborts_its_t
 }
 
 /// Returns the number of commands that the scanner finds in `bytes`, and its error.
-fn scanned(bytes: &[u8]) -> (usize, Option<String>) {
+fn count_commands(bytes: &[u8]) -> (usize, Option<String>) {
     let (mut scanner, mut input, mut commands) = (RequestScanner::new(), BytesMut::from(bytes), 0);
     loop {
         match scanner.next(&mut input) {
@@ -264,14 +264,14 @@ fn the_scanner_sees_the_commands_and_the_errors_that_the_server_sees() {
     ];
     for bytes in cases {
         let shown = bytes[..bytes.len().min(60)].escape_ascii().to_string();
-        let (commands, error) = scanned(&bytes);
+        let (commands, error) = count_commands(&bytes);
         let mut stream = server.connect();
         stream.write_all(&bytes).unwrap();
         if error.is_none() {
             // The reply to a final command shows that the server has read everything.
             stream.write_all(b"ECHO the-end\r\n").unwrap();
         }
-        let (mut input, mut answers, mut server_error) = (BytesMut::new(), 0, None);
+        let (mut input, mut replies, mut server_error) = (BytesMut::new(), 0, None);
         loop {
             while let Some((value, used)) = parse_frame(&input).unwrap() {
                 let _ = input.split_to(used);
@@ -279,20 +279,20 @@ fn the_scanner_sees_the_commands_and_the_errors_that_the_server_sees() {
                     Some(text) if text.starts_with("ERR Protocol error") => {
                         server_error = Some(text.to_owned())
                     }
-                    _ => answers += 1,
+                    _ => replies += 1,
                 }
                 if value.as_str() == Some("the-end") {
-                    answers -= 1;
+                    replies -= 1;
                     server_error = Some(String::new());
                 }
             }
             if server_error.is_some() {
                 break;
             }
-            more(&mut stream, &mut input);
+            read_more(&mut stream, &mut input);
         }
         assert_eq!(
-            (answers, server_error),
+            (replies, server_error),
             (commands, Some(error.unwrap_or_default())),
             "{shown}"
         );

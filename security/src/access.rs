@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_method_of_the_api_has_the_role_that_was_thought_of() {
+    fn every_api_method_requires_its_intended_role() {
         let admins = [
             "Bootstrap",
             "Join",

@@ -77,14 +77,14 @@ impl Authority {
     ///
     /// # Errors
     /// When either is invalid, or they don't match.
-    pub fn open(own: &Pem) -> Result<Authority, AuthorityError> {
-        let key = KeyPair::from_pem(&own.key)?;
-        let (_, pem) = parse_x509_pem(own.cert.as_bytes()).map_err(|_| AuthorityError::NoCertificate)?;
+    pub fn open(ca: &Pem) -> Result<Authority, AuthorityError> {
+        let key = KeyPair::from_pem(&ca.key)?;
+        let (_, pem) = parse_x509_pem(ca.cert.as_bytes()).map_err(|_| AuthorityError::NoCertificate)?;
         let cert = pem.parse_x509().map_err(|_| AuthorityError::NoCertificate)?;
         if *cert.public_key().subject_public_key.data != *key.public_key_raw() {
             return Err(AuthorityError::OtherKey);
         }
-        let issuer = Issuer::from_ca_cert_pem(&own.cert, key)?;
+        let issuer = Issuer::from_ca_cert_pem(&ca.cert, key)?;
         Ok(Authority { issuer })
     }
 
@@ -168,12 +168,12 @@ impl Authority {
 }
 
 fn params(name: &str, now: OffsetDateTime, days: i64) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.not_before = now - BACKDATED;
-    params.not_after = now + Duration::days(days);
-    params
+    let mut cert_params = CertificateParams::default();
+    cert_params.distinguished_name = rcgen::DistinguishedName::new();
+    cert_params.distinguished_name.push(DnType::CommonName, name);
+    cert_params.not_before = now - BACKDATED;
+    cert_params.not_after = now + Duration::days(days);
+    cert_params
 }
 
 #[cfg(test)]
@@ -182,9 +182,9 @@ mod tests {
     use crate::Caller;
 
     #[test]
-    fn what_an_authority_signs_says_who_may_do_what() {
+    fn a_signed_certificate_carries_the_subjects_name_and_role() {
         let now = OffsetDateTime::from_unix_timestamp(1_800_000_000).unwrap();
-        let own = Authority::create("a cluster", now).unwrap();
+        let ca = Authority::create("a cluster", now).unwrap();
         let subject = Subject {
             name: "cell-a".to_owned(),
             role: Role::Writer,
@@ -193,14 +193,14 @@ mod tests {
         };
         // Open it twice, as two runs of a program would.
         for _ in 0..2 {
-            let signed = Authority::open(&own).unwrap().sign(&subject, now).unwrap();
+            let signed = Authority::open(&ca).unwrap().sign(&subject, now).unwrap();
             let (_, pem) = x509_parser::pem::parse_x509_pem(signed.cert.as_bytes()).unwrap();
             let caller = Caller::of(&pem.contents).unwrap();
             assert_eq!((&*caller.name, &*caller.roles), ("cell-a", &[Role::Writer][..]));
         }
         let other = Authority::create("another", now).unwrap();
         let mixed = Pem {
-            cert: own.cert,
+            cert: ca.cert,
             key: other.key,
         };
         assert!(Authority::open(&mixed).is_err());

@@ -44,7 +44,7 @@ impl Role {
         match (self, needed) {
             (Role::Node, Role::Reader | Role::Node) => true,
             (Role::Node, _) | (_, Role::Node) => false,
-            (own, needed) => own >= needed,
+            (held, needed) => held >= needed,
         }
     }
 }
@@ -72,7 +72,7 @@ impl Caller {
     /// # Errors
     /// When the certificate can't be parsed.
     pub fn of(der: &[u8]) -> io::Result<Caller> {
-        Caller::with_grants(der).map(|(caller, _)| caller)
+        Caller::parse_with_limit_flag(der).map(|(caller, _)| caller)
     }
 
     /// Works like [`Caller::of`], for the first certificate of a PEM file.
@@ -103,7 +103,7 @@ impl Caller {
     }
 
     /// Reads the caller. Also returns whether any role in the certificate is limited to certain journals, even a role that is unknown.
-    fn with_grants(der: &[u8]) -> io::Result<(Caller, bool)> {
+    fn parse_with_limit_flag(der: &[u8]) -> io::Result<(Caller, bool)> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(io::Error::other)?;
         let subject = certificate.subject();
         let name = subject.iter_common_name().find_map(|name| name.as_str().ok());
@@ -126,7 +126,7 @@ impl Caller {
     /// # Errors
     /// When the certificate is limited to other journals, or can't be read. A limited role with a mistyped name opens no journal.
     pub fn check_limit(certificate: Option<&[u8]>, journal: &str) -> io::Result<()> {
-        match certificate.map(Caller::with_grants).transpose()? {
+        match certificate.map(Caller::parse_with_limit_flag).transpose()? {
             Some((caller, true)) if !caller.may_in(Role::Reader, journal) => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
                 format!("{caller}; this port serves journal {journal}"),

@@ -102,7 +102,7 @@ impl ClusterTls {
         };
         reloads.add_certificates("the cluster certificates", net.certificates());
         // A cell's certificate is also valid for the cell's host name. Only the role proves that the peer is a journal node.
-        let net = net.demanding(Arc::new(|shown| match Caller::of(shown)? {
+        let net = net.demanding(Arc::new(|peer_certificate| match Caller::of(peer_certificate)? {
             node if node.may(Role::Node) => Ok(()),
             other => Err(io::Error::other(format!(
                 "no journal node answers there: {other}"

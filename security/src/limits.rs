@@ -1,7 +1,7 @@
 //! Limits on the connections of a port (docs/security.md lists them).
 //!
 //! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts a limiter in front of a listener.
-//! A [`Lobby`] bounds the connections that have not yet identified themselves.
+//! A [`UnauthenticatedConnections`] bounds the connections that have not yet identified themselves.
 
 mod ledger;
 mod listener;
@@ -9,10 +9,10 @@ mod lobby;
 
 pub use ledger::{PortLimits, Refusal};
 pub use listener::{Limited, Protocol, close_with};
-pub use lobby::{Eviction, Lobby, Ticket};
+pub use lobby::{Eviction, Ticket, UnauthenticatedConnections};
 
 use crate::Reloads;
-use ledger::Ledger;
+use ledger::HostCounts;
 use redoubt_env::Env;
 use redoubt_env::net::host_of;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ pub const CONNECTION_RATE_MAX: u32 = 5_000;
 pub const CLIENT_CONNECTION_RATE_MAX: u32 = 50_000;
 /// The default limit on a node's connections from callers of one role. A replay opens one connection for each replica.
 pub const ROLE_CONNECTIONS_MAX: usize = 4096;
-/// The capacity of a [`Lobby`]. It is below the number of unfinished handshakes at which a listener stops accepting.
+/// The capacity of a [`UnauthenticatedConnections`]. It is below the number of unfinished handshakes at which a listener stops accepting.
 pub const LOBBY_MAX: usize = redoubt_types::limits::HANDSHAKES_MAX / 2;
 
 /// The options that all ports of a service share.
@@ -59,12 +59,12 @@ impl PortOptions {
 /// Admits connections within [`PortLimits`].
 pub struct Limiter {
     env: Env,
-    ledger: Arc<Mutex<Ledger>>,
+    host_counts: Arc<Mutex<HostCounts>>,
 }
 
 /// Represents an admitted connection. The connection counts towards the limits until its slot is dropped.
 pub struct Slot {
-    ledger: Arc<Mutex<Ledger>>,
+    host_counts: Arc<Mutex<HostCounts>>,
     host: String,
 }
 
@@ -73,7 +73,7 @@ impl Limiter {
     pub fn new(env: &Env, limits: PortLimits) -> Self {
         Limiter {
             env: env.clone(),
-            ledger: Arc::new(Mutex::new(Ledger::new(limits, env.now()))),
+            host_counts: Arc::new(Mutex::new(HostCounts::new(limits, env.now()))),
         }
     }
 
@@ -83,9 +83,9 @@ impl Limiter {
     /// When the connection would exceed a limit.
     pub fn admit(&self, peer: &str) -> Result<Slot, Refusal> {
         let host = host_of(peer);
-        lock(&self.ledger).admit(host, self.env.now())?;
+        lock(&self.host_counts).admit(host, self.env.now())?;
         Ok(Slot {
-            ledger: Arc::clone(&self.ledger),
+            host_counts: Arc::clone(&self.host_counts),
             host: host.to_owned(),
         })
     }
@@ -93,7 +93,7 @@ impl Limiter {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.ledger).release(&self.host);
+        lock(&self.host_counts).release(&self.host);
     }
 }
 

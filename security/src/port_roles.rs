@@ -38,9 +38,13 @@ impl PortRoles {
     /// When a file can't be read.
     pub fn new(env: &Env, tls: &ClusterTls, role: ClientRole) -> io::Result<PortRoles> {
         let mut issuers = Vec::new();
-        if let (Some(ca), Some(own), ClientRole::Required) = (&tls.cluster_ca, &tls.cluster_cert, role) {
-            issuers.extend(names(env, ca, |cert| cert.subject().as_raw().to_vec())?);
-            issuers.extend(names(env, own, |cert| cert.issuer().as_raw().to_vec())?);
+        if let (Some(ca), Some(own_cert), ClientRole::Required) = (&tls.cluster_ca, &tls.cluster_cert, role) {
+            issuers.extend(read_certificate_names(env, ca, |cert| {
+                cert.subject().as_raw().to_vec()
+            })?);
+            issuers.extend(read_certificate_names(env, own_cert, |cert| {
+                cert.issuer().as_raw().to_vec()
+            })?);
         }
         let is_optional = role == ClientRole::Optional;
         Ok(PortRoles { issuers, is_optional })
@@ -76,7 +80,11 @@ impl PortRoles {
 }
 
 /// Applies `name` to each certificate of a PEM file, and returns the results.
-fn names(env: &Env, file: &Path, name: fn(&X509Certificate<'_>) -> Vec<u8>) -> io::Result<Vec<Vec<u8>>> {
+fn read_certificate_names(
+    env: &Env,
+    file: &Path,
+    name: fn(&X509Certificate<'_>) -> Vec<u8>,
+) -> io::Result<Vec<Vec<u8>>> {
     let text = read_small(&**env.files(), file, PEM_BYTES_MAX)?;
     let blocks = Pem::iter_from_buffer(without_bom(&text)).map_while(Result::ok);
     Ok(blocks

@@ -24,15 +24,15 @@ fn without_url_login(line: &str) -> String {
 }
 
 fn redact_word(word: &str) -> String {
-    let is_frame = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
+    let is_delimiter = |c: char| c.is_whitespace() || matches!(c, '"' | '\'');
     let value = word
-        .trim_start_matches(is_frame)
-        .trim_end_matches(|c| is_frame(c) || c == ':');
-    let shown = if value.contains("://") {
+        .trim_start_matches(is_delimiter)
+        .trim_end_matches(|c| is_delimiter(c) || c == ':');
+    let redacted = if value.contains("://") {
         value.split_once('?').map(|(url, _)| format!("{url}?***"))
     } else {
         let parts = value.rsplit_once('@').filter(|(login, _)| login.contains(':'));
         parts.map(|(_, host)| format!("***@{host}"))
     };
-    shown.map_or_else(|| word.to_owned(), |shown| word.replacen(value, &shown, 1))
+    redacted.map_or_else(|| word.to_owned(), |redacted| word.replacen(value, &redacted, 1))
 }

@@ -1,37 +1,37 @@
 //! A cluster under load, for tests that send it bad input.
 
-use crate::{DevCluster, Options, Server, Tokens, Watched, connect, query, wait_equal};
+use crate::{DevCluster, Options, ProcessWatch, Server, TokenWriters, connect, query, wait_equal};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 
 /// A cluster under load that must stay unaffected by a test's bad input.
-pub struct Abused {
+pub struct LoadedCluster {
     /// The cluster.
     pub cluster: DevCluster,
     /// The clients that produce the load.
-    pub tokens: Tokens,
+    pub writers: TokenWriters,
     /// How many bytes the memory of each Redoubt process may grow after the start.
-    pub grown_max: u64,
-    watched: Watched,
+    pub growth_bytes_max: u64,
+    process_watch: ProcessWatch,
 }
 
-impl Abused {
+impl LoadedCluster {
     /// Starts a cluster and its load.
-    pub async fn start(grown_max: u64) -> Abused {
-        Self::of(DevCluster::start(Options::default()).await, grown_max).await
+    pub async fn start(growth_bytes_max: u64) -> LoadedCluster {
+        Self::with_cluster(DevCluster::start(Options::default()).await, growth_bytes_max).await
     }
 
     /// Starts the load on a running cluster.
-    pub async fn of(cluster: DevCluster, grown_max: u64) -> Abused {
-        let tokens = Tokens::start(cluster.port("proxy-1"), 4, "abused");
-        tokens.progress(300, SOON * 3).await;
-        let watched = Watched::new(&cluster);
-        Abused {
+    pub async fn with_cluster(cluster: DevCluster, growth_bytes_max: u64) -> LoadedCluster {
+        let writers = TokenWriters::start(cluster.port("proxy-1"), 4, "abused");
+        writers.wait_for_progress(300, SOON * 3).await;
+        let process_watch = ProcessWatch::new(&cluster);
+        LoadedCluster {
             cluster,
-            tokens,
-            grown_max,
-            watched,
+            writers,
+            growth_bytes_max,
+            process_watch,
         }
     }
 
@@ -40,16 +40,20 @@ impl Abused {
     ///
     /// # Panics
     /// When one of these checks fails.
-    pub async fn unhurt(mut self, keys: &[&str]) {
-        self.tokens.progress(300, SOON).await;
-        let outcome = self.tokens.stop().await;
+    pub async fn assert_unaffected(mut self, keys: &[&str]) {
+        self.writers.wait_for_progress(300, SOON).await;
+        let outcome = self.writers.stop().await;
         assert_eq!(outcome.broken, 0, "a lawful client's connection was closed");
-        println!("{}", self.watched.assert_unhurt(&self.cluster, self.grown_max));
+        println!(
+            "{}",
+            self.process_watch
+                .assert_all_bounded(&self.cluster, self.growth_bytes_max)
+        );
         let mut proxy = connect(self.cluster.port("proxy-1")).await;
         outcome.assert_kept_by(&mut proxy).await;
         for key in keys {
-            let there: bool = query(&mut proxy, ("EXISTS", key)).await;
-            assert!(!there, "{key} is there");
+            let exists: bool = query(&mut proxy, ("EXISTS", key)).await;
+            assert!(!exists, "{key} is there");
         }
         let mut master = connect(self.cluster.port("master-1")).await;
         wait_equal(&mut master, &mut connect(self.cluster.port("replica-1")).await).await;

@@ -14,27 +14,27 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
 /// How long a server may take to apply the stream.
-const FED: Duration = Duration::from_secs(120);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
-struct Kept {
+struct Recording {
     bytes: Vec<u8>,
     /// The end offset and capture time of each transaction.
-    groups: Vec<(u64, WallTime)>,
+    transactions: Vec<(u64, WallTime)>,
 }
 
 /// A copy of a journal's stream from its first byte. It must start before the journal is trimmed.
-pub struct Aside {
-    kept: Arc<Mutex<Kept>>,
+pub struct RecordedStream {
+    recording: Arc<Mutex<Recording>>,
     task: JoinHandle<()>,
 }
 
-impl Aside {
+impl RecordedStream {
     /// Starts to follow the journal.
-    pub fn start(journal: &Client) -> Aside {
-        let kept = Arc::new(Mutex::new(Kept::default()));
+    pub fn start(journal: &Client) -> RecordedStream {
+        let recording = Arc::new(Mutex::new(Recording::default()));
         let mut tail = journal.tail(Offset::ZERO, true);
-        let into = kept.clone();
+        let task_recording = recording.clone();
         let task = tokio::spawn(async move {
             let mut scanner = redoubt_resp::stream::StreamScanner::default();
             loop {
@@ -43,23 +43,29 @@ impl Aside {
                     .await
                     .expect("the journal can be followed from its first byte");
                 if let TailEvent::Entry(entry) = event {
-                    let mut kept = into.lock().unwrap();
-                    assert_eq!(entry.start.get(), kept.bytes.len() as u64, "nothing is left out");
-                    let start = kept.bytes.len() as u64;
-                    let scanned = scanner.scan(&entry.bytes, |group| {
-                        kept.groups.push((start + group.end as u64, entry.captured));
+                    let mut recording = task_recording.lock().unwrap();
+                    assert_eq!(
+                        entry.start.get(),
+                        recording.bytes.len() as u64,
+                        "nothing is left out"
+                    );
+                    let start = recording.bytes.len() as u64;
+                    let scanned = scanner.scan(&entry.bytes, |transaction| {
+                        recording
+                            .transactions
+                            .push((start + transaction.end as u64, entry.captured));
                     });
                     scanned.expect("the journal holds a stream");
-                    kept.bytes.extend_from_slice(&entry.bytes);
+                    recording.bytes.extend_from_slice(&entry.bytes);
                 }
             }
         });
-        Aside { kept, task }
+        RecordedStream { recording, task }
     }
 
     /// Returns the number of bytes copied so far.
     pub fn len(&self) -> u64 {
-        self.kept.lock().unwrap().bytes.len() as u64
+        self.recording.lock().unwrap().bytes.len() as u64
     }
 
     /// Whether the copy is still empty.
@@ -68,12 +74,12 @@ impl Aside {
     }
 
     /// Returns the end offset and capture time of each copied transaction.
-    pub fn groups(&self) -> Vec<(u64, WallTime)> {
-        self.kept.lock().unwrap().groups.clone()
+    pub fn transactions(&self) -> Vec<(u64, WallTime)> {
+        self.recording.lock().unwrap().transactions.clone()
     }
 
     /// Waits until the copy reaches `offset`.
-    pub async fn reaches(&self, offset: u64) {
+    pub async fn wait_for_offset(&self, offset: u64) {
         crate::eventually("the whole stream aside", Duration::from_secs(60), || {
             let len = self.len();
             std::future::ready(ensure(len >= offset, format!("{len} of {offset}")))
@@ -83,9 +89,9 @@ impl Aside {
 
     /// Starts an empty server from `program` and feeds it the stream up to `until`, as a stock master would. Only the bytes come from
     /// Redoubt, not the code that sends them. The server remains a replica, and its master sends nothing more.
-    pub async fn replayed(&self, program: &Path, until: u64) -> Replayed {
-        self.reaches(until).await;
-        let bytes = self.kept.lock().unwrap().bytes[..until as usize].to_vec();
+    pub async fn replay_into_new_server(&self, program: &Path, until: u64) -> ReplayedServer {
+        self.wait_for_offset(until).await;
+        let bytes = self.recording.lock().unwrap().bytes[..until as usize].to_vec();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let master = tokio::spawn(async move {
@@ -100,34 +106,34 @@ impl Aside {
         let mut replicaof = redis::cmd("REPLICAOF");
         replicaof.arg("127.0.0.1").arg(port);
         replicaof.exec_async(&mut conn).await.expect("REPLICAOF");
-        crate::eventually("a replay from the first byte", FED, || async {
+        crate::eventually("a replay from the first byte", REPLAY_TIMEOUT, || async {
             let mut conn = conn.clone();
-            let up = crate::info_field(&mut conn, "replication", "master_link_status").await;
-            let at = crate::info_field(&mut conn, "replication", "slave_repl_offset").await;
+            let link_status = crate::info_field(&mut conn, "replication", "master_link_status").await;
+            let replica_offset = crate::info_field(&mut conn, "replication", "slave_repl_offset").await;
             ensure(
-                up == "up" && at == until.to_string(),
-                format!("{up} at {at} of {until}"),
+                link_status == "up" && replica_offset == until.to_string(),
+                format!("{link_status} at {replica_offset} of {until}"),
             )
         })
         .await;
-        Replayed { server, master }
+        ReplayedServer { server, master }
     }
 }
 
-impl Drop for Aside {
+impl Drop for RecordedStream {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// A server that has applied the copied stream, and the task that acts as its master.
-pub struct Replayed {
+pub struct ReplayedServer {
     /// The server.
     pub server: crate::Server,
     master: JoinHandle<()>,
 }
 
-impl Drop for Replayed {
+impl Drop for ReplayedServer {
     fn drop(&mut self) {
         self.master.abort();
     }
@@ -136,12 +142,12 @@ impl Drop for Replayed {
 async fn feed(mut conn: TcpStream, bytes: &[u8]) -> std::io::Result<()> {
     let (mut handshake, mut input, mut out) = (MasterHandshake::new(), BytesMut::new(), BytesMut::new());
     loop {
-        let asked = handshake
+        let psync_request = handshake
             .feed(&mut input, &mut out)
             .map_err(std::io::Error::other)?;
         conn.write_all(&out).await?;
         out.clear();
-        if asked.is_some() {
+        if psync_request.is_some() {
             break;
         }
         if conn.read_buf(&mut input).await? == 0 {

@@ -33,15 +33,15 @@ impl Authority {
     }
 
     /// Issues a certificate for loopback. Returns the paths of the certificate and its key.
-    pub fn sign(&self, whose: &str) -> (String, String) {
+    pub fn sign(&self, owner: &str) -> (String, String) {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(names).expect("names");
-        params.distinguished_name.push(DnType::CommonName, whose);
+        params.distinguished_name.push(DnType::CommonName, owner);
         let cert = params.signed_by(&key, &self.issuer).expect("a certificate");
         let (cert_file, key_file) = (
-            self.dir.join(format!("{whose}.crt")),
-            self.dir.join(format!("{whose}.key")),
+            self.dir.join(format!("{owner}.crt")),
+            self.dir.join(format!("{owner}.key")),
         );
         std::fs::write(&cert_file, cert.pem()).expect("a file");
         std::fs::write(&key_file, key.serialize_pem()).expect("a file");
@@ -49,8 +49,8 @@ impl Authority {
     }
 }
 
-fn path(of: &Path) -> String {
-    of.to_string_lossy().into_owned()
+fn path(file: &Path) -> String {
+    file.to_string_lossy().into_owned()
 }
 
 /// Signs a certificate for `organization` with the CA that `redoubt certs` wrote to `dir`. `name` is its common name.

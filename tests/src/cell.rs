@@ -20,25 +20,25 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// Starts a cell. It does not serve at once: wait for it with [`Cell::serves`].
+    /// Starts a cell. It does not serve at once: wait for it with [`Cell::wait_until_serving`].
     pub async fn start(nodes: &NodeSet, journal: &str) -> Cell {
         Cell::start_with(nodes, journal, journal, &[]).await
     }
 
-    /// Starts a cell whose replay reads `replays_journal`, and whose proxy gets more flags.
-    pub async fn start_with(nodes: &NodeSet, journal: &str, replays_journal: &str, flags: &[&str]) -> Cell {
+    /// Starts a cell whose replay reads `replay_journal`, and whose proxy gets more flags.
+    pub async fn start_with(nodes: &NodeSet, journal: &str, replay_journal: &str, flags: &[&str]) -> Cell {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (port, replay_port, endpoints) = (free_port(), free_port(), nodes.endpoints());
-        let start = |program: &str, journal: &str, port: u16, more: &[&str]| {
+        let start = |program: &str, journal: &str, port: u16, extra_flags: &[&str]| {
             let listen = format!("127.0.0.1:{port}");
             let args = format!("--endpoints {endpoints} --journal {journal} --listen {listen}");
             let args = words_of(&args);
             let log = dir.path().join(format!("{journal}-{program}.log"));
-            Program::start(program, &[&args, more].concat(), &log)
+            Program::start(program, &[&args, extra_flags].concat(), &log)
         };
         let replay = start(
             "redoubt-replay",
-            replays_journal,
+            replay_journal,
             replay_port,
             &["--compact-dir", &dir.path().to_string_lossy()],
         );
@@ -60,12 +60,12 @@ impl Cell {
     }
 
     /// Starts a replica of this cell's replay. Compaction needs a replica.
-    pub async fn replica(&self) -> Server {
+    pub async fn start_replica(&self) -> Server {
         replica_of(self.replay_port).await
     }
 
     /// Waits until the proxy answers a read.
-    pub async fn serves(&self) {
+    pub async fn wait_until_serving(&self) {
         eventually("a cell that serves", Duration::from_secs(60), || async {
             try_exec(&mut try_connect(self.port).await?, "DBSIZE").await
         })

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
-/// Returns the path of `what` among the libraries that `make clients` installs. They are in `REDOUBT_CLIENTS_DIR`, or in `clients` next to
+/// Returns the path of `relative_path` among the libraries that `make clients` installs. They are in `REDOUBT_CLIENTS_DIR`, or in `clients` next to
 /// this test's profile directory.
-fn installed(what: &str) -> PathBuf {
+fn installed_path(relative_path: &str) -> PathBuf {
     let dir = std::env::var_os("REDOUBT_CLIENTS_DIR").map_or_else(
         || {
             let exe = std::env::current_exe().expect("the test's own path");
@@ -20,7 +20,7 @@ fn installed(what: &str) -> PathBuf {
         },
         PathBuf::from,
     );
-    let path = dir.join(what);
+    let path = dir.join(relative_path);
     assert!(
         path.exists(),
         "the client libraries are not installed ({} is missing): `make clients` installs them",
@@ -33,8 +33,8 @@ fn installed(what: &str) -> PathBuf {
 pub struct ClientProgram {
     name: String,
     child: Child,
-    tell: ChildStdin,
-    told: Lines<BufReader<ChildStdout>>,
+    input: ChildStdin,
+    output_lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl ClientProgram {
@@ -42,22 +42,22 @@ impl ClientProgram {
     pub fn start(name: &str, args: &[&str]) -> ClientProgram {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients");
         let mut command = if name.ends_with(".py") {
-            let mut command = Command::new(installed("python/bin/python"));
+            let mut command = Command::new(installed_path("python/bin/python"));
             // `-B` stops Python from leaving compiled files in the source tree.
             command.arg("-B").arg(dir.join(name));
             command
         } else if name.ends_with(".java") {
             let mut command = Command::new("java");
             command
-                .env("CLASSPATH", installed("java").join("*"))
+                .env("CLASSPATH", installed_path("java").join("*"))
                 .arg(dir.join(name));
             command
         } else if let Some(program) = name.strip_suffix(".go") {
-            Command::new(installed(program))
+            Command::new(installed_path(program))
         } else {
             let mut command = Command::new("node");
             command
-                .env("NODE_PATH", installed("node/node_modules"))
+                .env("NODE_PATH", installed_path("node/node_modules"))
                 .arg(dir.join(name));
             command
         };
@@ -69,12 +69,12 @@ impl ClientProgram {
         let mut child = command
             .spawn()
             .unwrap_or_else(|e| panic!("{name} does not start, `make clients` installs what it needs: {e}"));
-        let told = BufReader::new(child.stdout.take().expect("its output is piped"));
+        let stdout = BufReader::new(child.stdout.take().expect("its output is piped"));
         ClientProgram {
             name: name.to_owned(),
-            tell: child.stdin.take().expect("its input is piped"),
+            input: child.stdin.take().expect("its input is piped"),
             child,
-            told: told.lines(),
+            output_lines: stdout.lines(),
         }
     }
 
@@ -82,9 +82,9 @@ impl ClientProgram {
     ///
     /// # Panics
     /// When no line arrives in time.
-    async fn next(&mut self, within: Duration) -> Option<String> {
-        let line = tokio::time::timeout(within, self.told.next_line()).await;
-        let line = line.unwrap_or_else(|_| panic!("{} says nothing for {within:?}", self.name));
+    async fn next_line(&mut self, timeout: Duration) -> Option<String> {
+        let line = tokio::time::timeout(timeout, self.output_lines.next_line()).await;
+        let line = line.unwrap_or_else(|_| panic!("{} says nothing for {timeout:?}", self.name));
         let line = line.expect("what it says is text");
         if let Some(line) = &line {
             println!("{}: {line}", self.name);
@@ -96,10 +96,10 @@ impl ClientProgram {
     ///
     /// # Panics
     /// When the program exits first, or prints nothing for longer than the timeout.
-    pub async fn until(&mut self, line: &str, within: Duration) -> Vec<String> {
+    pub async fn wait_for_line(&mut self, line: &str, timeout: Duration) -> Vec<String> {
         let mut before = Vec::new();
         loop {
-            let Some(next) = self.next(within).await else {
+            let Some(next) = self.next_line(timeout).await else {
                 let status = self.child.wait().await;
                 panic!("{} ended before it said {line:?}: {status:?}", self.name);
             };
@@ -111,26 +111,26 @@ impl ClientProgram {
     }
 
     /// Writes a line to the program's standard input.
-    pub async fn tell(&mut self, line: &str) {
+    pub async fn input(&mut self, line: &str) {
         let text = format!("{line}\n");
-        let told = self.tell.write_all(text.as_bytes()).await;
-        told.unwrap_or_else(|e| panic!("{} does not listen: {e}", self.name));
+        let written = self.input.write_all(text.as_bytes()).await;
+        written.unwrap_or_else(|e| panic!("{} does not listen: {e}", self.name));
     }
 
     /// Waits until the program exits, and returns its remaining lines.
     ///
     /// # Panics
     /// When the program fails, or prints nothing for longer than the timeout.
-    pub async fn end(mut self, within: Duration) -> Vec<String> {
-        let mut said = Vec::new();
-        while let Some(line) = self.next(within).await {
-            said.push(line);
+    pub async fn wait_for_exit(mut self, timeout: Duration) -> Vec<String> {
+        let mut lines = Vec::new();
+        while let Some(line) = self.next_line(timeout).await {
+            lines.push(line);
         }
-        let status = tokio::time::timeout(within, self.child.wait()).await;
+        let status = tokio::time::timeout(timeout, self.child.wait()).await;
         let status = status
             .unwrap_or_else(|_| panic!("{} does not end", self.name))
             .expect("its exit status");
         assert!(status.success(), "{} ended with {status}", self.name);
-        said
+        lines
     }
 }

@@ -12,9 +12,9 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// Returns the files that `redoubt certs` wrote to `dir` for `whose`.
-pub fn certificate(dir: &Path, whose: &str) -> ClusterTls {
-    let file = |name: &str| Some(dir.join(whose).join(name));
+/// Returns the files that `redoubt certs` wrote to `dir` for `owner`.
+pub fn certificate(dir: &Path, owner: &str) -> ClusterTls {
+    let file = |name: &str| Some(dir.join(owner).join(name));
     ClusterTls {
         cluster_ca: file("ca.pem"),
         cluster_cert: file("cert.pem"),
@@ -121,23 +121,23 @@ struct ClusterFile {
 pub struct DevCluster {
     /// Its directory.
     pub dir: PathBuf,
-    base: u16,
+    port_base: u16,
     options: Options,
     supervisor: Option<Child>,
-    _keep: Option<tempfile::TempDir>,
+    _temp_dir: Option<tempfile::TempDir>,
 }
 
 impl DevCluster {
     /// Starts a cluster in a new directory and waits until all of it is healthy.
     pub async fn start(options: Options) -> DevCluster {
-        let keep = tempfile::tempdir().expect("a temporary directory");
-        let dir = keep.path().join("cluster");
+        let temp_dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp_dir.path().join("cluster");
         let mut cluster = DevCluster {
             dir,
-            base: crate::free_base(),
+            port_base: crate::free_base(),
             options,
             supervisor: None,
-            _keep: Some(keep),
+            _temp_dir: Some(temp_dir),
         };
         cluster.up().await;
         cluster
@@ -146,7 +146,7 @@ impl DevCluster {
     /// Starts the supervisor in the cluster's directory, and waits until the cluster is healthy.
     pub async fn up(&mut self) {
         assert!(self.supervisor.is_none(), "the supervisor runs");
-        let o = &self.options;
+        let options = &self.options;
         let log = std::fs::OpenOptions::new()
             .create(true)
             .append(true)
@@ -156,28 +156,28 @@ impl DevCluster {
         command
             .args(["dev", "up", "--dir"])
             .arg(&self.dir)
-            .args(["--port-base", &self.base.to_string()]);
+            .args(["--port-base", &self.port_base.to_string()]);
         command.args([
             "--journals",
-            &o.journals.to_string(),
+            &options.journals.to_string(),
             "--replicas",
-            &o.replicas.to_string(),
+            &options.replicas.to_string(),
         ]);
-        if o.cells > 1 {
-            command.args(["--cells", &o.cells.to_string()]);
+        if options.cells > 1 {
+            command.args(["--cells", &options.cells.to_string()]);
         }
-        command.args(["--restart", o.restart, "--output", "json"]);
-        if o.tls {
+        command.args(["--restart", options.restart, "--output", "json"]);
+        if options.tls {
             command.arg("--tls");
         }
-        if let Some(server) = &o.server {
+        if let Some(server) = &options.server {
             command.arg("--redis-server").arg(server);
         }
-        for (kind, arg) in &o.args {
+        for (kind, arg) in &options.args {
             command.args(["--arg", &format!("{kind}={arg}")]);
         }
-        crate::program::plant(&mut command, o.bugs);
-        command.envs(o.env.iter().map(|(name, value)| (name, value)));
+        crate::program::plant_bugs(&mut command, options.bugs);
+        command.envs(options.env.iter().map(|(name, value)| (name, value)));
         command
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a log file"))
@@ -221,7 +221,7 @@ impl DevCluster {
     }
 
     /// Returns all components of a kind.
-    pub fn of_kind(&self, kind: &str) -> Vec<Component> {
+    pub fn components_of_kind(&self, kind: &str) -> Vec<Component> {
         self.components()
             .expect("cluster.json is there")
             .into_iter()
@@ -245,12 +245,15 @@ impl DevCluster {
 
     /// Returns the addresses of the journal nodes.
     pub fn endpoints(&self) -> Vec<String> {
-        self.of_kind("journal").into_iter().map(|c| c.address).collect()
+        self.components_of_kind("journal")
+            .into_iter()
+            .map(|c| c.address)
+            .collect()
     }
 
     /// Returns a raw client of `proxy-1` that has written `k`.
-    pub async fn client_with_key(&self, within: Duration) -> crate::Raw {
-        let mut client = crate::Raw::connect(self.port("proxy-1")).await;
+    pub async fn client_with_key(&self, within: Duration) -> crate::RawClient {
+        let mut client = crate::RawClient::connect(self.port("proxy-1")).await;
         client.exchange(&[b"SET", b"k", b"v"], "+OK\r\n", within).await;
         client
     }
@@ -268,9 +271,9 @@ impl DevCluster {
         Client::new(env, config)
     }
 
-    /// Returns the certificate that `dev up --tls` made for `whose`: `node`, `cell` or `admin`.
-    pub fn certificate(&self, whose: &str) -> ClusterTls {
-        certificate(&self.dir.join("tls"), whose)
+    /// Returns the certificate that `dev up --tls` made for `owner`: `node`, `cell` or `admin`.
+    pub fn certificate(&self, owner: &str) -> ClusterTls {
+        certificate(&self.dir.join("tls"), owner)
     }
 
     /// Waits for a leader and returns its name.
@@ -284,7 +287,7 @@ impl DevCluster {
                 .and_then(|d| d.leader);
             let leader = leader.ok_or_else(|| "no node knows a leader".to_owned())?;
             let found = self
-                .of_kind("journal")
+                .components_of_kind("journal")
                 .into_iter()
                 .find(|c| c.address == leader && c.pid.is_some());
             found
@@ -334,22 +337,22 @@ impl DevCluster {
     pub async fn kill_all(&self, names: &[&str]) {
         let killed: Vec<_> = names.iter().map(|name| (*name, self.kill(name))).collect();
         for (name, pid) in killed {
-            self.restarted(name, pid).await;
+            self.wait_for_restart(name, pid).await;
         }
     }
 
-    /// Waits until `name` runs with a process id other than `old`.
-    pub async fn restarted(&self, name: &str, old: u32) {
+    /// Waits until `name` runs with a process id other than `old_pid`.
+    pub async fn wait_for_restart(&self, name: &str, old_pid: u32) {
         crate::eventually(&format!("a restart of {name}"), Duration::from_secs(30), || {
             let pid = self.component(name).pid;
-            std::future::ready(ensure(pid.is_some_and(|p| p != old), format!("pid {pid:?}")))
+            std::future::ready(ensure(pid.is_some_and(|p| p != old_pid), format!("pid {pid:?}")))
         })
         .await;
     }
 
     /// Runs `redoubt` with `args`. Returns the exit code, stdout and stderr.
     pub async fn redoubt(&self, args: &[&str]) -> (i32, String, String) {
-        crate::program::redoubt_in(&self.options.env, args).await
+        crate::program::redoubt_with_env(&self.options.env, args).await
     }
 
     /// Like [`DevCluster::redoubt`], and adds the cluster's `--endpoints`.
@@ -362,7 +365,7 @@ impl DevCluster {
     ///
     /// # Panics
     /// When the compaction fails or takes more than a minute.
-    pub async fn fold(&self) {
+    pub async fn compact(&self) {
         let endpoints = self.endpoints().join(",");
         let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
         succeeded(self.redoubt(&compact).await);
@@ -405,7 +408,7 @@ impl DevCluster {
     }
 
     /// Starts a server from the cluster's executable, and rebuilds it from the journal alone over a replication link.
-    pub async fn rebuilt(&self) -> crate::Server {
+    pub async fn rebuild_new_server(&self) -> crate::Server {
         let fresh = match &self.options.server {
             Some(program) => crate::Server::start_debuggable(program, &[]).await,
             None => crate::Server::start(&[]).await,
@@ -416,7 +419,7 @@ impl DevCluster {
 
     /// Asserts that a server rebuilt from the journal alone holds every acknowledged write in `outcome` exactly once.
     pub async fn assert_nothing_lost(&self, outcome: &crate::Outcome) {
-        let fresh = self.rebuilt().await;
+        let fresh = self.rebuild_new_server().await;
         outcome.assert_kept_by(&mut fresh.connect().await).await;
     }
 
@@ -446,7 +449,7 @@ impl DevCluster {
     }
 
     /// Returns the process ids that the supervisor recorded in `DIR/NAME/pid`.
-    fn recorded(&self) -> Vec<u32> {
+    fn recorded_pids(&self) -> Vec<u32> {
         #[derive(Deserialize)]
         struct Record {
             pid: u32,
@@ -500,7 +503,7 @@ impl Drop for DevCluster {
         components
             .iter()
             .filter_map(|c| c.pid)
-            .chain(self.recorded())
+            .chain(self.recorded_pids())
             .for_each(kill);
         // The scratch servers of a killed replay would otherwise run until another replay starts.
         self.scratch_servers().into_iter().for_each(kill);

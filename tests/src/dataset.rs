@@ -15,7 +15,7 @@ pub fn summary(rdb: &Path) -> Summary {
 }
 
 /// Returns the summary of a server's dataset, including expired keys.
-pub async fn held(server: &Server) -> Summary {
+pub async fn server_summary(server: &Server) -> Summary {
     let mut conn = server.connect().await;
     exec(&mut conn, "SAVE").await;
     let dir = try_query(&mut conn, ("CONFIG", "GET", "dir")).await;
@@ -24,7 +24,7 @@ pub async fn held(server: &Server) -> Summary {
 }
 
 /// Formats a time as an argument for `redoubt`.
-pub fn shown(at: WallTime) -> String {
+pub fn format_time(at: WallTime) -> String {
     let date = std::process::Command::new("date")
         .args(["-u", "+%Y-%m-%dT%H:%M:%S", "-d", &format!("@{}", at.ms() / 1000)])
         .output()

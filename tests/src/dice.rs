@@ -2,12 +2,12 @@
 
 /// A splitmix64 sequence.
 #[derive(Debug)]
-pub struct Dice(u64);
+pub struct Random(u64);
 
-impl Dice {
+impl Random {
     /// Returns the sequence for one participant of a run. Each participant gets a different sequence from the same seed.
-    pub fn new(seed: u64, party: u64) -> Dice {
-        Dice(seed ^ party.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+    pub fn new(seed: u64, participant: u64) -> Random {
+        Random(seed ^ participant.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
     /// Returns the next 64 random bits.
@@ -20,13 +20,13 @@ impl Dice {
     }
 
     /// Returns a number below `n`.
-    pub fn roll(&mut self, n: u64) -> u64 {
+    pub fn below(&mut self, n: u64) -> u64 {
         self.bits() % n
     }
 
     /// Returns an index below `len`.
     pub fn index(&mut self, len: usize) -> usize {
-        self.roll(len as u64) as usize
+        self.below(len as u64) as usize
     }
 
     /// Returns true in `n` percent of the calls.
@@ -34,14 +34,14 @@ impl Dice {
         self.index(100) < n
     }
 
-    /// Returns a random element of `of`.
-    pub fn pick<T: Clone>(&mut self, of: &[T]) -> T {
-        of[self.index(of.len())].clone()
+    /// Returns a random element of `items`.
+    pub fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+        items[self.index(items.len())].clone()
     }
 
     /// Sleeps for a random time between `ms_min` and `ms_max` milliseconds.
     pub async fn pause(&mut self, ms_min: u64, ms_max: u64) {
-        let ms = ms_min + self.roll(ms_max - ms_min);
+        let ms = ms_min + self.below(ms_max - ms_min);
         tokio::time::sleep(std::time::Duration::from_millis(ms)).await;
     }
 }

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 ///
 /// # Panics
 /// When no file holds `text`.
-pub fn place_of(cluster: &DevCluster, node: &str, text: &[u8]) -> (PathBuf, u64) {
-    place_in(&cluster.dir.join(node).join("data"), text)
+pub fn find_on_node(cluster: &DevCluster, node: &str, text: &[u8]) -> (PathBuf, u64) {
+    find_in_dir(&cluster.dir.join(node).join("data"), text)
 }
 
-/// Like [`place_of`], but searches the files under `data`.
+/// Like [`find_on_node`], but searches the files under `data`.
 ///
 /// # Panics
 /// When no file holds `text`.
-pub fn place_in(data: &Path, text: &[u8]) -> (PathBuf, u64) {
+pub fn find_in_dir(data: &Path, text: &[u8]) -> (PathBuf, u64) {
     let mut dirs = vec![data.to_owned()];
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(dir).expect("a directory") {
@@ -39,7 +39,7 @@ pub fn place_in(data: &Path, text: &[u8]) -> (PathBuf, u64) {
 ///
 /// # Panics
 /// When the file has no byte at `at`.
-pub fn flip(path: &Path, at: u64) {
+pub fn flip_bit(path: &Path, at: u64) {
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path);
     let file = file.expect("a file");
     let mut byte = [0];

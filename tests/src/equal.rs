@@ -12,13 +12,13 @@ use std::time::Duration;
 
 /// A snapshot of all the data that is compared.
 #[derive(Debug, PartialEq)]
-struct Picture {
+struct DatasetSnapshot {
     digest: String,
     functions: Value,
     keys: BTreeMap<(i64, Vec<u8>), Key>,
 }
 
-/// The compared properties of one key. [`Picture`] indexes keys by database and name.
+/// The compared properties of one key. [`DatasetSnapshot`] indexes keys by database and name.
 #[derive(Debug, PartialEq)]
 struct Key {
     /// The digest of its value.
@@ -29,7 +29,7 @@ struct Key {
     stream: Value,
 }
 
-async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture> {
+async fn take_snapshot(conn: &mut MultiplexedConnection) -> redis::RedisResult<DatasetSnapshot> {
     let digest = try_query(conn, ("DEBUG", "DIGEST")).await?;
     let functions = try_query(conn, ("FUNCTION", "DUMP")).await?;
     let mut keys = BTreeMap::new();
@@ -42,31 +42,31 @@ async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture
         try_query::<()>(conn, ("SELECT", db)).await?;
         let names: Vec<Vec<u8>> = try_query(conn, ("KEYS", "*")).await?;
         for chunk in names.chunks(500) {
-            let mut ask = redis::pipe();
+            let mut request = redis::pipe();
             for name in chunk {
-                ask.cmd("PEXPIRETIME").arg(name).cmd("TYPE").arg(name);
-                ask.cmd("DEBUG").arg("DIGEST-VALUE").arg(name);
+                request.cmd("PEXPIRETIME").arg(name).cmd("TYPE").arg(name);
+                request.cmd("DEBUG").arg("DIGEST-VALUE").arg(name);
             }
-            let answers: Vec<Value> = ask.query_async(conn).await?;
-            for (name, answer) in chunk.iter().zip(answers.chunks(3)) {
-                let expires: i64 = redis::from_redis_value(&answer[0])?;
-                let kind: String = redis::from_redis_value(&answer[1])?;
+            let replies: Vec<Value> = request.query_async(conn).await?;
+            for (name, key_replies) in chunk.iter().zip(replies.chunks(3)) {
+                let expires: i64 = redis::from_redis_value(&key_replies[0])?;
+                let kind: String = redis::from_redis_value(&key_replies[1])?;
                 let stream = if kind == "stream" {
                     try_query(conn, ("XINFO", "STREAM", name, "FULL", "COUNT", 0)).await?
                 } else {
                     Value::Nil
                 };
                 let key = Key {
-                    value: answer[2].clone(),
+                    value: key_replies[2].clone(),
                     expires,
-                    stream: without_clocks(stream),
+                    stream: without_local_fields(stream),
                 };
                 keys.insert((db, name.clone()), key);
             }
         }
     }
     try_query::<()>(conn, ("SELECT", 0)).await?;
-    Ok(Picture {
+    Ok(DatasetSnapshot {
         digest,
         functions,
         keys,
@@ -79,8 +79,8 @@ async fn picture(conn: &mut MultiplexedConnection) -> redis::RedisResult<Picture
 /// - The stream's memory layout, which depends on when it was trimmed.
 /// - How many entries a consumer group has read, and the lag computed from that. A stock master replicates `XREADGROUP` as `XCLAIM`,
 ///   without this count (tested on 7.0.15 without Redoubt).
-fn without_clocks(value: Value) -> Value {
-    const OWN: [&str; 7] = [
+fn without_local_fields(value: Value) -> Value {
+    const LOCAL_FIELDS: [&str; 7] = [
         "entries-read",
         "lag",
         "seen-time",
@@ -89,17 +89,19 @@ fn without_clocks(value: Value) -> Value {
         "radix-tree-nodes",
         "idle",
     ];
-    let own = |key: &Value| redis::from_redis_value::<String>(key).is_ok_and(|k| OWN.contains(&k.as_str()));
+    let is_local_field = |key: &Value| {
+        redis::from_redis_value::<String>(key).is_ok_and(|k| LOCAL_FIELDS.contains(&k.as_str()))
+    };
     match value {
         Value::Array(items) => {
             let pairs =
                 items.len() % 2 == 0 && items.iter().step_by(2).all(|k| matches!(k, Value::BulkString(_)));
             if !pairs {
-                return Value::Array(items.into_iter().map(without_clocks).collect());
+                return Value::Array(items.into_iter().map(without_local_fields).collect());
             }
-            let kept = items.chunks(2).filter(|pair| !own(&pair[0]));
+            let kept = items.chunks(2).filter(|pair| !is_local_field(&pair[0]));
             Value::Array(
-                kept.flat_map(|pair| [pair[0].clone(), without_clocks(pair[1].clone())])
+                kept.flat_map(|pair| [pair[0].clone(), without_local_fields(pair[1].clone())])
                     .collect(),
             )
         }
@@ -115,7 +117,10 @@ pub async fn differences(
     a: &mut MultiplexedConnection,
     b: &mut MultiplexedConnection,
 ) -> redis::RedisResult<Vec<String>> {
-    Ok(apart(&picture(a).await?, &picture(b).await?))
+    Ok(list_differences(
+        &take_snapshot(a).await?,
+        &take_snapshot(b).await?,
+    ))
 }
 
 /// Returns at most ten differences between two servers that ran the same commands at slightly different times. Timestamps may differ by the
@@ -123,13 +128,13 @@ pub async fn differences(
 ///
 /// # Errors
 /// When a command fails on either server.
-pub async fn differences_but_in_time(
+pub async fn differences_ignoring_times(
     a: &mut MultiplexedConnection,
     b: &mut MultiplexedConnection,
 ) -> redis::RedisResult<Vec<String>> {
-    const APART_MS_MAX: u64 = 120_000;
+    const EXPIRY_DIFFERENCE_MS_MAX: u64 = 120_000;
     let libraries = (libraries(a).await?, libraries(b).await?);
-    let (mut a, mut b) = (picture(a).await?, picture(b).await?);
+    let (mut a, mut b) = (take_snapshot(a).await?, take_snapshot(b).await?);
     // Ignore the overall digest. It covers expired keys, which each server deletes at a different time. Each live key has its own digest.
     b.digest.clone_from(&a.digest);
     // `FUNCTION DUMP` lists the libraries in hash table order, so equal libraries can give different dumps.
@@ -138,15 +143,15 @@ pub async fn differences_but_in_time(
     }
     for (name, key) in &mut a.keys {
         if let Some(other) = b.keys.get_mut(name) {
-            let both = key.expires > 0 && other.expires > 0;
-            if both && key.expires.abs_diff(other.expires) < APART_MS_MAX {
+            let both_expire = key.expires > 0 && other.expires > 0;
+            if both_expire && key.expires.abs_diff(other.expires) < EXPIRY_DIFFERENCE_MS_MAX {
                 other.expires = key.expires;
             }
             without_times(&mut key.stream);
             without_times(&mut other.stream);
         }
     }
-    Ok(apart(&a, &b))
+    Ok(list_differences(&a, &b))
 }
 
 /// Returns the names and code of all function libraries.
@@ -176,7 +181,7 @@ fn without_times(value: &mut Value) {
     }
 }
 
-fn apart(a: &Picture, b: &Picture) -> Vec<String> {
+fn list_differences(a: &DatasetSnapshot, b: &DatasetSnapshot) -> Vec<String> {
     let mut found = Vec::new();
     if a.digest != b.digest {
         found.push(format!("DEBUG DIGEST: {} and {}", a.digest, b.digest));

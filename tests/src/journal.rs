@@ -13,16 +13,16 @@ const DEADLINE: Duration = Duration::from_secs(10);
 ///
 /// # Panics
 /// When the bytes are not whole transactions, or reading takes more than two minutes.
-pub async fn served(journal: &Client) -> Vec<u8> {
+pub async fn read_journal_bytes(journal: &Client) -> Vec<u8> {
     let mut tail = journal.tail(Offset::ZERO, false);
-    let (mut all, mut scanner) = (Vec::new(), StreamScanner::default());
+    let (mut bytes, mut scanner) = (Vec::new(), StreamScanner::default());
     let read = async {
         loop {
             match tail.next().await.expect("the journal can be read") {
                 TailEvent::Entry(entry) => {
                     let framed = scanner.scan(&entry.bytes, |_| {});
                     framed.unwrap_or_else(|e| panic!("the journal serves no stream at {}: {e}", entry.start));
-                    all.extend_from_slice(&entry.bytes);
+                    bytes.extend_from_slice(&entry.bytes);
                 }
                 TailEvent::End => return,
                 TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
@@ -35,9 +35,9 @@ pub async fn served(journal: &Client) -> Vec<u8> {
     assert!(
         scanner.at_boundary(),
         "the journal serves {} bytes that end within a group",
-        all.len()
+        bytes.len()
     );
-    all
+    bytes
 }
 
 /// Whether `bytes` contain `wanted`.
@@ -51,9 +51,9 @@ pub fn contains(bytes: &[u8], wanted: &[u8]) -> bool {
 /// When a step fails for any reason other than the previous writer's lease.
 pub async fn take_over_and_write(journal: &Client, key: &[u8], value: &[u8]) {
     let holder = HolderId::new(77).expect("not zero");
-    let acquired = || journal.acquire(holder, "other cell", Duration::from_secs(2), DEADLINE);
+    let acquire = || journal.acquire(holder, "other cell", Duration::from_secs(2), DEADLINE);
     let grant = crate::eventually("the lease of another", Duration::from_secs(30), || async {
-        match acquired().await {
+        match acquire().await {
             Ok(grant) => Ok(grant),
             Err(e @ WriterError::LeaseHeld { .. }) => Err(e.to_string()),
             Err(e) => panic!("the epoch can't be had: {e}"),

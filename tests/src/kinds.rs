@@ -6,7 +6,7 @@ use redis::aio::MultiplexedConnection;
 ///
 /// # Panics
 /// When the server refuses a command.
-pub async fn run(conn: &mut MultiplexedConnection, commands: &str) {
+pub async fn run_commands(conn: &mut MultiplexedConnection, commands: &str) {
     for line in commands.split('|') {
         let mut words = line.split_whitespace();
         let mut command = redis::cmd(words.next().expect("a command"));
@@ -25,7 +25,7 @@ pub async fn run(conn: &mut MultiplexedConnection, commands: &str) {
 /// # Panics
 /// When the server refuses a command.
 pub async fn write_all_types(conn: &mut MultiplexedConnection) {
-    run(
+    run_commands(
         conn,
         "SET s v|RPUSH l a b c|SADD set a b|SADD ints 1 2|ZADD z 1 a 2 b|HSET h f v g w|XADD x 1-1 f v|\
          XADD x 2-1 f v|XGROUP CREATE x g 0|XREADGROUP GROUP g c COUNT 1 STREAMS x >|PFADD p a b|SETBIT b 7 1|\

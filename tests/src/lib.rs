@@ -38,40 +38,40 @@ mod versions;
 mod waits;
 mod watched;
 
-pub use abused::Abused;
-pub use aside::{Aside, Replayed};
+pub use abused::LoadedCluster;
+pub use aside::{RecordedStream, ReplayedServer};
 pub use authority::{Authority, sign_with_cluster_ca};
 pub use cell::Cell;
 pub use client_program::ClientProgram;
 pub use cluster::{Component, DevCluster, Options, certificate};
 pub use commands::{exec, query, try_exec, try_query};
-pub use dataset::{held, shown, summary};
-pub use dice::Dice;
-pub use disk::{flip, place_in, place_of};
-pub use equal::{assert_equal, differences, differences_but_in_time, wait_equal};
+pub use dataset::{format_time, server_summary, summary};
+pub use dice::Random;
+pub use disk::{find_in_dir, find_on_node, flip_bit};
+pub use equal::{assert_equal, differences, differences_ignoring_times, wait_equal};
 pub use forward::Forward;
-pub use journal::{client_config, contains, served, tail_of, take_over_and_write};
-pub use kinds::{run, write_all_types};
-pub use linear::{Did, Operation, is_linearizable};
-pub use marker::Marker;
+pub use journal::{client_config, contains, read_journal_bytes, tail_of, take_over_and_write};
+pub use kinds::{run_commands, write_all_types};
+pub use linear::{Operation, RegisterAction, is_linearizable};
+pub use marker::PausePoint;
 pub use namespace::{in_private_network, isolated, run_again};
 pub use node_set::NodeSet;
 pub use past::{assert_any_moment_is_restored, assert_restored, restore};
-pub use program::{Program, binary, on_path, redoubt, redoubt_in, succeeded, words_of};
-pub use raw::Raw;
+pub use program::{Program, binary, on_path, redoubt, redoubt_with_env, succeeded, words_of};
+pub use raw::RawClient;
 pub use redoubt_env::planted::assert_catches;
 pub use redoubt_env::ports::{free_address, free_base, free_port};
 pub use redoubt_test_server::REDIS_SERVER;
 pub use scrape::Scrape;
 pub use server::{Server, config_set, connect, info_field, try_connect, try_connect_as};
-pub use tokens::{Outcome, Tokens};
+pub use tokens::{Outcome, TokenWriters};
 pub use usage::Usage;
-pub use versions::{bloom, stock};
+pub use versions::{bloom_module, stock_server};
 pub use waits::{
     redoubt_until_success, wait_for_key, wait_for_link, wait_for_log, wait_for_log_with_all, wait_for_value,
     wait_until_confirmed,
 };
-pub use watched::{Watched, memory};
+pub use watched::{ProcessWatch, memory};
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -79,17 +79,17 @@ use std::time::{Duration, Instant};
 /// Calls `check` repeatedly until it succeeds.
 ///
 /// # Panics
-/// When `within` has passed. The message contains `what` and the last error.
-pub async fn eventually<T, E, F>(what: &str, within: Duration, mut check: impl FnMut() -> F) -> T
+/// When `timeout` has passed. The message contains `description` and the last error.
+pub async fn eventually<T, E, F>(description: &str, timeout: Duration, mut check: impl FnMut() -> F) -> T
 where
     E: std::fmt::Display,
     F: Future<Output = Result<T, E>>,
 {
-    let end = Instant::now() + redoubt_env::planted::patience(within);
+    let end = Instant::now() + redoubt_env::planted::patience(timeout);
     loop {
         match check().await {
-            Ok(t) => return t,
-            Err(e) if Instant::now() > end => panic!("{what} did not happen within {within:?}: {e}"),
+            Ok(value) => return value,
+            Err(e) if Instant::now() > end => panic!("{description} did not happen within {timeout:?}: {e}"),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }

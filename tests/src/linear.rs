@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A client's action on the register. Each value is written only once, and 0 means that the register is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Did {
+pub enum RegisterAction {
     /// The client wrote this value.
     Write(u64),
     /// The client read this value.
@@ -18,9 +18,9 @@ pub enum Did {
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
     /// The action.
-    pub did: Did,
+    pub action: RegisterAction,
     /// When it was called, on a clock that all clients share.
-    pub called: u64,
+    pub called_at: u64,
     /// When it returned. `None` marks a write without a reply, which may take effect at any time after its call, or never.
     pub returned: Option<u64>,
 }
@@ -36,13 +36,13 @@ struct Event {
 
 const HEAD: usize = 0;
 
-struct List(Vec<Event>);
+struct EventList(Vec<Event>);
 
-impl List {
-    fn of(operations: &[Operation]) -> List {
+impl EventList {
+    fn from_operations(operations: &[Operation]) -> EventList {
         let mut moments: Vec<(u64, bool, usize)> = Vec::new();
         for (i, operation) in operations.iter().enumerate() {
-            moments.push((operation.called, false, i));
+            moments.push((operation.called_at, false, i));
             moments.push((operation.returned.unwrap_or(u64::MAX), true, i));
         }
         // Calls sort before returns with the same time, so the two operations overlap.
@@ -70,7 +70,7 @@ impl List {
                 after: HEAD,
             });
         }
-        List(events)
+        EventList(events)
     }
 
     fn unlink(&mut self, at: usize) {
@@ -89,14 +89,14 @@ impl List {
         }
     }
 
-    fn take_out(&mut self, call: usize) {
+    fn remove_operation(&mut self, call: usize) {
         self.unlink(call);
         if let Some(returns) = self.0[call].returns_at {
             self.unlink(returns);
         }
     }
 
-    fn put_back(&mut self, call: usize) {
+    fn restore_operation(&mut self, call: usize) {
         if let Some(returns) = self.0[call].returns_at {
             self.link(returns);
         }
@@ -105,40 +105,40 @@ impl List {
 }
 
 /// Returns the register's value after an operation, or `None` if the operation is impossible in `state`.
-fn step(state: u64, did: Did) -> Option<u64> {
-    match did {
-        Did::Write(value) => Some(value),
-        Did::Read(value) => (value == state).then_some(state),
+fn step(state: u64, action: RegisterAction) -> Option<u64> {
+    match action {
+        RegisterAction::Write(value) => Some(value),
+        RegisterAction::Read(value) => (value == state).then_some(state),
     }
 }
 
 /// Gives every operation a return time. A write without a reply gets the return time of the first read of its value, because it must have
 /// taken effect by then. If no client read the value, the write is dropped.
-fn settled(operations: &[Operation]) -> Vec<Operation> {
+fn with_return_times(operations: &[Operation]) -> Vec<Operation> {
     let mut seen = BTreeMap::new();
     for operation in operations {
-        if let (Did::Read(value), Some(returned)) = (operation.did, operation.returned) {
+        if let (RegisterAction::Read(value), Some(returned)) = (operation.action, operation.returned) {
             let first = seen.entry(value).or_insert(returned);
             *first = returned.min(*first);
         }
     }
-    let settle = |operation: &Operation| {
-        let returned = match operation.did {
-            Did::Write(value) => operation.returned.or_else(|| seen.get(&value).copied()),
-            Did::Read(_) => operation.returned,
+    let set_return_time = |operation: &Operation| {
+        let returned = match operation.action {
+            RegisterAction::Write(value) => operation.returned.or_else(|| seen.get(&value).copied()),
+            RegisterAction::Read(_) => operation.returned,
         };
         Some(Operation {
             returned: Some(returned?),
             ..*operation
         })
     };
-    operations.iter().filter_map(settle).collect()
+    operations.iter().filter_map(set_return_time).collect()
 }
 
 /// Whether some order of these operations on one register explains every read.
 pub fn is_linearizable(operations: &[Operation]) -> bool {
-    let operations = &*settled(operations);
-    let mut list = List::of(operations);
+    let operations = &*with_return_times(operations);
+    let mut list = EventList::from_operations(operations);
     let mut tried: BTreeSet<(Vec<u64>, u64)> = BTreeSet::new();
     let mut done = vec![0_u64; operations.len().div_ceil(64)];
     let (mut state, mut order) = (0, Vec::new());
@@ -147,17 +147,17 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
         let event = &list.0[at];
         let (operation, is_call) = (event.operation, event.returns_at.is_some());
         if is_call {
-            let next = step(state, operations[operation].did).filter(|next| {
-                let mut with = done.clone();
-                with[operation / 64] |= 1 << (operation % 64);
-                tried.insert((with, *next))
+            let next = step(state, operations[operation].action).filter(|next| {
+                let mut done_with_this = done.clone();
+                done_with_this[operation / 64] |= 1 << (operation % 64);
+                tried.insert((done_with_this, *next))
             });
             match next {
                 Some(next) => {
                     order.push((at, state));
                     state = next;
                     done[operation / 64] |= 1 << (operation % 64);
-                    list.take_out(at);
+                    list.remove_operation(at);
                     at = list.0[HEAD].after;
                 }
                 None => at = list.0[at].after,
@@ -170,7 +170,7 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
             let undone = list.0[call].operation;
             state = before;
             done[undone / 64] &= !(1 << (undone % 64));
-            list.put_back(call);
+            list.restore_operation(call);
             at = list.0[call].after;
         }
     }
@@ -181,63 +181,67 @@ pub fn is_linearizable(operations: &[Operation]) -> bool {
 mod tests {
     use super::*;
 
-    fn did(did: Did, called: u64, returned: u64) -> Operation {
+    fn completed(action: RegisterAction, called_at: u64, returned: u64) -> Operation {
         Operation {
-            did,
-            called,
+            action,
+            called_at,
             returned: Some(returned),
         }
     }
 
-    use Did::{Read, Write};
+    use RegisterAction::{Read, Write};
 
     #[test]
-    fn what_overlaps_may_have_happened_in_any_order() {
+    fn overlapping_operations_may_take_effect_in_any_order() {
         assert!(is_linearizable(&[]));
         let history = [
-            did(Write(1), 0, 10),
-            did(Read(0), 2, 4),
-            did(Read(1), 5, 6),
-            did(Write(2), 7, 20),
-            did(Read(1), 8, 9),
+            completed(Write(1), 0, 10),
+            completed(Read(0), 2, 4),
+            completed(Read(1), 5, 6),
+            completed(Write(2), 7, 20),
+            completed(Read(1), 8, 9),
         ];
         assert!(is_linearizable(&history));
     }
 
     #[test]
     fn a_stale_read_and_a_lost_write_are_found() {
-        let stale = [did(Write(1), 0, 1), did(Write(2), 2, 3), did(Read(1), 4, 5)];
+        let stale = [
+            completed(Write(1), 0, 1),
+            completed(Write(2), 2, 3),
+            completed(Read(1), 4, 5),
+        ];
         assert!(!is_linearizable(&stale));
-        let lost = [did(Write(1), 0, 1), did(Read(0), 2, 3)];
+        let lost = [completed(Write(1), 0, 1), completed(Read(0), 2, 3)];
         assert!(!is_linearizable(&lost));
         // A value must not disappear after a client has read it.
         let unanswered = Operation {
-            did: Write(1),
-            called: 0,
+            action: Write(1),
+            called_at: 0,
             returned: None,
         };
         assert!(is_linearizable(&[
             unanswered,
-            did(Read(0), 5, 6),
-            did(Read(1), 7, 8)
+            completed(Read(0), 5, 6),
+            completed(Read(1), 7, 8)
         ]));
         assert!(!is_linearizable(&[
             unanswered,
-            did(Read(1), 5, 6),
-            did(Read(0), 7, 8)
+            completed(Read(1), 5, 6),
+            completed(Read(0), 7, 8)
         ]));
     }
 
     #[test]
-    fn long_histories_take_no_time() {
+    fn long_histories_are_checked_quickly() {
         let mut history = Vec::new();
         for i in 0..3000_u64 {
-            history.push(did(Write(i + 1), 10 * i, 10 * i + 15));
-            history.push(did(Read(i + 1), 10 * i + 5, 10 * i + 9));
+            history.push(completed(Write(i + 1), 10 * i, 10 * i + 15));
+            history.push(completed(Read(i + 1), 10 * i + 5, 10 * i + 9));
             if i % 500 == 0 {
                 history.push(Operation {
-                    did: Write(1_000_000 + i),
-                    called: 10 * i,
+                    action: Write(1_000_000 + i),
+                    called_at: 10 * i,
                     returned: None,
                 });
             }

@@ -3,19 +3,19 @@
 use std::path::PathBuf;
 
 /// A marker file. While it exists, every program with the planted pause `name=PATH` waits at that step.
-pub struct Marker {
+pub struct PausePoint {
     _dir: tempfile::TempDir,
     path: PathBuf,
     planted: &'static str,
 }
 
-impl Marker {
+impl PausePoint {
     /// Creates the control for the pause called `name`. Programs don't wait until the test calls `hold`.
-    pub fn new(name: &str) -> Marker {
+    pub fn new(name: &str) -> PausePoint {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join(name);
         let planted = format!("{name}={}", path.display());
-        Marker {
+        PausePoint {
             _dir: dir,
             path,
             // Leaks a few bytes per test process, so that the options can be constants.
@@ -33,16 +33,16 @@ impl Marker {
         std::fs::write(&self.path, "").expect("a marker file");
     }
 
-    /// Makes the clock of process `pid` fall behind by `lost`. This value must have been created with the name `clock_loses`.
-    pub fn lose(&self, pid: u32, lost: std::time::Duration) {
+    /// Makes the clock of process `pid` fall behind by `lag`. This value must have been created with the name `clock_loses`.
+    pub fn set_clock_behind(&self, pid: u32, lag: std::time::Duration) {
         // Replace the file atomically, so that the clock never reads a partial file.
         let new = self.path.with_extension("new");
-        std::fs::write(&new, format!("{pid} {}", lost.as_millis())).expect("a marker file");
+        std::fs::write(&new, format!("{pid} {}", lag.as_millis())).expect("a marker file");
         std::fs::rename(&new, &self.path).expect("its place");
     }
 
     /// Lets all waiting programs continue.
-    pub fn let_go(&self) {
+    pub fn release(&self) {
         std::fs::remove_file(&self.path).expect("the marker file is there");
     }
 }

@@ -76,7 +76,7 @@ impl NodeSet {
 
     /// Returns the directory of a running node's copy of a journal.
     pub async fn copy_dir(&self, node: usize, journal: &str) -> PathBuf {
-        match eventually("a listed journal", SOON, || self.listed(node, journal))
+        match eventually("a listed journal", SOON, || self.listed_journal(node, journal))
             .await
             .number
         {
@@ -117,7 +117,7 @@ impl NodeSet {
                 self.dir().display()
             ),
         )];
-        self.programs[node] = Some(Program::start_in(
+        self.programs[node] = Some(Program::start_with_env(
             &bugs,
             "redoubt-journal",
             &args,
@@ -139,7 +139,7 @@ impl NodeSet {
     pub async fn stop(&mut self, node: usize) {
         let program = self.take(node);
         program.signal(rustix::process::Signal::TERM);
-        let status = program.ends(SOON).await;
+        let status = program.wait_for_exit(SOON).await;
         assert!(status.success(), "node {node} ended with {status}");
     }
 
@@ -225,20 +225,20 @@ impl NodeSet {
     pub async fn list(&self, node: usize) -> Result<Vec<v1::ListedJournal>, String> {
         let catalog = CatalogClient::connect(format!("http://{}", self.address(node))).await;
         let mut catalog = catalog.map_err(|e| format!("node {node}: {e}"))?;
-        let answer =
+        let response =
             tokio::time::timeout(SOON, catalog.list_journals(v1::ListJournalsRequest::default())).await;
-        let answer = answer.map_err(|_| format!("node {node} is silent"))?;
-        let answer = answer.map_err(|e| format!("node {node}: {e}"))?.into_inner();
-        answer
+        let response = response.map_err(|_| format!("node {node} is silent"))?;
+        let response = response.map_err(|e| format!("node {node}: {e}"))?.into_inner();
+        response
             .refused
-            .map_or(Ok(answer.journals), |refusal| Err(refusal.message))
+            .map_or(Ok(response.journals), |refusal| Err(refusal.message))
     }
 
     /// Returns one journal of [`NodeSet::list`].
     ///
     /// # Errors
     /// When the node does not list it.
-    pub async fn listed(&self, node: usize, journal: &str) -> Result<v1::ListedJournal, String> {
+    pub async fn listed_journal(&self, node: usize, journal: &str) -> Result<v1::ListedJournal, String> {
         let found = self
             .list(node)
             .await?
@@ -257,12 +257,13 @@ impl NodeSet {
         for node in running() {
             let mut view = BTreeMap::new();
             for listed in self.list(node).await?.iter().filter(|listed| listed.number > 0) {
-                let led = listed.copy.as_ref().and_then(|copy| {
+                let leader_and_term = listed.copy.as_ref().and_then(|copy| {
                     let name = &copy.leader.as_ref()?.name;
                     Some((running().find(|node| NodeSet::name(*node) == *name)?, copy.term))
                 });
-                let led = led.ok_or_else(|| format!("node {node} knows no running leader: {listed:?}"))?;
-                view.insert(listed.name.clone(), led);
+                let leader_and_term = leader_and_term
+                    .ok_or_else(|| format!("node {node} knows no running leader: {listed:?}"))?;
+                view.insert(listed.name.clone(), leader_and_term);
             }
             views.push(view);
         }
@@ -274,7 +275,7 @@ impl NodeSet {
     }
 
     /// Waits until node `number % 3` leads each named journal, and returns the [`NodeSet::leaders`].
-    pub async fn spread(&self) -> BTreeMap<String, (usize, u64)> {
+    pub async fn wait_for_spread_leaders(&self) -> BTreeMap<String, (usize, u64)> {
         // A node waits 30 s after trouble with its disk, and again after each handover that fails.
         eventually("evenly spread leaders", 3 * SOON, || async {
             let leaders = self.leaders().await?;

@@ -1,16 +1,16 @@
 //! Compares the results of `redoubt restore` with an independent replay of the stream.
 
-use crate::{Aside, DevCluster, Dice, REDIS_SERVER, held, shown, summary};
+use crate::{DevCluster, REDIS_SERVER, Random, RecordedStream, format_time, server_summary, summary};
 use std::path::Path;
 
-/// Runs `redoubt restore` into a new file. `to` is the flag that selects the moment, such as `--to-offset`, and `value` is its value.
-pub async fn restore(cluster: &DevCluster, to: &str, value: &str, file: &Path) -> (i32, String, String) {
+/// Runs `redoubt restore` into a new file. `flag` is the flag that selects the moment, such as `--to-offset`, and `value` is its value.
+pub async fn restore(cluster: &DevCluster, flag: &str, value: &str, file: &Path) -> (i32, String, String) {
     let (endpoints, file) = (cluster.endpoints().join(","), file.to_string_lossy().into_owned());
     let args = [
         "restore",
         "--endpoints",
         &endpoints,
-        to,
+        flag,
         value,
         "--rdb",
         &file,
@@ -24,35 +24,35 @@ pub async fn restore(cluster: &DevCluster, to: &str, value: &str, file: &Path) -
 /// first byte up to that point.
 pub async fn assert_any_moment_is_restored(
     cluster: &DevCluster,
-    aside: &Aside,
+    recording: &RecordedStream,
     oldest: u64,
     dir: &Path,
-    dice: &mut Dice,
+    random: &mut Random,
 ) {
-    let groups = aside.groups();
-    let first = groups.partition_point(|(end, _)| *end < oldest);
+    let transactions = recording.transactions();
+    let first = transactions.partition_point(|(end, _)| *end < oldest);
     for n in 0..5 {
-        let group = first + dice.roll((groups.len() - first) as u64) as usize;
-        let (end, captured) = groups[group];
-        let (to, value, end) = match n {
+        let transaction_index = first + random.below((transactions.len() - first) as u64) as usize;
+        let (end, captured) = transactions[transaction_index];
+        let (flag, value, end) = match n {
             0 | 3 => ("--to-offset", end.to_string(), end),
-            1 => ("--to-txid", (group + 1).to_string(), end),
+            1 => ("--to-txid", (transaction_index + 1).to_string(), end),
             _ => {
                 // The restore ends just before the first transaction with a later timestamp.
-                let later = groups.iter().position(|(_, c)| *c > captured);
-                let last = later.unwrap_or(groups.len()) - 1;
-                ("--to-time", shown(captured), groups[last].0)
+                let later = transactions.iter().position(|(_, c)| *c > captured);
+                let last = later.unwrap_or(transactions.len()) - 1;
+                ("--to-time", format_time(captured), transactions[last].0)
             }
         };
         let file = dir.join(format!("{n}.rdb"));
-        let result = restore(cluster, to, &value, &file).await;
-        assert_restored(aside, &format!("{to} {value}"), result, &file, end).await;
+        let result = restore(cluster, flag, &value, &file).await;
+        assert_restored(recording, &format!("{flag} {value}"), result, &file, end).await;
     }
 }
 
 /// Asserts that `redoubt restore` succeeded with `result`, and that its `file` equals a replay of the stream up to `end`.
 pub async fn assert_restored(
-    aside: &Aside,
+    recording: &RecordedStream,
     what: &str,
     result: (i32, String, String),
     file: &Path,
@@ -61,10 +61,12 @@ pub async fn assert_restored(
     let (code, out, err) = result;
     assert_eq!(code, 0, "{what}: {out}{err}");
     assert!(out.contains(&format!("up to offset {end} ")), "{what}: {out}");
-    let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
-    let (made, expected) = (summary(file), held(&replayed.server).await);
+    let replayed = recording
+        .replay_into_new_server(Path::new(REDIS_SERVER), end)
+        .await;
+    let (restored, expected) = (summary(file), server_summary(&replayed.server).await);
     assert_eq!(
-        (made.digest, made.keys),
+        (restored.digest, restored.keys),
         (expected.digest, expected.keys),
         "{what}"
     );

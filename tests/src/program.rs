@@ -12,9 +12,9 @@ pub fn binary(name: &str) -> PathBuf {
     }
     let exe = std::env::current_exe().expect("the test's own path");
     // A test is in target/PROFILE/deps. The benchmark is in the same directory as the programs.
-    let beside = exe.with_file_name(name);
-    if beside.exists() {
-        return beside;
+    let sibling = exe.with_file_name(name);
+    if sibling.exists() {
+        return sibling;
     }
     exe.parent()
         .and_then(Path::parent)
@@ -35,9 +35,9 @@ pub fn on_path(name: &str) -> PathBuf {
 }
 
 /// Enables the planted `bugs` for `command`, in addition to those in the test's environment. Also sets the log level and a proxy's threads.
-pub(crate) fn plant(command: &mut Command, bugs: &str) {
-    let own = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
-    let all: Vec<&str> = [own.as_str(), bugs]
+pub(crate) fn plant_bugs(command: &mut Command, bugs: &str) {
+    let inherited = std::env::var("REDOUBT_PLANTED_BUGS").unwrap_or_default();
+    let all: Vec<&str> = [inherited.as_str(), bugs]
         .into_iter()
         .filter(|b| !b.is_empty())
         .collect();
@@ -75,7 +75,7 @@ pub(crate) fn kill(pid: u32) {
 
 /// Runs `redoubt` with `args`. Returns the exit code, stdout and stderr.
 pub async fn redoubt(args: &[&str]) -> (i32, String, String) {
-    redoubt_in(&[], args).await
+    redoubt_with_env(&[], args).await
 }
 
 /// Returns the stdout of a run of [`redoubt`].
@@ -94,7 +94,7 @@ pub fn words_of(line: &str) -> Vec<&str> {
 }
 
 /// Like [`redoubt`], with extra environment variables.
-pub async fn redoubt_in(env: &[(&'static str, String)], args: &[&str]) -> (i32, String, String) {
+pub async fn redoubt_with_env(env: &[(&'static str, String)], args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(binary("redoubt"));
     command.envs(env.iter().map(|(name, value)| (name, value)));
     let output = command.args(args).stdin(Stdio::null()).output().await;
@@ -113,15 +113,15 @@ pub struct Program {
 impl Program {
     /// Starts `name` with `args`, and appends its output to the file `log`.
     pub fn start(name: &str, args: &[&str], log: &Path) -> Program {
-        Program::start_in(&[], name, args, log)
+        Program::start_with_env(&[], name, args, log)
     }
 
     /// Like [`Program::start`], with extra environment variables.
-    pub fn start_in(env: &[(&'static str, String)], name: &str, args: &[&str], log: &Path) -> Program {
+    pub fn start_with_env(env: &[(&'static str, String)], name: &str, args: &[&str], log: &Path) -> Program {
         let file = std::fs::OpenOptions::new().create(true).append(true).open(log);
         let file = file.expect("a log file");
         let mut command = Command::new(binary(name));
-        plant(&mut command, "");
+        plant_bugs(&mut command, "");
         command
             // The default directory for files that the program saves.
             .env("REDOUBT_ASIDE_DIR", log.parent().expect("a log in a directory"))
@@ -166,9 +166,9 @@ impl Program {
     ///
     /// # Panics
     /// When it does not exit in time.
-    pub async fn ends(mut self, within: Duration) -> std::process::ExitStatus {
-        let ended = tokio::time::timeout(within, self.child.wait()).await;
-        let ended = ended.unwrap_or_else(|_| panic!("the program goes on after {within:?}"));
+    pub async fn wait_for_exit(mut self, timeout: Duration) -> std::process::ExitStatus {
+        let ended = tokio::time::timeout(timeout, self.child.wait()).await;
+        let ended = ended.unwrap_or_else(|_| panic!("the program goes on after {timeout:?}"));
         ended.expect("the program ends")
     }
 

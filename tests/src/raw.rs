@@ -5,28 +5,28 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// A RESP connection without a client library.
-pub struct Raw {
+pub struct RawClient {
     stream: TcpStream,
 }
 
-impl Raw {
+impl RawClient {
     /// Connects to a port on loopback.
-    pub async fn connect(port: u16) -> Raw {
+    pub async fn connect(port: u16) -> RawClient {
         let stream = TcpStream::connect(("127.0.0.1", port))
             .await
             .unwrap_or_else(|e| panic!("can't connect to port {port}: {e}"));
         stream.set_nodelay(true).expect("a socket takes its options");
-        Raw { stream }
+        RawClient { stream }
     }
 
     /// Connects with a tiny receive buffer, which fills quickly if the test does not read.
-    pub async fn connect_small(port: u16) -> Raw {
+    pub async fn connect_with_small_buffer(port: u16) -> RawClient {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket
             .set_recv_buffer_size(4096)
             .expect("a socket takes its options");
         let stream = socket.connect(([127, 0, 0, 1], port).into()).await;
-        Raw {
+        RawClient {
             stream: stream.unwrap_or_else(|e| panic!("can't connect to port {port}: {e}")),
         }
     }
@@ -49,7 +49,7 @@ impl Raw {
     }
 
     /// Closes the sending side.
-    pub async fn finish(&mut self) {
+    pub async fn close_write(&mut self) {
         // The other end may have closed already.
         let _ = self.stream.shutdown().await;
     }
@@ -58,18 +58,18 @@ impl Raw {
     ///
     /// # Panics
     /// When the peer does not close it in time.
-    pub async fn rest(&mut self, within: Duration, what: &str) -> Vec<u8> {
-        let (mut came, end) = (Vec::new(), tokio::time::Instant::now() + within);
+    pub async fn read_until_closed(&mut self, timeout: Duration, context: &str) -> Vec<u8> {
+        let (mut received, end) = (Vec::new(), tokio::time::Instant::now() + timeout);
         loop {
             match self
                 .read(end.saturating_duration_since(tokio::time::Instant::now()))
                 .await
             {
-                Some(bytes) if bytes.is_empty() => return came,
-                Some(bytes) => came.extend_from_slice(&bytes),
+                Some(bytes) if bytes.is_empty() => return received,
+                Some(bytes) => received.extend_from_slice(&bytes),
                 None => panic!(
-                    "{what}: the connection is still open after {within:?} and {:?}",
-                    String::from_utf8_lossy(&came)
+                    "{context}: the connection is still open after {timeout:?} and {:?}",
+                    String::from_utf8_lossy(&received)
                 ),
             }
         }
@@ -92,9 +92,9 @@ impl Raw {
     ///
     /// # Panics
     /// When a byte arrives or the connection closes.
-    pub async fn stays_silent(&mut self, wait: Duration, what: &str) {
+    pub async fn assert_silent(&mut self, wait: Duration, context: &str) {
         if let Some(bytes) = self.read(wait).await {
-            panic!("{what}: came {:?}", String::from_utf8_lossy(&bytes));
+            panic!("{context}: came {:?}", String::from_utf8_lossy(&bytes));
         }
     }
 
@@ -102,51 +102,54 @@ impl Raw {
     ///
     /// # Panics
     /// When the bytes differ, or nothing arrives in time.
-    pub async fn begins(&mut self, wanted: &str, within: Duration) {
-        let mut came = Vec::new();
-        while came.len() < wanted.len() {
-            match self.read(within).await {
-                Some(bytes) if !bytes.is_empty() => came.extend_from_slice(&bytes),
-                other => panic!("wanted {wanted:?}, got {came:?} and then {other:?}"),
+    pub async fn expect_prefix(&mut self, wanted: &str, timeout: Duration) {
+        let mut received = Vec::new();
+        while received.len() < wanted.len() {
+            match self.read(timeout).await {
+                Some(bytes) if !bytes.is_empty() => received.extend_from_slice(&bytes),
+                other => panic!("wanted {wanted:?}, got {received:?} and then {other:?}"),
             }
         }
-        let came = String::from_utf8_lossy(&came);
-        assert!(came.starts_with(wanted), "wanted {wanted:?}, got {came:?}");
+        let received = String::from_utf8_lossy(&received);
+        assert!(
+            received.starts_with(wanted),
+            "wanted {wanted:?}, got {received:?}"
+        );
     }
 
     /// Asserts that the next bytes are exactly `wanted`.
     ///
     /// # Panics
     /// When the bytes differ, or nothing arrives in time.
-    pub async fn expect(&mut self, wanted: &str, within: Duration) {
-        let mut came = Vec::new();
-        while came.len() < wanted.len() {
-            match self.read(within).await {
-                Some(bytes) if !bytes.is_empty() => came.extend_from_slice(&bytes),
+    pub async fn expect(&mut self, wanted: &str, timeout: Duration) {
+        let mut received = Vec::new();
+        while received.len() < wanted.len() {
+            match self.read(timeout).await {
+                Some(bytes) if !bytes.is_empty() => received.extend_from_slice(&bytes),
                 other => panic!(
                     "wanted {wanted:?}, got {:?} and then {other:?}",
-                    String::from_utf8_lossy(&came)
+                    String::from_utf8_lossy(&received)
                 ),
             }
         }
-        assert_eq!(String::from_utf8_lossy(&came), wanted);
+        assert_eq!(String::from_utf8_lossy(&received), wanted);
     }
 
-    /// Sends one command, and then works like [`Raw::expect`].
-    pub async fn exchange(&mut self, args: &[&[u8]], wanted: &str, within: Duration) {
+    /// Sends one command, and then works like [`RawClient::expect`].
+    pub async fn exchange(&mut self, args: &[&[u8]], wanted: &str, timeout: Duration) {
         self.send(args).await;
-        self.expect(wanted, within).await;
+        self.expect(wanted, timeout).await;
     }
 
     /// Asserts that the peer closes the connection before the timeout, without sending a byte.
     ///
     /// # Panics
     /// When a byte arrives or the connection stays open.
-    pub async fn closes_without_a_byte(&mut self, within: Duration, what: &str) {
-        match self.read(within).await {
+    pub async fn assert_closed_without_data(&mut self, timeout: Duration, context: &str) {
+        match self.read(timeout).await {
             Some(bytes) if bytes.is_empty() => {}
-            Some(bytes) => panic!("{what}: {:?} was released", String::from_utf8_lossy(&bytes)),
-            None => panic!("{what}: the connection is still open after {within:?}"),
+            Some(bytes) => panic!("{context}: {:?} was released", String::from_utf8_lossy(&bytes)),
+            None => panic!("{context}: the connection is still open after {timeout:?}"),
         }
     }
 }

@@ -12,7 +12,7 @@ impl Scrape {
     ///
     /// # Errors
     /// When the request fails, or the response is not in the Prometheus text format.
-    pub async fn of(address: &str) -> Result<Scrape, String> {
+    pub async fn fetch(address: &str) -> Result<Scrape, String> {
         let mut curl = tokio::process::Command::new("curl");
         curl.args(words_of("--silent --show-error --fail --http1.1 --max-time 10"));
         let output = curl.arg(format!("http://{address}/metrics")).output().await;

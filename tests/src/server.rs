@@ -75,8 +75,8 @@ pub async fn connect(port: u16) -> MultiplexedConnection {
 /// # Panics
 /// When the server refuses.
 pub async fn config_set(server: &mut MultiplexedConnection, name: &str, value: &str) {
-    let told = try_exec(server, ("CONFIG", "SET", name, value)).await;
-    told.unwrap_or_else(|e| panic!("CONFIG SET {name} {value}: {e}"));
+    let result = try_exec(server, ("CONFIG", "SET", name, value)).await;
+    result.unwrap_or_else(|e| panic!("CONFIG SET {name} {value}: {e}"));
 }
 
 /// Connects to a port on loopback. The reply timeout is longer than a proxy's longest deadline.

@@ -1,6 +1,6 @@
 //! Clients that append unique numbers (*tokens*) to lists, and read the lists. They remember which tokens were acknowledged or read.
 //!
-//! The clients run at full speed while a test waits for [`Tokens::progress`], and for a moment afterwards. So writes are in flight if the
+//! The clients run at full speed while a test waits for [`TokenWriters::wait_for_progress`], and for a moment afterwards. So writes are in flight if the
 //! test then causes a fault. At other times the clients send one command per tick and leave the CPU to other tests.
 
 use crate::{ensure, query, try_query};
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 
 /// How long the clients stay at full speed after a test has waited for them.
-const FULL_SPEED_LASTS: Duration = Duration::from_millis(400);
+const FULL_SPEED_DURATION: Duration = Duration::from_millis(400);
 /// The time between two commands of a client that is not running at full speed.
 const TICK: Duration = Duration::from_millis(40);
 
@@ -42,19 +42,19 @@ impl Outcome {
     pub async fn assert_kept_by(&self, conn: &mut MultiplexedConnection) {
         let lists: BTreeSet<&String> = self.acked.keys().chain(self.seen.keys()).collect();
         for list in lists {
-            let held: Vec<u64> = query(conn, ("LRANGE", list, 0, -1)).await;
+            let stored: Vec<u64> = query(conn, ("LRANGE", list, 0, -1)).await;
             assert!(
-                held.windows(2).all(|w| w[0] < w[1]),
-                "{list} holds tokens twice or out of order: {held:?}"
+                stored.windows(2).all(|w| w[0] < w[1]),
+                "{list} holds tokens twice or out of order: {stored:?}"
             );
-            let held: BTreeSet<u64> = held.into_iter().collect();
+            let stored: BTreeSet<u64> = stored.into_iter().collect();
             let none = Vec::new();
             let lost: Vec<&u64> = self
                 .acked
                 .get(list)
                 .unwrap_or(&none)
                 .iter()
-                .filter(|t| !held.contains(t))
+                .filter(|t| !stored.contains(t))
                 .collect();
             assert!(lost.is_empty(), "{list}: acknowledged and lost: {lost:?}");
             let none = BTreeSet::new();
@@ -63,7 +63,7 @@ impl Outcome {
                 .get(list)
                 .unwrap_or(&none)
                 .iter()
-                .filter(|t| !held.contains(t))
+                .filter(|t| !stored.contains(t))
                 .collect();
             assert!(dirty.is_empty(), "{list}: seen by a reader and lost: {dirty:?}");
         }
@@ -71,7 +71,7 @@ impl Outcome {
 }
 
 /// A set of running clients.
-pub struct Tokens {
+pub struct TokenWriters {
     shared: Arc<Shared>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -90,7 +90,7 @@ struct Shared {
 
 impl Shared {
     /// Waits for the next tick, unless the clients run at full speed. All clients wake together, so their writes share a journal entry.
-    async fn pace(&self) {
+    async fn wait_for_tick(&self) {
         if *self.full_speed_until.lock().unwrap() < Instant::now() {
             let into_tick = self.began.elapsed().as_micros() % TICK.as_micros();
             tokio::time::sleep(TICK - Duration::from_micros(into_tick as u64)).await;
@@ -98,9 +98,9 @@ impl Shared {
     }
 }
 
-impl Tokens {
+impl TokenWriters {
     /// Starts `writers` clients that append tokens, and half as many clients that read. All of them connect to a proxy's `port`.
-    pub fn start(port: u16, writers: usize, name: &str) -> Tokens {
+    pub fn start(port: u16, writers: usize, name: &str) -> TokenWriters {
         let now = Instant::now();
         let shared = Arc::new(Shared {
             port,
@@ -119,7 +119,7 @@ impl Tokens {
                 tasks.push(tokio::spawn(read(shared.clone(), format!("tokens:{name}:{w}"))));
             }
         }
-        Tokens { shared, tasks }
+        TokenWriters { shared, tasks }
     }
 
     /// Lets the clients run at full speed from now on, for at least `time`.
@@ -133,7 +133,7 @@ impl Tokens {
         self.shared.acked.load(Ordering::SeqCst)
     }
 
-    /// Returns [`Tokens::acked`] as a function that another task can own.
+    /// Returns [`TokenWriters::acked`] as a function that another task can own.
     pub fn counter(&self) -> impl Fn() -> u64 + Send + 'static {
         let shared = Arc::clone(&self.shared);
         move || shared.acked.load(Ordering::SeqCst)
@@ -145,10 +145,10 @@ impl Tokens {
     }
 
     /// Waits until `more` further tokens were acknowledged.
-    pub async fn progress(&self, more: u64, within: Duration) {
+    pub async fn wait_for_progress(&self, more: u64, timeout: Duration) {
         let from = self.acked();
-        crate::eventually("acknowledged writes", within, || {
-            self.full_speed_for(FULL_SPEED_LASTS);
+        crate::eventually("acknowledged writes", timeout, || {
+            self.full_speed_for(FULL_SPEED_DURATION);
             let now = self.acked();
             std::future::ready(ensure(now >= from + more, format!("{now} after {from}")))
         })
@@ -184,7 +184,7 @@ async fn write(shared: Arc<Shared>, list: String) {
     let mut token = 0u64;
     while let Some(mut conn) = connection(&shared).await {
         while !shared.stop.load(Ordering::SeqCst) {
-            shared.pace().await;
+            shared.wait_for_tick().await;
             // Each token is sent only once. A token without a reply may or may not be stored.
             token += 1;
             let pushed: redis::RedisResult<u64> = try_query(&mut conn, ("RPUSH", &list, token)).await;
@@ -207,7 +207,7 @@ async fn write(shared: Arc<Shared>, list: String) {
 async fn read(shared: Arc<Shared>, list: String) {
     while let Some(mut conn) = connection(&shared).await {
         while !shared.stop.load(Ordering::SeqCst) {
-            shared.pace().await;
+            shared.wait_for_tick().await;
             let newest: redis::RedisResult<Vec<u64>> = try_query(&mut conn, ("LRANGE", &list, -3, -1)).await;
             match newest {
                 Ok(newest) => {

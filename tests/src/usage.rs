@@ -16,11 +16,11 @@ impl Usage {
     ///
     /// # Panics
     /// When one of them has ended.
-    pub fn of(pids: &[u32]) -> Usage {
+    pub fn of_processes(pids: &[u32]) -> Usage {
         let mut sum = Usage::default();
         for pid in pids {
-            let count = |what| {
-                std::fs::read_dir(format!("/proc/{pid}/{what}"))
+            let count = |subdirectory| {
+                std::fs::read_dir(format!("/proc/{pid}/{subdirectory}"))
                     .expect("the process runs")
                     .count()
             };

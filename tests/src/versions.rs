@@ -6,23 +6,26 @@ use std::path::{Path, PathBuf};
 ///
 /// # Panics
 /// When `make versions` has not fetched it.
-pub fn stock(name: &str) -> PathBuf {
+pub fn stock_server(name: &str) -> PathBuf {
     let (kind, _) = name.split_once('-').expect("NAME-VERSION");
-    fetched(&Path::new(name).join(format!("{kind}-server")))
+    fetched_path(&Path::new(name).join(format!("{kind}-server")))
 }
 
 /// Returns the path of the RedisBloom module, which Redis 7.0 and later can load.
 ///
 /// # Panics
 /// When `make versions` has not fetched it.
-pub fn bloom() -> PathBuf {
-    fetched(Path::new("modules/redisbloom.so"))
+pub fn bloom_module() -> PathBuf {
+    fetched_path(Path::new("modules/redisbloom.so"))
 }
 
-fn fetched(path: &Path) -> PathBuf {
+fn fetched_path(path: &Path) -> PathBuf {
     let exe = std::env::current_exe().expect("the test's own path");
-    let below = Path::new("servers").join(path);
+    let relative_path = Path::new("servers").join(path);
     // A test is in TARGET/PROFILE/deps, and the fetched files are in TARGET/servers.
-    let found = exe.ancestors().map(|dir| dir.join(&below)).find(|p| p.is_file());
+    let found = exe
+        .ancestors()
+        .map(|dir| dir.join(&relative_path))
+        .find(|p| p.is_file());
     found.unwrap_or_else(|| panic!("{} is not there: `make versions` fetches it", path.display()))
 }

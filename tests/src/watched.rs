@@ -3,7 +3,7 @@
 use crate::cluster::{Component, DevCluster};
 
 /// The components and their memory at the start of the watch. The kernel measures their peak memory from that moment.
-pub struct Watched {
+pub struct ProcessWatch {
     before: Vec<(Component, u64)>,
 }
 
@@ -20,58 +20,65 @@ pub fn memory(pid: u32, field: &str) -> u64 {
     kb.unwrap_or_else(|| panic!("{field} of {pid}: {status}")) << 10
 }
 
-impl Watched {
+impl ProcessWatch {
     /// Starts to watch `cluster`.
     ///
     /// # Panics
     /// When a component is dead.
-    pub fn new(cluster: &DevCluster) -> Watched {
+    pub fn new(cluster: &DevCluster) -> ProcessWatch {
         let components = cluster.components().expect("cluster.json is there");
-        let before = components.into_iter().map(|c| {
-            let pid = c.pid.unwrap_or_else(|| panic!("{} is dead", c.name));
+        let before = components.into_iter().map(|component| {
+            let pid = component
+                .pid
+                .unwrap_or_else(|| panic!("{} is dead", component.name));
             // Writing 5 resets the peak resident size to the current size.
             std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("our own processes can be told");
-            (c, memory(pid, "VmRSS"))
+            (component, memory(pid, "VmRSS"))
         });
-        Watched {
+        ProcessWatch {
             before: before.collect(),
         }
     }
 
-    /// Asserts that the component `name` has not restarted, and never grew by more than `grown_max` bytes. Returns its growth as text.
+    /// Asserts that the component `name` has not restarted, and never grew by more than `growth_bytes_max` bytes. Returns its growth as text.
     ///
     /// # Panics
     /// When it restarted or grew too much.
-    pub fn assert_bounded(&self, cluster: &DevCluster, name: &str, grown_max: u64) -> String {
-        let (c, rss) = self
+    pub fn assert_bounded(&self, cluster: &DevCluster, name: &str, growth_bytes_max: u64) -> String {
+        let (component, rss) = self
             .before
             .iter()
-            .find(|(c, _)| c.name == name)
+            .find(|(component, _)| component.name == name)
             .expect("it is watched");
-        assert_eq!(cluster.component(name).pid, c.pid, "{name} was started again");
-        let grown = memory(c.pid.expect("it was alive"), "VmHWM").saturating_sub(*rss);
-        assert!(
-            grown <= grown_max,
-            "{name} grew by {grown} bytes over {rss}, more than {grown_max}"
+        assert_eq!(
+            cluster.component(name).pid,
+            component.pid,
+            "{name} was started again"
         );
-        format!("{name} {} KiB", grown >> 10)
+        let growth = memory(component.pid.expect("it was alive"), "VmHWM").saturating_sub(*rss);
+        assert!(
+            growth <= growth_bytes_max,
+            "{name} grew by {growth} bytes over {rss}, more than {growth_bytes_max}"
+        );
+        format!("{name} {} KiB", growth >> 10)
     }
 
-    /// Asserts that no component has restarted, and that no Redoubt process ever grew by more than `grown_max` bytes. Returns their growth
+    /// Asserts that no component has restarted, and that no Redoubt process ever grew by more than `growth_bytes_max` bytes. Returns their growth
     /// as text.
     ///
     /// # Panics
     /// When a component restarted or grew too much.
-    pub fn assert_unhurt(&self, cluster: &DevCluster, grown_max: u64) -> String {
-        let own = |c: &Component| !matches!(c.kind.as_str(), "master" | "replica");
-        let mut told = Vec::new();
-        for (c, _) in &self.before {
-            let pid = cluster.component(&c.name).pid;
-            assert_eq!(pid, c.pid, "{} was started again", c.name);
-            if own(c) {
-                told.push(self.assert_bounded(cluster, &c.name, grown_max));
+    pub fn assert_all_bounded(&self, cluster: &DevCluster, growth_bytes_max: u64) -> String {
+        let is_redoubt_process =
+            |component: &Component| !matches!(component.kind.as_str(), "master" | "replica");
+        let mut growths = Vec::new();
+        for (component, _) in &self.before {
+            let pid = cluster.component(&component.name).pid;
+            assert_eq!(pid, component.pid, "{} was started again", component.name);
+            if is_redoubt_process(component) {
+                growths.push(self.assert_bounded(cluster, &component.name, growth_bytes_max));
             }
         }
-        format!("grew at most by: {}", told.join(", "))
+        format!("grew at most by: {}", growths.join(", "))
     }
 }

@@ -4,8 +4,8 @@ use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    DevCluster, NodeSet, Options, Program, client_config, connect, eventually, redoubt_in, run,
-    sign_with_cluster_ca, wait_for_log,
+    DevCluster, NodeSet, Options, Program, client_config, connect, eventually, redoubt_with_env,
+    run_commands, sign_with_cluster_ca, wait_for_log,
 };
 use redoubt_types::{HolderId, JournalName, Offset};
 use serde_json::Value;
@@ -16,14 +16,14 @@ const SOON: Duration = Duration::from_secs(30);
 const NAME: &str = "ann\nforged\x1b[2J";
 
 /// Runs a command, which must end with `code`. Returns its output and its errors.
-async fn says(tls: &ClusterTls, endpoints: &str, command: &str, code: i32) -> (String, String) {
+async fn run_command(tls: &ClusterTls, endpoints: &str, command: &str, code: i32) -> (String, String) {
     let words: Vec<_> = command.split(' ').chain(["--endpoints", endpoints]).collect();
-    let (ended, out, err) = redoubt_in(&tls.variables(), &words).await;
-    assert_eq!(ended, code, "{command}: {out}{err}");
+    let (exit_code, out, err) = redoubt_with_env(&tls.variables(), &words).await;
+    assert_eq!(exit_code, code, "{command}: {out}{err}");
     (out, err)
 }
 
-fn objects(lines: &str) -> Vec<Value> {
+fn parse_json_lines(lines: &str) -> Vec<Value> {
     lines
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -37,7 +37,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
     let (dir, endpoints) = (cluster.dir.join("tls"), cluster.endpoints().join(","));
     let admin = sign_with_cluster_ca(&dir, Some(NAME), "redoubt:admin");
     let reader = sign_with_cluster_ca(&dir, Some("reports"), "redoubt:reader");
-    run(&mut connect(cluster.port("proxy-1")).await, "SET key value").await;
+    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET key value").await;
     let export = |file| format!("export {}", cluster.dir.join(file).display());
     for (command, code) in [
         ("journal create orders", 0),
@@ -49,15 +49,15 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         ("failover --to nobody", 1),
         ("failover", 0),
     ] {
-        says(&admin, &endpoints, command, code).await;
+        run_command(&admin, &endpoints, command, code).await;
     }
-    says(&reader, &endpoints, &export("reader.rdb"), 0).await;
+    run_command(&reader, &endpoints, &export("reader.rdb"), 0).await;
 
-    let (json, _) = says(&admin, &endpoints, "events --admin --output json", 0).await;
-    let mut actions = objects(&json);
+    let (json, _) = run_command(&admin, &endpoints, "events --admin --output json", 0).await;
+    let mut actions = parse_json_lines(&json);
     actions.retain(|event| event["event"] == "admin");
     let logs = cluster
-        .of_kind("journal")
+        .components_of_kind("journal")
         .into_iter()
         .map(|node| cluster.log(&node.name));
     let logs: String = logs.collect();
@@ -74,7 +74,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         (ann, "hand over to any fit cell", "done", 1),
         ("reports", "read a base", "started", 1),
     ] {
-        let begins = |text: &Value, with| text.as_str().unwrap().starts_with(with);
+        let begins = |text: &Value, prefix| text.as_str().unwrap().starts_with(prefix);
         let found = actions.iter().filter(|action| {
             action["caller"] == caller
                 && begins(&action["message"], message)
@@ -90,7 +90,7 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         "{logs}"
     );
 
-    let (table, _) = says(&admin, &endpoints, "events", 0).await;
+    let (table, _) = run_command(&admin, &endpoints, "events", 0).await;
     assert!(
         table.contains(&format!("admin \"{ann}\" from 127.0.0.1:")),
         "{table}"
@@ -101,38 +101,40 @@ async fn each_action_is_recorded_once_with_its_certificate_and_address() {
         "{table}"
     );
     // Without `--admin`, the JSON output has only the numbered events that existing scripts expect. The reader role sees no caller's name.
-    let (json, _) = says(&admin, &endpoints, "events --output json", 0).await;
+    let (json, _) = run_command(&admin, &endpoints, "events --output json", 0).await;
     assert!(
-        objects(&json).iter().all(|event| event["number"].is_u64()),
+        parse_json_lines(&json)
+            .iter()
+            .all(|event| event["number"].is_u64()),
         "{json}"
     );
-    let (table, _) = says(&reader, &endpoints, "events", 0).await;
+    let (table, _) = run_command(&reader, &endpoints, "events", 0).await;
     assert!(
         table.contains("takes over") && !table.contains("admin"),
         "{table}"
     );
-    for node in cluster.of_kind("journal") {
+    for node in cluster.components_of_kind("journal") {
         let log = cluster.log(&node.name);
         assert!(!log.contains("ListActions"), "{log}");
     }
-    let (_, why) = says(&reader, &endpoints, "events --admin", 1).await;
+    let (_, why) = run_command(&reader, &endpoints, "events --admin", 1).await;
     assert!(why.contains("an admin's certificate"), "{why}");
 
     // A program with an admin's certificate can't write the operator's state without leaving an audit record.
-    says(&admin, &endpoints, "journal create operator", 0).await;
+    run_command(&admin, &endpoints, "journal create operator", 0).await;
     let config = client_config(endpoints.split(',').map(str::to_owned).collect(), "operator");
     let program = Client::new(admin.towards_nodes(&Env::real()).unwrap(), config);
     let (holder, lease) = (HolderId::new(1).unwrap(), Duration::from_secs(2));
     program.acquire(holder, "program", lease, SOON).await.unwrap();
-    let (table, _) = says(&admin, &endpoints, "events --journal operator", 0).await;
+    let (table, _) = run_command(&admin, &endpoints, "events --journal operator", 0).await;
     assert!(table.contains("become the writer (done)"), "{table}");
 
     let leader = cluster.leader().await;
-    let mut nodes = cluster.of_kind("journal");
+    let mut nodes = cluster.components_of_kind("journal");
     let follower = nodes.remove(nodes.iter().position(|node| node.name != leader).unwrap());
-    says(&admin, &endpoints, &format!("member remove {}", follower.name), 0).await;
+    run_command(&admin, &endpoints, &format!("member remove {}", follower.name), 0).await;
     let removed_first = format!("{},{},{}", follower.address, nodes[0].address, nodes[1].address);
-    let (table, _) = says(&admin, &removed_first, "events", 0).await;
+    let (table, _) = run_command(&admin, &removed_first, "events", 0).await;
     assert!(
         table.contains(&format!("remove the member {} (done)", follower.name)),
         "{table}"
@@ -153,7 +155,7 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
             "set the quota of orders",
         ),
     ] {
-        says(&plain, &endpoints, command, 0).await;
+        run_command(&plain, &endpoints, command, 0).await;
         wait_for_log(shown, SOON, || follower.log()).await;
     }
     let followed = follower.log();
@@ -163,7 +165,7 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
         "{followed}"
     );
 
-    let (named, _) = says(&plain, &endpoints, "events --journal orders", 0).await;
+    let (named, _) = run_command(&plain, &endpoints, "events --journal orders", 0).await;
     assert!(
         named.contains("set the quota") && !named.contains("bootstrap"),
         "{named}"
@@ -184,7 +186,7 @@ async fn without_tls_the_address_is_recorded_and_a_follower_sees_each_action_onc
     nodes.stop(0).await;
     let warning = format!("the admin actions of {} are missing", nodes.address(0));
     eventually(&warning, SOON, || async {
-        match redoubt_in(&[], &["events", "--endpoints", &endpoints]).await {
+        match redoubt_with_env(&[], &["events", "--endpoints", &endpoints]).await {
             (0, _, err) if err.contains(&warning) => Ok(()),
             other => Err(format!("{other:?}")),
         }

@@ -5,9 +5,9 @@ use redis::aio::MultiplexedConnection;
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    Program, REDIS_SERVER, Scrape, Server, Tokens, assert_catches, client_config, connect, ensure,
-    env_number, eventually, free_address, held, query, redoubt, run, stock, succeeded, summary, try_connect,
-    try_query, wait_for_log, words_of, write_all_types,
+    Program, REDIS_SERVER, Scrape, Server, TokenWriters, assert_catches, client_config, connect, ensure,
+    env_number, eventually, free_address, query, redoubt, run_commands, server_summary, stock_server,
+    succeeded, summary, try_connect, try_query, wait_for_log, words_of, write_all_types,
 };
 use redoubt_types::Offset;
 use std::path::Path;
@@ -17,8 +17,8 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 /// The time allowed to read the server's dataset and upload it to three nodes.
-const ADOPTED: Duration = Duration::from_secs(300);
-const ADOPTING: &str = "redoubt_journal_adopting";
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(300);
+const ADOPTING_METRIC: &str = "redoubt_journal_adopting";
 
 /// An empty journal of three nodes, with a replay. A test adds the proxy.
 struct Journal {
@@ -52,8 +52,8 @@ impl Journal {
         }
         let (endpoints, replay) = (addresses.join(","), free_address());
         succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
-        let folds = dir.path().to_string_lossy().into_owned();
-        let args = format!("--listen {replay} --endpoints {endpoints} --fold-dir {folds}");
+        let compact_dir = dir.path().to_string_lossy().into_owned();
+        let args = format!("--listen {replay} --endpoints {endpoints} --fold-dir {compact_dir}");
         let args = words_of(&args);
         programs.push(Program::start("redoubt-replay", &args, &path("replay.log")));
         Journal {
@@ -108,15 +108,15 @@ impl Journal {
             REDIS_SERVER,
         ];
         succeeded(redoubt(&args).await);
-        let (made, expected) = (summary(&file), held(server).await);
+        let (exported, expected) = (summary(&file), server_summary(server).await);
         assert_eq!(
-            (made.meaning, made.keys_by_db),
+            (exported.meaning, exported.keys_by_db),
             (expected.meaning, expected.keys_by_db)
         );
     }
 }
 
-async fn serves(port: u16) -> MultiplexedConnection {
+async fn connect_when_serving(port: u16) -> MultiplexedConnection {
     eventually("the proxy serves", SOON, || async {
         let mut conn = try_connect(port).await?;
         try_query::<String>(&mut conn, "PING").await?;
@@ -151,7 +151,7 @@ async fn fill(conn: &mut MultiplexedConnection, keys: usize) {
 }
 
 /// Writes directly to the server until the returned flag is set.
-fn load(port: u16) -> Arc<AtomicBool> {
+fn start_load(port: u16) -> Arc<AtomicBool> {
     let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     tokio::spawn(async move {
@@ -176,14 +176,14 @@ fn load(port: u16) -> Arc<AtomicBool> {
 }
 
 #[tokio::test]
-async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_promised_before() {
+async fn h22_a_server_is_adopted_under_writes_and_is_not_durable_before() {
     let journal = Journal::start().await;
     let server = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
     fill(&mut direct, keys()).await;
-    let stop = load(server.port);
-    let tokens = Tokens::start(server.port, 2, "direct");
+    let stop = start_load(server.port);
+    let tokens = TokenWriters::start(server.port, 2, "direct");
     // The proxy waits for an administrator to decide about the server's data.
     let (proxy, port) = journal.proxy(&server, "cell-1");
     wait_for_log("redoubt adopt", SOON, || proxy.log()).await;
@@ -191,21 +191,27 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     eventually("status and monitoring say so", SOON, || async {
         let (status, scrape) = (
             journal.status().await,
-            Scrape::of(&journal.metrics).await.unwrap(),
+            Scrape::fetch(&journal.metrics).await.unwrap(),
         );
-        let says = status.contains("NOTHING IS DURABLE YET") && scrape.value(ADOPTING) == 1.0;
-        if says { Ok(()) } else { Err(status) }
+        let is_reported = status.contains("NOTHING IS DURABLE YET") && scrape.value(ADOPTING_METRIC) == 1.0;
+        if is_reported { Ok(()) } else { Err(status) }
     })
     .await;
-    assert!(adopting.ends(ADOPTED).await.success());
-    assert_eq!(Scrape::of(&journal.metrics).await.unwrap().value(ADOPTING), 0.0);
-    let mut client = serves(port).await;
-    run(&mut client, "SET through proxy|INCR count").await;
+    assert!(adopting.wait_for_exit(ADOPT_TIMEOUT).await.success());
+    assert_eq!(
+        Scrape::fetch(&journal.metrics)
+            .await
+            .unwrap()
+            .value(ADOPTING_METRIC),
+        0.0
+    );
+    let mut client = connect_when_serving(port).await;
+    run_commands(&mut client, "SET through proxy|INCR count").await;
     // The journal also records writes of clients that are still connected directly to the server.
     let outcome = tokens.stop().await;
     stop.store(true, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    run(&mut client, "SET last 1").await;
+    run_commands(&mut client, "SET last 1").await;
     let described = journal.client().describe(SOON).await.unwrap();
     let base = described.base.expect("a base");
     assert!(base.at() > Offset::ZERO && described.beginning == base.at());
@@ -222,7 +228,7 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
     drop(server);
     proxy.kill().await;
     let (_proxy, port) = journal.proxy(&next, "cell-2");
-    let mut client = serves(port).await;
+    let mut client = connect_when_serving(port).await;
     outcome.assert_kept_by(&mut client).await;
     let through: String = query(&mut client, ("GET", "through")).await;
     assert_eq!(through, "proxy");
@@ -235,12 +241,12 @@ async fn h22_a_running_server_is_adopted_while_it_is_written_to_and_nothing_is_p
 }
 
 #[tokio::test]
-async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() {
+async fn a_killed_adoption_resumes_and_the_journal_refuses_other_servers() {
     let journal = Journal::start().await;
     let server = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let mut direct = server.connect().await;
     write_all_types(&mut direct).await;
-    let stop = load(server.port);
+    let stop = start_load(server.port);
     // Kill the adoption at different times, before and after the journal has its base.
     for pause in [0, 300, 900, 1700] {
         let adopting = journal.adopt(&server);
@@ -249,11 +255,11 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
     }
     let adopting = journal.adopt(&server);
     let (_proxy, port) = journal.proxy(&server, "cell-1");
-    assert!(adopting.ends(ADOPTED).await.success());
-    let mut client = serves(port).await;
+    assert!(adopting.wait_for_exit(ADOPT_TIMEOUT).await.success());
+    let mut client = connect_when_serving(port).await;
     stop.store(true, Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(1)).await;
-    run(&mut client, "SET last 1").await;
+    run_commands(&mut client, "SET last 1").await;
     journal.assert_exports(&server, "adopted.rdb").await;
 
     // The journal has no history from before the adoption. The error must not blame trimming.
@@ -285,7 +291,7 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
         &["--replicaof", "127.0.0.1", &server.port.to_string()],
     )
     .await;
-    let old = Server::start_program(&stock("redis-6.2.5"), &[]).await;
+    let old = Server::start_program(&stock_server("redis-6.2.5"), &[]).await;
     for (server, why) in [
         (&other, "holds another history already"),
         (&replica, "adopt its master"),
@@ -300,18 +306,18 @@ async fn an_adoption_that_is_killed_goes_on_and_a_journal_keeps_to_its_server() 
 /// Release candidates of Redis 5.0 could write streams whose stored length differs from their number of entries. All later servers load
 /// such streams.
 #[tokio::test]
-async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
+async fn a_stream_with_a_wrong_length_is_adopted_compacted_and_exported() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().to_string_lossy().into_owned();
     let plain = Server::start_debuggable(Path::new(REDIS_SERVER), &["--dir", &at]).await;
     for id in 1..=3 {
-        run(
+        run_commands(
             &mut plain.connect().await,
             &format!("XADD stream {id}-77 field value"),
         )
         .await;
     }
-    run(&mut plain.connect().await, "SAVE").await;
+    run_commands(&mut plain.connect().await, "SAVE").await;
     drop(plain);
     let file = dir.path().join("dump.rdb");
     let mut rdb = std::fs::read(&file).unwrap();
@@ -330,9 +336,9 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
     let journal = Journal::start().await;
     let adopting = journal.adopt(&server);
     let (_proxy, port) = journal.proxy(&server, "cell-1");
-    assert!(adopting.ends(ADOPTED).await.success());
-    let mut client = serves(port).await;
-    run(&mut client, "XADD stream 4-0 field value").await;
+    assert!(adopting.wait_for_exit(ADOPT_TIMEOUT).await.success());
+    let mut client = connect_when_serving(port).await;
+    run_commands(&mut client, "XADD stream 4-0 field value").await;
     let replay = journal.replay.split_once(':').unwrap();
     let replica =
         Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", replay.0, replay.1]).await;
@@ -359,7 +365,7 @@ async fn a_stream_whose_length_is_wrong_is_adopted_folded_and_exported() {
 
 /// Writes that the server receives after the adoption has stopped exist only on that server, so no proxy may overwrite its data.
 #[tokio::test]
-async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
+async fn h22_a_server_keeps_its_data_after_an_abandoned_adoption() {
     let journal = Journal::start().await;
     let server = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
     let mut direct = server.connect().await;
@@ -370,7 +376,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
     let replica = Server::start_debuggable(Path::new(REDIS_SERVER), &["--replicaof", host, port]).await;
     adopting.kill().await;
     // Write more than the server's backlog holds.
-    run(&mut direct, "CONFIG SET repl-backlog-size 16384|SET kept 1").await;
+    run_commands(&mut direct, "CONFIG SET repl-backlog-size 16384|SET kept 1").await;
     fill(&mut direct, 5000).await;
 
     for (server, name) in [(&server, "cell-1"), (&replica, "cell-2")] {
@@ -379,7 +385,7 @@ async fn h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds() {
         tokio::time::sleep(Duration::from_secs(4)).await;
         proxy.kill().await;
     }
-    run(&mut direct, "SET on 1").await;
+    run_commands(&mut direct, "SET on 1").await;
     let kept: (String, i32) = (
         info_role(&mut direct).await,
         query(&mut direct, ("GET", "kept")).await,
@@ -400,7 +406,7 @@ async fn info_role(conn: &mut MultiplexedConnection) -> String {
 #[test]
 fn catches_a_proxy_that_feeds_a_server_that_is_being_adopted() {
     assert_catches(
-        "h22_a_server_whose_adoption_came_to_nothing_keeps_what_it_holds",
+        "h22_a_server_keeps_its_data_after_an_abandoned_adoption",
         "h22_demotes_what_is_being_adopted",
     );
 }
@@ -414,7 +420,7 @@ async fn two_adoptions_that_share_a_directory_keep_their_own_files() {
     let (mut adoptions, mut servers) = (Vec::new(), Vec::new());
     for journal in [&journals.0, &journals.1] {
         let server = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
-        run(&mut server.connect().await, "SET key value").await;
+        run_commands(&mut server.connect().await, "SET key value").await;
         let args = [
             "adopt",
             "--endpoints",

@@ -1,9 +1,9 @@
 //! Tests that any moment can be restored from the archive alone, when no journal node is left.
 
 use redoubt_tests::{
-    Aside, ClientProgram, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_restored,
-    connect, eventually, flip, free_address, run, shown, succeeded, summary, tail_of, wait_equal,
-    write_all_types,
+    ClientProgram, DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
+    assert_restored, connect, eventually, flip_bit, format_time, free_address, run_commands, succeeded,
+    summary, tail_of, wait_equal, write_all_types,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn options(url: &str) -> Options {
 }
 
 /// Waits until the archive reaches `offset` and has at least `bases` bases. Returns the output of `redoubt archive list`.
-async fn archived(cluster: &DevCluster, url: &str, offset: u64, bases: usize) -> serde_json::Value {
+async fn wait_for_archive(cluster: &DevCluster, url: &str, offset: u64, bases: usize) -> serde_json::Value {
     eventually("an archive of all that was written", SOON, || async {
         let (code, out, err) = cluster
             .redoubt(&["archive", "list", url, "--output", "json"])
@@ -38,9 +38,9 @@ async fn archived(cluster: &DevCluster, url: &str, offset: u64, bases: usize) ->
             return Err(err);
         }
         let listed: serde_json::Value = serde_json::from_str(&out).unwrap();
-        let is_there =
+        let is_complete =
             listed["to"].as_u64().unwrap() >= offset && listed["bases"].as_array().unwrap().len() >= bases;
-        if is_there { Ok(listed) } else { Err(out) }
+        if is_complete { Ok(listed) } else { Err(out) }
     })
     .await
 }
@@ -51,17 +51,17 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     let archive = dir.path().join("archive");
     let url = archive.to_string_lossy().into_owned();
     let mut cluster = DevCluster::start(options(&url)).await;
-    let aside = Aside::start(&cluster.journal());
+    let recording = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
-    let tokens = Tokens::start(port, 4, "archive");
-    tokens.progress(1000, SOON).await;
-    cluster.fold().await;
-    tokens.progress(1000, SOON).await;
+    let tokens = TokenWriters::start(port, 4, "archive");
+    tokens.wait_for_progress(1000, SOON).await;
+    cluster.compact().await;
+    tokens.wait_for_progress(1000, SOON).await;
     drop(tokens.stop().await);
     let tail = tail_of(&cluster.journal(), SOON).await.get();
-    aside.reaches(tail).await;
-    let listed = archived(&cluster, &url, tail, 1).await;
+    recording.wait_for_offset(tail).await;
+    let listed = wait_for_archive(&cluster, &url, tail, 1).await;
     let (code, out, err) = cluster.admin(&["status"]).await;
     assert!(code == 0 && out.contains(&url), "status lists it: {out}{err}");
     // A node that lost its disk fetches the base from the archive, not from the serving nodes.
@@ -78,21 +78,21 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
     // Stop the whole cluster, not only the journal.
     cluster.down().await;
 
-    let groups: Vec<_> = aside
-        .groups()
+    let transactions: Vec<_> = recording
+        .transactions()
         .into_iter()
         .filter(|(end, _)| *end <= tail)
         .collect();
     let seed = redoubt_env::Env::real().random_nonzero();
-    println!("seed {seed}, {} groups, {listed}", groups.len());
-    let mut dice = Dice::new(seed, 0);
+    println!("seed {seed}, {} groups, {listed}", transactions.len());
+    let mut random = Random::new(seed, 0);
     for n in 0..4 {
-        let (end, captured) = groups[dice.roll(groups.len() as u64) as usize];
+        let (end, captured) = transactions[random.below(transactions.len() as u64) as usize];
         let (to, value, end) = if n % 2 == 0 {
             ("--to-offset", end.to_string(), end)
         } else {
-            let before_later = groups.iter().take_while(|(_, c)| *c <= captured).last();
-            ("--to-time", shown(captured), before_later.unwrap().0)
+            let before_later = transactions.iter().take_while(|(_, c)| *c <= captured).last();
+            ("--to-time", format_time(captured), before_later.unwrap().0)
         };
         let file = dir.path().join(format!("{n}.rdb"));
         let rdb = file.to_string_lossy().into_owned();
@@ -108,10 +108,10 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
             REDIS_SERVER,
         ];
         let result = cluster.redoubt(&args).await;
-        assert_restored(&aside, &format!("{to} {value}"), result, &file, end).await;
+        assert_restored(&recording, &format!("{to} {value}"), result, &file, end).await;
     }
     let out = succeeded(cluster.redoubt(&["tail", "--archive", &url]).await);
-    assert!(out.lines().count() >= groups.len(), "all of it can be read");
+    assert!(out.lines().count() >= transactions.len(), "all of it can be read");
 
     // Replay as an ordinary client, as needed for a server that does not allow REPLICAOF.
     let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
@@ -121,21 +121,25 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
         &["--into", &into, "--until-tail", "--from-archive", &url][..],
         &["--into", &into, "--let-go"],
     ] {
-        let ended = Program::start("redoubt-replay", args, &log).ends(SOON).await;
+        let ended = Program::start("redoubt-replay", args, &log)
+            .wait_for_exit(SOON)
+            .await;
         assert!(ended.success(), "{}", std::fs::read_to_string(&log).unwrap());
     }
     let mut conn = target.connect().await;
-    run(&mut conn, "DEL redoubt:position").await;
-    let replayed = aside.replayed(Path::new(REDIS_SERVER), tail).await;
+    run_commands(&mut conn, "DEL redoubt:position").await;
+    let replayed = recording
+        .replay_into_new_server(Path::new(REDIS_SERVER), tail)
+        .await;
     let mut expected = replayed.server.connect().await;
-    run(&mut expected, "REPLICAOF NO ONE").await;
+    run_commands(&mut expected, "REPLICAOF NO ONE").await;
     wait_equal(&mut conn, &mut expected).await;
 
     succeeded(cluster.redoubt(&["archive", "verify", &url]).await);
     let objects = files(&archive);
-    let object = &objects[dice.roll(objects.len() as u64) as usize];
+    let object = &objects[random.below(objects.len() as u64) as usize];
     let len = std::fs::metadata(object).unwrap().len();
-    flip(object, dice.roll(len));
+    flip_bit(object, random.below(len));
     let (code, out, err) = cluster.redoubt(&["archive", "verify", &url]).await;
     assert!(
         code == 1 && out.contains("damage: "),
@@ -147,7 +151,7 @@ async fn any_moment_is_restored_from_the_archive_when_no_journal_node_is_left() 
 /// Starts an S3 server on loopback. Returns it and the environment variables that point to it.
 async fn s3(args: &[&str]) -> (ClientProgram, Vec<(&'static str, String)>) {
     let mut s3 = ClientProgram::start("s3.py", args);
-    let port = s3.until("serving", SOON).await.pop().unwrap();
+    let port = s3.wait_for_line("serving", SOON).await.pop().unwrap();
     let set = |name, value: &str| (name, value.to_owned());
     let env = vec![
         set("AWS_ENDPOINT_URL", &format!("http://127.0.0.1:{port}")),
@@ -160,7 +164,7 @@ async fn s3(args: &[&str]) -> (ClientProgram, Vec<(&'static str, String)>) {
 }
 
 #[tokio::test]
-async fn a_store_that_overwrites_is_written_by_one_replay_at_a_time() {
+async fn a_store_without_conditional_writes_has_a_single_writer() {
     let (_s3, env) = s3(&["careless"]).await;
     let url = "s3://archive/redis/one";
     let options = Options {
@@ -171,14 +175,14 @@ async fn a_store_that_overwrites_is_written_by_one_replay_at_a_time() {
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
     let endpoints = cluster.endpoints().join(",");
-    let (listen, folds) = (free_address(), cluster.dir.to_string_lossy().into_owned());
+    let (listen, compact_dir) = (free_address(), cluster.dir.to_string_lossy().into_owned());
     let args = [
         "--listen",
         &listen,
         "--endpoints",
         &endpoints,
         "--fold-dir",
-        &folds,
+        &compact_dir,
         "--name",
         "second",
         "--archive",
@@ -187,7 +191,7 @@ async fn a_store_that_overwrites_is_written_by_one_replay_at_a_time() {
         "1s",
     ];
     let log = cluster.dir.with_extension("second.log");
-    let second = Program::start_in(&env, "redoubt-replay", &args, &log);
+    let second = Program::start_with_env(&env, "redoubt-replay", &args, &log);
     let tail = async || {
         cluster
             .journal()
@@ -198,15 +202,15 @@ async fn a_store_that_overwrites_is_written_by_one_replay_at_a_time() {
             .tail
             .get()
     };
-    archived(&cluster, url, tail().await, 0).await;
+    wait_for_archive(&cluster, url, tail().await, 0).await;
     let (_, out, err) = cluster.redoubt(&["status", "--endpoints", &endpoints]).await;
     assert!(out.contains("standby"), "{out}{err}");
     assert!(second.log().contains("If-None-Match"), "{}", second.log());
 
     // The second replay takes over.
     cluster.dev("stop", "replay-1").await;
-    run(&mut client, "SET more 1").await;
-    archived(&cluster, url, tail().await, 0).await;
+    run_commands(&mut client, "SET more 1").await;
+    wait_for_archive(&cluster, url, tail().await, 0).await;
     succeeded(cluster.redoubt(&["archive", "verify", url]).await);
     cluster.down().await;
 }
@@ -221,7 +225,7 @@ async fn an_archive_in_s3_is_written_and_read() {
     let endpoints = cluster.endpoints().join(",");
     succeeded(cluster.redoubt(&["compact", "--endpoints", &endpoints]).await);
     let tail = tail_of(&cluster.journal(), SOON).await.get();
-    archived(&cluster, url, tail, 1).await;
+    wait_for_archive(&cluster, url, tail, 1).await;
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let restore = async |source: [&str; 2], rdb: &str| {
@@ -238,8 +242,8 @@ async fn an_archive_in_s3_is_written_and_read() {
         summary(Path::new(rdb))
     };
     let expected = restore(["--endpoints", &endpoints], &path("journal.rdb")).await;
-    let made = restore(["--archive", url], &path("archive.rdb")).await;
-    assert_eq!((made.digest, made.keys), (expected.digest, expected.keys));
+    let restored = restore(["--archive", url], &path("archive.rdb")).await;
+    assert_eq!((restored.digest, restored.keys), (expected.digest, expected.keys));
     succeeded(cluster.redoubt(&["archive", "verify", url]).await);
     cluster.down().await;
 }

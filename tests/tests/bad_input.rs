@@ -1,31 +1,33 @@
 //! Sends bad input to the RESP ports: garbage, oversized lengths and nested arrays. Each input gets a clear error. The cluster under load
 //! loses no write, restarts no process and keeps its memory bounded.
 
-use redoubt_tests::{Abused, Dice, Raw, assert_catches, connect, eventually, exec, info_field, query};
+use redoubt_tests::{
+    LoadedCluster, Random, RawClient, assert_catches, connect, eventually, exec, info_field, query,
+};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 
 /// How much a process may grow beyond its size under the load alone. A client's connection gets at most 0.4 MB of buffers, and a replica's
 /// connection gets a few MB. A length that a request declares never reserves memory.
-const GROWN_MAX: u64 = 64 << 20;
+const GROWTH_BYTES_MAX: u64 = 64 << 20;
 
 /// The number of replicas that never read. It is large enough that each journal node serves some of them.
-const DEAF_REPLICAS: u64 = 24;
+const STALLED_REPLICAS: u64 = 24;
 
 /// The memory that the replay may use for each replica that never reads. It covers the flow-control window and the prefetch of the
 /// replica's tail, one entry, and allocator overhead.
-const DEAF_REPLICA_MAX: u64 = 6 << 20;
+const STALLED_REPLICA_BYTES_MAX: u64 = 6 << 20;
 
 /// Returns pseudo-random bytes for a seed (splitmix64).
 fn garbage(seed: u64, len: usize) -> Vec<u8> {
-    let mut dice = Dice::new(seed, 0);
+    let mut dice = Random::new(seed, 0);
     let mut word = || dice.bits().to_le_bytes();
     (0..len.div_ceil(8)).flat_map(|_| word()).take(len).collect()
 }
 
 /// Returns malformed requests, each with its expected error.
-fn no_requests() -> Vec<(Vec<u8>, &'static str)> {
+fn malformed_requests() -> Vec<(Vec<u8>, &'static str)> {
     let digits = "1".repeat(70_000);
     let texts = [
         ("*1\r\n+oops\r\n".to_owned(), "expected '$', got '+'"),
@@ -55,27 +57,27 @@ fn no_requests() -> Vec<(Vec<u8>, &'static str)> {
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_answered_as_redis_does_behind_what_came_before() {
-    let abused = Abused::start(GROWN_MAX).await;
-    let port = abused.cluster.port("proxy-1");
-    for (bad, error) in no_requests() {
-        let mut client = Raw::connect(port).await;
+async fn a_malformed_request_gets_the_redis_error_after_earlier_replies() {
+    let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
+    let port = loaded.cluster.port("proxy-1");
+    for (bad, error) in malformed_requests() {
+        let mut client = RawClient::connect(port).await;
         let before: &[u8] = b"*3\r\n$3\r\nSET\r\n$6\r\nbefore\r\n$1\r\n1\r\n";
         client.send_bytes(&[before, &bad[..]].concat()).await;
         let shown: String = String::from_utf8_lossy(&bad).chars().take(40).collect();
-        let came = client.rest(SOON, &shown).await;
+        let received = client.read_until_closed(SOON, &shown).await;
         let wanted = format!("+OK\r\n-ERR Protocol error: {error}\r\n");
-        assert_eq!(String::from_utf8_lossy(&came), wanted, "{shown:?}");
+        assert_eq!(String::from_utf8_lossy(&received), wanted, "{shown:?}");
     }
-    abused.unhurt(&[]).await;
+    loaded.assert_unaffected(&[]).await;
 }
 
 #[tokio::test]
 async fn random_bytes_are_answered_with_errors_only() {
     let seed = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos() as u64;
     println!("seed {seed}");
-    let abused = Abused::start(GROWN_MAX).await;
-    let port = abused.cluster.port("proxy-1");
+    let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
+    let port = loaded.cluster.port("proxy-1");
     let mut errors = 0;
     for i in 0..200u64 {
         let mut bytes = garbage(seed + i, 1 + (i as usize * 97) % 8192);
@@ -88,11 +90,13 @@ async fn random_bytes_are_answered_with_errors_only() {
                 .iter_mut()
                 .for_each(|b| *b = if *b < 8 { b'\n' } else { b' ' + *b % 95 });
         }
-        let mut client = Raw::connect(port).await;
+        let mut client = RawClient::connect(port).await;
         client.send_bytes(&bytes).await;
-        client.finish().await;
-        let came = client.rest(SOON, &format!("seed {seed} + {i}")).await;
-        for line in came.split(|b| *b == b'\n').filter(|l| !l.is_empty()) {
+        client.close_write().await;
+        let received = client
+            .read_until_closed(SOON, &format!("seed {seed} + {i}"))
+            .await;
+        for line in received.split(|b| *b == b'\n').filter(|l| !l.is_empty()) {
             let shown = String::from_utf8_lossy(line);
             assert!(
                 line.starts_with(b"-ERR "),
@@ -102,67 +106,69 @@ async fn random_bytes_are_answered_with_errors_only() {
         }
     }
     assert!(errors > 100, "hardly anything was answered");
-    abused.unhurt(&[]).await;
+    loaded.assert_unaffected(&[]).await;
 }
 
 #[tokio::test]
-async fn what_lengths_promise_is_not_set_aside_and_what_is_not_finished_is_not_executed() {
-    let abused = Abused::start(GROWN_MAX).await;
-    let port = abused.cluster.port("proxy-1");
+async fn declared_lengths_reserve_no_memory_and_incomplete_commands_never_run() {
+    let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
+    let port = loaded.cluster.port("proxy-1");
     let mut open = Vec::new();
     for i in 0..8 {
-        let mut client = Raw::connect(port).await;
+        let mut client = RawClient::connect(port).await;
         let head = format!("*3\r\n$3\r\nSET\r\n$7\r\nlarge:{i}\r\n$536870912\r\n");
         assert!(client.send_bytes(head.as_bytes()).await);
         assert!(client.send_bytes(&vec![b'x'; 256 << 10]).await);
         open.push(client);
     }
     for i in 0..200 {
-        let mut client = Raw::connect(port).await;
-        let some: &[u8] = match i % 3 {
+        let mut client = RawClient::connect(port).await;
+        let partial_command: &[u8] = match i % 3 {
             0 => b"*1048576\r\n$4\r\nMSET\r\n$1\r\nk\r\n",
             1 => b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$10000\r\nabc",
             _ => b"SET half",
         };
-        assert!(client.send_bytes(some).await);
+        assert!(client.send_bytes(partial_command).await);
         open.push(client);
     }
-    abused.tokens.progress(300, SOON).await;
+    loaded.writers.wait_for_progress(300, SOON).await;
     drop(open);
     // The incomplete commands must not have run.
-    abused.unhurt(&["half", "k", "large:0", "large:7"]).await;
+    loaded
+        .assert_unaffected(&["half", "k", "large:0", "large:7"])
+        .await;
 }
 
 #[tokio::test]
-async fn clients_that_do_not_read_cost_no_memory_and_hold_up_nobody() {
-    let abused = Abused::start(GROWN_MAX).await;
-    let port = abused.cluster.port("proxy-1");
+async fn clients_that_do_not_read_cost_no_memory_and_delay_no_others() {
+    let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
+    let port = loaded.cluster.port("proxy-1");
     let mut proxy = connect(port).await;
     let mut set = redis::cmd("SET");
     set.arg("large").arg(vec![b'x'; 4 << 20]);
     set.exec_async(&mut proxy).await.unwrap();
-    let mut deaf = Vec::new();
+    let mut stalled_clients = Vec::new();
     for _ in 0..8 {
-        let mut client = Raw::connect_small(port).await;
+        let mut client = RawClient::connect_with_small_buffer(port).await;
         assert!(client.send_bytes(&b"GET large\r\n".repeat(10)).await);
-        deaf.push(client);
+        stalled_clients.push(client);
     }
-    abused.tokens.progress(1000, SOON).await;
-    drop(deaf);
-    abused.unhurt(&[]).await;
+    loaded.writers.wait_for_progress(1000, SOON).await;
+    drop(stalled_clients);
+    loaded.assert_unaffected(&[]).await;
 }
 
 #[test]
 fn catches_replies_that_are_read_ahead_of_clients() {
     assert_catches(
-        "clients_that_do_not_read_cost_no_memory_and_hold_up_nobody",
+        "clients_that_do_not_read_cost_no_memory_and_delay_no_others",
         "hold_without_bound",
     );
 }
 
 /// Connects as a replica and runs the handshake through `REPLCONF`.
-async fn replica(port: u16) -> Raw {
-    let mut replica = Raw::connect_small(port).await;
+async fn replica(port: u16) -> RawClient {
+    let mut replica = RawClient::connect_with_small_buffer(port).await;
     replica.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     let configure: [&[u8]; 5] = [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"];
     replica.send(&configure).await;
@@ -171,24 +177,24 @@ async fn replica(port: u16) -> Raw {
 }
 
 #[tokio::test]
-async fn what_is_no_handshake_is_refused_by_the_replay_with_its_reason() {
-    let abused = Abused::start(GROWN_MAX).await;
-    let port = abused.cluster.port("replay-1");
-    for (bad, error) in no_requests() {
-        let mut client = Raw::connect(port).await;
+async fn the_replay_refuses_an_invalid_handshake_and_gives_the_reason() {
+    let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
+    let port = loaded.cluster.port("replay-1");
+    for (bad, error) in malformed_requests() {
+        let mut client = RawClient::connect(port).await;
         client.send_bytes(&bad).await;
         let shown: String = String::from_utf8_lossy(&bad).chars().take(40).collect();
-        let came = client.rest(SOON, &shown).await;
+        let received = client.read_until_closed(SOON, &shown).await;
         let wanted = format!("-ERR a replica sent no request: Protocol error: {error}\r\n");
         // A long line may hit the length limit first.
-        let too_large = came.starts_with(b"-ERR a replica sent a request of more than 16384 bytes");
+        let too_large = received.starts_with(b"-ERR a replica sent a request of more than 16384 bytes");
         assert!(
-            String::from_utf8_lossy(&came) == wanted || (bad.len() > 16384 && too_large),
+            String::from_utf8_lossy(&received) == wanted || (bad.len() > 16384 && too_large),
             "{shown:?}: {:?}",
-            String::from_utf8_lossy(&came)
+            String::from_utf8_lossy(&received)
         );
     }
-    let answered: [(&[&[u8]], &str); 4] = [
+    let cases: [(&[&[u8]], &str); 4] = [
         (
             &[b"GET", b"k"],
             "-ERR only the replication handshake is answered here\r\n",
@@ -203,71 +209,71 @@ async fn what_is_no_handshake_is_refused_by_the_replay_with_its_reason() {
             "-ERR value is not an integer or out of range\r\n",
         ),
     ];
-    for (request, error) in answered {
+    for (request, error) in cases {
         let mut client = replica(port).await;
         client.send(request).await;
         client.expect(error, SOON).await;
     }
     // A replica without psync2 could not learn the newest replid.
-    let mut old = Raw::connect(port).await;
+    let mut old = RawClient::connect(port).await;
     old.send(&[b"PSYNC", b"?", b"-1"]).await;
-    let came = old.rest(SOON, "a replica without psync2").await;
+    let received = old.read_until_closed(SOON, "a replica without psync2").await;
     assert!(
-        came.starts_with(b"-NOMASTERLINK this master needs replicas with capa psync2"),
-        "{came:?}"
+        received.starts_with(b"-NOMASTERLINK this master needs replicas with capa psync2"),
+        "{received:?}"
     );
 
     for i in 0..50u64 {
-        let mut client = Raw::connect(port).await;
+        let mut client = RawClient::connect(port).await;
         client.send_bytes(&garbage(i, 30_000)).await;
-        client.finish().await;
+        client.close_write().await;
         client
-            .rest(Duration::from_secs(15), "random bytes to the replay")
+            .read_until_closed(Duration::from_secs(15), "random bytes to the replay")
             .await;
     }
-    abused.unhurt(&[]).await;
+    loaded.assert_unaffected(&[]).await;
 }
 
 #[tokio::test]
-async fn a_replica_of_what_no_history_holds_gets_a_full_sync_and_one_that_talks_loses_its_link() {
-    let abused = Abused::start(GROWN_MAX).await;
-    let port = abused.cluster.port("replay-1");
-    let mut master = connect(abused.cluster.port("master-1")).await;
+async fn an_unknown_offset_gets_a_full_sync_and_garbage_closes_the_link() {
+    let loaded = LoadedCluster::start(GROWTH_BYTES_MAX).await;
+    let port = loaded.cluster.port("replay-1");
+    let mut master = connect(loaded.cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
-    let nobody = "0123456789abcdef0123456789abcdef01234567";
+    let unknown_replid = "0123456789abcdef0123456789abcdef01234567";
     // Ask for an offset beyond the confirmed end, for offsets before the beginning (PSYNC counts the first byte as 1), and for other
     // histories.
     for (replid, from) in [
         (replid.as_str(), "9223372036854775807"),
         (replid.as_str(), "0"),
         (replid.as_str(), "-5"),
-        (nobody, "1"),
+        (unknown_replid, "1"),
         ("?", "-1"),
     ] {
         let mut client = replica(port).await;
         client.send(&[b"PSYNC", replid.as_bytes(), from.as_bytes()]).await;
-        client.begins("+FULLRESYNC ", SOON).await;
+        client.expect_prefix("+FULLRESYNC ", SOON).await;
         // Send something other than an acknowledgement.
         let sent = client
             .send_bytes(&[&b"*1\r\n$4\r\nPING\r\n"[..], &garbage(1, 1000)].concat())
             .await;
         assert!(sent);
-        client.rest(SOON, "a replica that talks").await;
+        client.read_until_closed(SOON, "a replica that talks").await;
     }
-    abused.unhurt(&[]).await;
+    loaded.assert_unaffected(&[]).await;
 }
 
 #[tokio::test]
-async fn replicas_that_do_not_read_cost_little_memory_and_hold_up_nobody() {
-    let abused = Abused::start(DEAF_REPLICAS * DEAF_REPLICA_MAX).await;
-    let port = abused.cluster.port("replay-1");
-    let mut deaf = Vec::new();
-    for _ in 0..DEAF_REPLICAS {
+async fn replicas_that_do_not_read_cost_little_memory_and_delay_no_others() {
+    let loaded = LoadedCluster::start(STALLED_REPLICAS * STALLED_REPLICA_BYTES_MAX).await;
+    let port = loaded.cluster.port("replay-1");
+    let mut stalled_clients = Vec::new();
+    for _ in 0..STALLED_REPLICAS {
         let mut client = replica(port).await;
         client.send(&[b"PSYNC", b"?", b"-1"]).await;
-        deaf.push(client);
+        stalled_clients.push(client);
     }
-    let mut proxy = connect(abused.cluster.port("proxy-1")).await;
+    let mut proxy = connect(loaded.cluster.port("proxy-1")).await;
     for i in 0..8 {
         let mut set = redis::cmd("SET");
         set.arg(format!("large:{i}")).arg(vec![b'x'; 4 << 20]);
@@ -275,23 +281,23 @@ async fn replicas_that_do_not_read_cost_little_memory_and_hold_up_nobody() {
     }
     // Meanwhile, a replica that reads still gets the stream.
     exec(&mut proxy, ("SET", "written", 1)).await;
-    let mut fed = connect(abused.cluster.port("replica-1")).await;
+    let mut reading_replica = connect(loaded.cluster.port("replica-1")).await;
     eventually("the write on a replica that reads", SOON, || async {
-        let mut fed = fed.clone();
-        let read: Option<i64> = query(&mut fed, ("GET", "written")).await;
+        let mut reading_replica = reading_replica.clone();
+        let read: Option<i64> = query(&mut reading_replica, ("GET", "written")).await;
         read.ok_or("it is not there")
     })
     .await;
-    let link = info_field(&mut fed, "replication", "master_link_status").await;
+    let link = info_field(&mut reading_replica, "replication", "master_link_status").await;
     assert_eq!(link, "up");
-    drop(deaf);
-    abused.unhurt(&[]).await;
+    drop(stalled_clients);
+    loaded.assert_unaffected(&[]).await;
 }
 
 #[test]
 fn catches_replicas_that_share_a_connection_to_the_journal() {
     assert_catches(
-        "replicas_that_do_not_read_cost_little_memory_and_hold_up_nobody",
+        "replicas_that_do_not_read_cost_little_memory_and_delay_no_others",
         "tails_share_a_connection",
     );
 }

@@ -1,7 +1,9 @@
 //! Sends bad input to the journal's gRPC ports: garbage, oversized messages, tails from invalid offsets, and requests for another cluster.
 //! Each input gets a clear error. The cluster under load loses no write, restarts no process and keeps its memory bounded.
 
-use crate::asked::{Asked, OTHER_CLUSTER, OTHER_ID, SOON, append, assert_refused, entry, pay, refusal_of};
+use crate::asked::{
+    OTHER_CLUSTER, OTHER_ID, RawJournal, SOON, append, assert_refused, entry, refusal_of, set_payload,
+};
 use redoubt_client::TailError;
 use redoubt_proto::v1;
 use redoubt_proto::v1::Reason;
@@ -9,7 +11,7 @@ use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::raft_client::RaftClient;
 use redoubt_proto::v1::tail_response::Event;
-use redoubt_tests::{Raw, eventually, redoubt};
+use redoubt_tests::{RawClient, eventually, redoubt};
 use redoubt_types::Offset;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_ACCEPTED, GRPC_MESSAGE_BYTES_MAX};
 use tonic::Code;
@@ -25,18 +27,18 @@ async fn tail(journal: &mut JournalClient<Channel>, request: v1::TailRequest) ->
 }
 
 #[tokio::test]
-async fn a_tail_from_where_nothing_is_is_refused_by_every_node() {
-    let mut asked = Asked::start().await;
-    let d = asked.described().await;
+async fn every_node_refuses_a_tail_from_an_invalid_position() {
+    let mut raw_journal = RawJournal::start().await;
+    let description = raw_journal.describe().await;
     let good = v1::TailRequest {
         start: None,
-        cluster_id: d.cluster.to_string(),
+        cluster_id: description.cluster.to_string(),
         journal: "default".into(),
-        from: d.position.tail.get() + (1 << 40),
+        from: description.position.tail.get() + (1 << 40),
         follow: true,
     };
     // Offsets are unsigned, so -1 is the largest offset and lies beyond the end. The beginning stays at 0 until a base exists.
-    for (what, reason, request) in [
+    for (case, reason, request) in [
         ("beyond the end", Reason::BeyondEnd, good.clone()),
         (
             "beyond the end, once",
@@ -75,43 +77,43 @@ async fn a_tail_from_where_nothing_is_is_refused_by_every_node() {
             },
         ),
     ] {
-        for node in [&mut asked.leader, &mut asked.follower] {
+        for node in [&mut raw_journal.leader, &mut raw_journal.follower] {
             match tail(node, request.clone()).await {
-                Some(Event::Refused(refused)) => assert_refused(what, Some(&refused), reason),
-                other => panic!("a tail from {what}: {other:?}"),
+                Some(Event::Refused(refused)) => assert_refused(case, Some(&refused), reason),
+                other => panic!("a tail from {case}: {other:?}"),
             }
         }
     }
     // The client library and the command line report the same error.
-    let beyond = d.position.tail.advance(1 << 40);
-    let mut tailer = asked.abused.cluster.journal().tail(beyond, true);
+    let beyond = description.position.tail.advance(1 << 40);
+    let mut tailer = raw_journal.loaded.cluster.journal().tail(beyond, true);
     match tailer.next().await {
-        Err(TailError::BeyondEnd { tail }) => assert!(tail >= d.position.tail && tail < beyond),
+        Err(TailError::BeyondEnd { tail }) => assert!(tail >= description.position.tail && tail < beyond),
         other => panic!("{other:?}"),
     }
-    let endpoints = asked.abused.cluster.endpoints().join(",");
-    let told = |from: String| {
+    let endpoints = raw_journal.loaded.cluster.endpoints().join(",");
+    let run_tail = |from: String| {
         let endpoints = endpoints.clone();
         async move { redoubt(&["tail", "--endpoints", &endpoints, &format!("--from={from}")]).await }
     };
-    let (code, out, err) = told(beyond.to_string()).await;
+    let (code, out, err) = run_tail(beyond.to_string()).await;
     assert_eq!((code, out.as_str()), (1, ""), "{err}");
     assert!(err.contains("beyond the journal's confirmed tail"), "{err}");
     for from in ["-1", "18446744073709551616", "x"] {
-        let (code, _, err) = told(from.to_owned()).await;
+        let (code, _, err) = run_tail(from.to_owned()).await;
         assert_eq!(code, 2, "{err}");
         assert!(err.contains("is no offset"), "{err}");
     }
-    let mut from_zero = asked.abused.cluster.journal().tail(Offset::ZERO, false);
+    let mut from_zero = raw_journal.loaded.cluster.journal().tail(Offset::ZERO, false);
     assert!(from_zero.next().await.is_ok(), "the beginning can be had");
-    asked.unhurt().await;
+    raw_journal.assert_unaffected().await;
 }
 
 #[tokio::test]
-async fn what_is_meant_for_another_cluster_is_refused_by_nodes_as_peers() {
-    let asked = Asked::start().await;
-    let d = asked.described().await;
-    for node in asked.abused.cluster.of_kind("journal") {
+async fn nodes_refuse_peer_requests_for_another_cluster() {
+    let raw_journal = RawJournal::start().await;
+    let description = raw_journal.describe().await;
+    for node in raw_journal.loaded.cluster.components_of_kind("journal") {
         let mut cluster = ClusterClient::connect(format!("http://{}", node.address))
             .await
             .unwrap();
@@ -131,18 +133,18 @@ async fn what_is_meant_for_another_cluster_is_refused_by_nodes_as_peers() {
             replid: OTHER_ID.into(),
             members,
         };
-        let answer = cluster.bootstrap(seed).await.unwrap().into_inner();
+        let response = cluster.bootstrap(seed).await.unwrap().into_inner();
         assert_refused(
             "bootstrap as another cluster",
-            answer.refused.as_ref(),
+            response.refused.as_ref(),
             Reason::WrongCluster,
         );
-        let answer = cluster
+        let response = cluster
             .bootstrap(v1::BootstrapRequest::default())
             .await
             .unwrap()
             .into_inner();
-        assert_refused("bootstrap of nobody", answer.refused.as_ref(), Reason::Invalid);
+        assert_refused("bootstrap of nobody", response.refused.as_ref(), Reason::Invalid);
 
         let mut raft = RaftClient::connect(format!("http://{}", node.address))
             .await
@@ -152,11 +154,14 @@ async fn what_is_meant_for_another_cluster_is_refused_by_nodes_as_peers() {
             node: 1,
             committed: true,
         });
-        let ours = d.cluster.to_string();
-        for (what, envelope) in [
+        let own_cluster_id = description.cluster.to_string();
+        for (case, envelope) in [
             ("nobody", None),
             ("another cluster", Some((OTHER_CLUSTER, identity.node_id))),
-            ("another node", Some((ours.as_str(), identity.node_id ^ 1))),
+            (
+                "another node",
+                Some((own_cluster_id.as_str(), identity.node_id ^ 1)),
+            ),
         ] {
             let envelope = envelope.map(|(cluster_id, to_node)| v1::RaftEnvelope {
                 cluster_id: cluster_id.to_owned(),
@@ -169,41 +174,41 @@ async fn what_is_meant_for_another_cluster_is_refused_by_nodes_as_peers() {
                 last: None,
                 leadership_transfer: true,
             };
-            let answer = raft.vote(request.clone()).await.unwrap().into_inner();
+            let response = raft.vote(request.clone()).await.unwrap().into_inner();
             assert!(
-                answer.refused.is_some_and(|why| !why.is_empty()),
-                "a vote for {what}"
+                response.refused.is_some_and(|why| !why.is_empty()),
+                "a vote for {case}"
             );
-            let answer = raft.pre_vote(request).await.unwrap().into_inner();
+            let response = raft.pre_vote(request).await.unwrap().into_inner();
             assert!(
-                answer.refused.is_some_and(|why| !why.is_empty()),
-                "a pre-vote for {what}"
+                response.refused.is_some_and(|why| !why.is_empty()),
+                "a pre-vote for {case}"
             );
             let append = v1::RaftAppendRequest {
                 envelope,
                 vote,
                 ..Default::default()
             };
-            let mut answers = raft
+            let mut responses = raft
                 .append_entries(futures_util::stream::iter([append]))
                 .await
                 .unwrap()
                 .into_inner();
-            let answer = answers.message().await.unwrap().expect("an answer");
+            let response = responses.message().await.unwrap().expect("an answer");
             assert_eq!(
-                answer.kind(),
+                response.kind(),
                 v1::raft_append_response::Kind::Refused,
-                "entries for {what}"
+                "entries for {case}"
             );
-            assert!(!answer.message.is_empty());
+            assert!(!response.message.is_empty());
         }
     }
-    asked.unhurt().await;
+    raw_journal.assert_unaffected().await;
 }
 
 #[tokio::test]
 async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
-    let mut asked = Asked::start().await;
+    let mut raw_journal = RawJournal::start().await;
     let large = "x".repeat(GRPC_MESSAGE_BYTES_MAX + 1);
     for _ in 0..4 {
         let request = v1::DescribeRequest {
@@ -211,38 +216,45 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
             journal: "default".into(),
             confirm: false,
         };
-        let status = asked.leader.describe(request).await.expect_err("it is too large");
+        let status = raw_journal
+            .leader
+            .describe(request)
+            .await
+            .expect_err("it is too large");
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
         assert!(status.message().contains("too large"), "{status}");
 
-        let mut request = asked.right().await;
-        pay(&mut request, large.clone().into_bytes());
+        let mut request = raw_journal.valid_append().await;
+        set_payload(&mut request, large.clone().into_bytes());
         let requests = futures_util::stream::iter([request]);
-        let mut answers = asked
+        let mut responses = raw_journal
             .leader
             .append(requests)
             .await
             .expect("a stream")
             .into_inner();
-        let status = answers.message().await.expect_err("it is too large");
+        let status = responses.message().await.expect_err("it is too large");
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
     }
     // Send corrupt entries of the largest accepted size. Together they are larger than any flow-control window.
-    let mut wrong = asked.right().await;
-    pay(&mut wrong, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED]);
+    let mut wrong = raw_journal.valid_append().await;
+    set_payload(&mut wrong, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED]);
     entry(&mut wrong).payload_crc ^= 1;
-    for answer in append(&mut asked.leader, vec![wrong; 128]).await {
+    for response in append(&mut raw_journal.leader, vec![wrong; 128]).await {
         assert_eq!(
-            refusal_of(&answer).map(v1::Refusal::reason),
+            refusal_of(&response).map(v1::Refusal::reason),
             Some(Reason::Checksum)
         );
     }
 
     // Send a message with the wrong field types, and call methods that don't exist.
     let mut raw = tonic::client::Grpc::new(
-        tonic::transport::Endpoint::from_shared(format!("http://{}", asked.abused.cluster.endpoints()[0]))
-            .unwrap()
-            .connect_lazy(),
+        tonic::transport::Endpoint::from_shared(format!(
+            "http://{}",
+            raw_journal.loaded.cluster.endpoints()[0]
+        ))
+        .unwrap()
+        .connect_lazy(),
     );
     for (path, code) in [
         ("/redoubt.v1.Journal/Describe", Code::Internal),
@@ -258,16 +270,16 @@ async fn messages_that_are_too_large_or_can_not_be_read_end_with_a_status() {
         };
         let codec = tonic_prost::ProstCodec::<v1::ReplicaReport, v1::DescribeResponse>::default();
         let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-        let answered = raw.unary(tonic::Request::new(report), path.clone(), codec).await;
-        let status = answered.expect_err("it can't be read");
+        let result = raw.unary(tonic::Request::new(report), path.clone(), codec).await;
+        let status = result.expect_err("it can't be read");
         assert_eq!(status.code(), code, "{path}: {status}");
     }
-    asked.unhurt().await;
+    raw_journal.assert_unaffected().await;
 }
 
 #[tokio::test]
-async fn what_is_no_http_2_ends_its_connection() {
-    let asked = Asked::start().await;
+async fn invalid_http_2_closes_the_connection() {
+    let raw_journal = RawJournal::start().await;
     let preface: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let with_preface = |frame: &[u8]| [preface, frame].concat();
     let mut wrong: Vec<Vec<u8>> = vec![
@@ -293,26 +305,26 @@ async fn what_is_no_http_2_ends_its_connection() {
         wrong.push(with_preface(&noise));
     }
     for node in ["journal-1", "journal-2", "journal-3"] {
-        let port = asked.abused.cluster.port(node);
+        let port = raw_journal.loaded.cluster.port(node);
         for bytes in &wrong {
-            let mut client = Raw::connect(port).await;
+            let mut client = RawClient::connect(port).await;
             client.send_bytes(bytes).await;
-            client.finish().await;
+            client.close_write().await;
             let shown: String = String::from_utf8_lossy(bytes).chars().take(60).collect();
-            client.rest(SOON, &shown).await;
+            client.read_until_closed(SOON, &shown).await;
         }
     }
     // Open connections that send nothing, or half of a preface.
     let mut silent = Vec::new();
     for i in 0..200 {
-        let mut client = Raw::connect(asked.abused.cluster.port("journal-1")).await;
+        let mut client = RawClient::connect(raw_journal.loaded.cluster.port("journal-1")).await;
         if i % 2 == 0 {
             client.send_bytes(&preface[..10]).await;
         }
         silent.push(client);
     }
-    let journal = asked.abused.cluster.journal();
+    let journal = raw_journal.loaded.cluster.journal();
     eventually("an answer", SOON, || journal.describe(SOON)).await;
     drop(silent);
-    asked.unhurt().await;
+    raw_journal.assert_unaffected().await;
 }

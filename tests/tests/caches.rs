@@ -1,6 +1,6 @@
 //! Tests client-side caching: once a write is acknowledged, no cache shows the old value.
 
-use redoubt_tests::{DevCluster, Marker, Options, Raw, assert_catches};
+use redoubt_tests::{DevCluster, Options, PausePoint, RawClient, assert_catches};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,10 +8,10 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(10);
 
 /// Returns a RESP3 client that caches `key`.
-pub(crate) async fn caching(port: u16, key: &str) -> Raw {
-    let mut reader = Raw::connect(port).await;
+pub(crate) async fn caching_client(port: u16, key: &str) -> RawClient {
+    let mut reader = RawClient::connect(port).await;
     reader.send(&[b"HELLO", b"3"]).await;
-    reader.begins("%7\r\n", SOON).await;
+    reader.expect_prefix("%7\r\n", SOON).await;
     reader.send(&[b"CLIENT", b"TRACKING", b"ON"]).await;
     reader.expect("+OK\r\n", SOON).await;
     reader.exchange(&[b"GET", key.as_bytes()], "_\r\n", SOON).await;
@@ -23,27 +23,27 @@ fn invalidation(key: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_write_is_acknowledged_only_when_caches_have_heard_of_it() {
-    let late = Marker::new("pause_caching_clients");
+async fn a_write_is_acknowledged_only_after_its_invalidations_are_sent() {
+    let pause = PausePoint::new("pause_caching_clients");
     for shared in ["true", "false"] {
         let options = Options::default()
-            .bugs(late.planted())
+            .bugs(pause.planted())
             .arg("proxy", format!("--shared-upstream={shared}"));
         let mut cluster = DevCluster::start(options).await;
         let port = cluster.port("proxy-1");
-        let mut reader = caching(port, "k").await;
-        let mut writer = Raw::connect(port).await;
+        let mut reader = caching_client(port, "k").await;
+        let mut writer = RawClient::connect(port).await;
         writer.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
         // Keep the reader's task from running, as a busy machine would.
-        late.hold();
+        pause.hold();
         writer.send(&[b"SET", b"k", b"new"]).await;
         writer
-            .stays_silent(
+            .assert_silent(
                 Duration::from_millis(300),
                 "a write that a cache does not know of",
             )
             .await;
-        late.let_go();
+        pause.release();
         writer.expect("+OK\r\n", SOON).await;
         reader.expect(&invalidation("k"), SOON).await;
         cluster.down().await;
@@ -51,9 +51,9 @@ async fn a_write_is_acknowledged_only_when_caches_have_heard_of_it() {
 }
 
 #[test]
-fn catches_a_write_that_is_acknowledged_before_caches_hear_of_it() {
+fn catches_a_write_that_is_acknowledged_before_its_invalidations() {
     assert_catches(
-        "a_write_is_acknowledged_only_when_caches_have_heard_of_it",
+        "a_write_is_acknowledged_only_after_its_invalidations_are_sent",
         "caches_hear_when_they_may",
     );
 }
@@ -70,7 +70,7 @@ async fn no_cache_is_stale_after_an_acknowledged_write() {
     for n in 0..8 {
         let stop = Arc::clone(&stop);
         load.push(tokio::spawn(async move {
-            let mut client = Raw::connect(port).await;
+            let mut client = RawClient::connect(port).await;
             while !stop.load(Ordering::Relaxed) {
                 client
                     .send(&[b"SET", format!("load:{n}").as_bytes(), &[b'x'; 1000]])
@@ -84,8 +84,8 @@ async fn no_cache_is_stale_after_an_acknowledged_write() {
         let stale = Arc::clone(&stale);
         pairs.push(tokio::spawn(async move {
             let key = format!("k{n}");
-            let mut reader = caching(port, &key).await;
-            let mut writer = Raw::connect(port).await;
+            let mut reader = caching_client(port, &key).await;
+            let mut writer = RawClient::connect(port).await;
             for value in 0..WRITES / 4 {
                 let value = value.to_string();
                 writer.send(&[b"SET", key.as_bytes(), value.as_bytes()]).await;
@@ -93,7 +93,7 @@ async fn no_cache_is_stale_after_an_acknowledged_write() {
                 // Loopback delivers bytes at once, so the runtime only needs time to poll the socket.
                 let wanted = invalidation(&key);
                 match reader.read(Duration::from_millis(2)).await {
-                    Some(came) => assert_eq!(String::from_utf8_lossy(&came), wanted),
+                    Some(received) => assert_eq!(String::from_utf8_lossy(&received), wanted),
                     None => {
                         stale.fetch_add(1, Ordering::Relaxed);
                         reader.expect(&wanted, SOON).await;

@@ -1,11 +1,11 @@
 //! Tests client mode, in which a replay writes to a *target* server as an ordinary client, without REPLICAOF. The target must stay equal to
 //! the journal, even if processes are killed (docs/client-mode.md).
 
-use crate::feed::{Feed, KEY, field_times, let_short_times_end, write};
+use crate::feed::{Feed, POSITION_KEY, expire_short_ttls, field_expiry_times, write_random_commands};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Dice, Options, Server, assert_catches, connect, ensure, eventually, exec, query, run, stock,
-    wait_for_log, wait_for_value, write_all_types,
+    DevCluster, Options, Random, Server, assert_catches, connect, ensure, eventually, exec, query,
+    run_commands, stock_server, wait_for_log, wait_for_value, write_all_types,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// How often the replay is killed. CLIENT_MODE_KILLS overrides it.
 const KILLS: u64 = 20;
 /// The maximum number of kills between two comparisons of the targets with the master.
-const KILLS_UNCOMPARED_MAX: u64 = 40;
+const KILLS_PER_COMPARISON_MAX: u64 = 40;
 
 async fn cluster() -> DevCluster {
     let options = Options::default().replicas(0);
@@ -27,7 +27,7 @@ async fn get(conn: &mut MultiplexedConnection, key: &str) -> Option<String> {
 }
 
 /// Waits until the target has `value` under `key`.
-async fn has(feed: &Feed, key: &str, value: &str) {
+async fn wait_for_target_value(feed: &Feed, key: &str, value: &str) {
     let target = feed.server.connect().await;
     wait_for_value(&target, key, value, SOON).await;
 }
@@ -43,7 +43,9 @@ impl Writers {
         let stop = Arc::new(AtomicBool::new(false));
         let task = |n: u64| {
             let (port, stop) = (cluster.port("proxy-1"), Arc::clone(&stop));
-            tokio::spawn(async move { write(connect(port).await, seed ^ (n << 32), fields, stop).await })
+            tokio::spawn(async move {
+                write_random_commands(connect(port).await, seed ^ (n << 32), fields, stop).await
+            })
         };
         let tasks = (0..3).map(task).collect();
         Writers { stop, tasks }
@@ -60,32 +62,32 @@ impl Writers {
     }
 }
 
-fn number_of(variable: &str) -> Option<u64> {
+fn number_from_env(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
 /// Returns CLIENT_MODE_SEED, or a different seed for each run.
 fn seed() -> u64 {
-    let seed = number_of("CLIENT_MODE_SEED").unwrap_or_else(|| u64::from(std::process::id()));
+    let seed = number_from_env("CLIENT_MODE_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     println!("CLIENT_MODE_SEED={seed}");
     seed
 }
 
-/// Counts the distinct values of `field` in the log lines that contain `what`.
-fn different(log: &str, what: &str, field: &str) -> usize {
-    let lines = log.lines().filter(|line| line.contains(what));
+/// Counts the distinct values of `field` in the log lines that contain `message`.
+fn count_distinct(log: &str, message: &str, field: &str) -> usize {
+    let lines = log.lines().filter(|line| line.contains(message));
     let values = lines.filter_map(|line| line.split_once(field)?.1.split(' ').next());
     values.collect::<std::collections::BTreeSet<_>>().len()
 }
 
 /// Counts the distinct offsets at which the replays in this log started.
-fn beginnings(log: &str) -> usize {
-    different(log, "following into it", " offset=")
+fn count_start_offsets(log: &str) -> usize {
+    count_distinct(log, "following into it", " offset=")
 }
 
 /// The coverage that a round of kills achieved.
 #[derive(Default)]
-struct Seen {
+struct Coverage {
     commands: u64,
     /// The number of distinct offsets from which replays resumed.
     offsets: usize,
@@ -95,17 +97,17 @@ struct Seen {
 
 /// Feeds one target from the start of the journal's history, and another target from bases that are made during the round. Kills each
 /// replay soon after its start, and finally compares both targets with the master.
-async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
+async fn round(cluster: &DevCluster, random: &mut Random, kills: u64) -> Coverage {
     let first = Feed::new(cluster, Server::start(&[]).await);
-    let late = Feed::new(cluster, Server::start(&[]).await);
+    let base_feed = Feed::new(cluster, Server::start(&[]).await);
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
-    let mut writers = Writers::start(cluster, dice.roll(1 << 30), false);
+    let mut writers = Writers::start(cluster, random.below(1 << 30), false);
     let mut commands = 0;
     let mut logs = [String::new(), String::new()];
     for kill in 0..kills {
         if kill == kills / 5 {
-            run(&mut client, "FLUSHALL").await;
+            run_commands(&mut client, "FLUSHALL").await;
         }
         // Compact twice in the middle of the stream. A target that has loaded part of the first base continues with that base.
         if kill == kills / 4 {
@@ -114,19 +116,19 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
             commands += writers.stop().await;
             let keys: Vec<_> = (0..1000).map(|n| (format!("filler:{n}"), n)).collect();
             exec(&mut client, ("MSET", keys)).await;
-            cluster.fold().await;
-            writers = Writers::start(cluster, dice.roll(1 << 30), false);
+            cluster.compact().await;
+            writers = Writers::start(cluster, random.below(1 << 30), false);
         } else if kill == kills * 3 / 4 {
-            cluster.fold().await;
+            cluster.compact().await;
         }
         let from_base = kill >= kills / 4 && kill % 2 == 0;
-        let (feed, mut args) = (if from_base { &late } else { &first }, vec![]);
+        let (feed, mut args) = (if from_base { &base_feed } else { &first }, vec![]);
         // Empty the target, so that the next replay finds a partly loaded base.
-        let anew = from_base && (kill / 2).is_multiple_of(3);
-        if anew {
-            run(&mut feed.server.connect().await, "FLUSHALL|FUNCTION FLUSH").await;
+        let from_empty = from_base && (kill / 2).is_multiple_of(3);
+        if from_empty {
+            run_commands(&mut feed.server.connect().await, "FLUSHALL|FUNCTION FLUSH").await;
         }
-        if anew || from_base && dice.roll(2) == 0 {
+        if from_empty || from_base && random.below(2) == 0 {
             // Slow the replay down, so that most kills happen while it loads the base.
             args = vec!["--max-commands-per-second", "400"];
         }
@@ -142,7 +144,7 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
             })
             .await;
         }
-        if anew {
+        if from_empty {
             eventually("a part of the base", SOON, || async {
                 let mut target = feed.server.connect().await;
                 let keys: u64 = query(&mut target, "DBSIZE").await;
@@ -150,41 +152,41 @@ async fn round(cluster: &DevCluster, dice: &mut Dice, kills: u64) -> Seen {
             })
             .await;
         }
-        tokio::time::sleep(Duration::from_millis(60 + dice.roll(400))).await;
+        tokio::time::sleep(Duration::from_millis(60 + random.below(400))).await;
         logs[usize::from(from_base)] = replay.log();
         replay.kill().await;
     }
     commands += writers.stop().await;
-    let_short_times_end(&mut client).await;
-    for feed in [first, late] {
+    expire_short_ttls(&mut client).await;
+    for feed in [first, base_feed] {
         feed.assert_equal_at_the_end(cluster).await;
     }
-    Seen {
+    Coverage {
         commands,
-        offsets: beginnings(&logs[0]),
-        parts: different(&logs[1], "giving it the journal's base", " effects_before="),
+        offsets: count_start_offsets(&logs[0]),
+        parts: count_distinct(&logs[1], "giving it the journal's base", " effects_before="),
     }
 }
 
 #[tokio::test]
 async fn a_target_equals_the_master_however_often_replay_is_killed() {
-    let kills = number_of("CLIENT_MODE_KILLS").unwrap_or(KILLS);
-    let mut dice = Dice::new(seed(), 0);
+    let kills = number_from_env("CLIENT_MODE_KILLS").unwrap_or(KILLS);
+    let mut random = Random::new(seed(), 0);
     let at_once = ["--repl-diskless-sync-delay", "0"].map(|arg| ("replica", arg.to_owned()));
     let options = Options {
         args: at_once.into(),
         ..Options::default()
     };
     let mut cluster = DevCluster::start(options).await;
-    let (began, mut all, mut left) = (std::time::Instant::now(), Seen::default(), kills);
+    let (began, mut all, mut left) = (std::time::Instant::now(), Coverage::default(), kills);
     while left > 0 {
         // Compare the targets regularly, because a later FLUSHALL would hide earlier mistakes.
-        let now = left.min(KILLS_UNCOMPARED_MAX);
-        let seen = round(&cluster, &mut dice, now).await;
+        let now = left.min(KILLS_PER_COMPARISON_MAX);
+        let coverage = round(&cluster, &mut random, now).await;
         left -= now;
-        all.commands += seen.commands;
-        all.offsets += seen.offsets;
-        all.parts += seen.parts;
+        all.commands += coverage.commands;
+        all.offsets += coverage.offsets;
+        all.parts += coverage.parts;
         println!(
             "{} commands, {} kills, {} different offsets to go on from, {} different parts of a base, {:?}",
             all.commands,
@@ -219,22 +221,22 @@ async fn a_target_equals_the_master_however_often_the_connection_breaks() {
     let mut client = connect(cluster.port("proxy-1")).await;
     let writers = Writers::start(&cluster, seed, false);
     let replay = feed.start(&[]);
-    let (mut target, mut dice) = (feed.server.connect().await, Dice::new(seed, 0));
+    let (mut target, mut random) = (feed.server.connect().await, Random::new(seed, 0));
     for _ in 0..KILLS {
-        tokio::time::sleep(Duration::from_millis(600 + dice.roll(200))).await;
+        tokio::time::sleep(Duration::from_millis(600 + random.below(200))).await;
         let kill = redis::cmd("CLIENT")
             .arg(&["KILL", "TYPE", "normal", "SKIPME", "yes"])
             .to_owned();
         let _: i64 = kill.query_async(&mut target).await.unwrap();
     }
     let sent = writers.stop().await;
-    let_short_times_end(&mut client).await;
+    expire_short_ttls(&mut client).await;
     let (code, status, _) = cluster
         .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
         .await;
     let shown = format!("into-{}", feed.server.address());
     assert!(code == 0 && status.contains(&shown), "{status}");
-    let begun = beginnings(&replay.log());
+    let begun = count_start_offsets(&replay.log());
     println!("{sent} commands, {begun} different offsets to go on from");
     assert_eq!(replay.stop().await.code(), Some(0));
     feed.assert_equal_at_the_end(&cluster).await;
@@ -243,7 +245,7 @@ async fn a_target_equals_the_master_however_often_the_connection_breaks() {
 }
 
 #[test]
-fn catches_a_position_apart_from_the_data() {
+fn catches_a_position_that_is_written_separately_from_the_data() {
     assert_catches(
         "a_target_equals_the_master_however_often_replay_is_killed",
         "position_apart_from_the_data",
@@ -251,21 +253,21 @@ fn catches_a_position_apart_from_the_data() {
 }
 
 #[tokio::test]
-async fn h20_effects_applied_after_their_time_give_what_they_gave_in_time() {
+async fn h20_effects_applied_after_a_keys_expiry_give_the_same_result() {
     let mut cluster = cluster().await;
     let mut client = connect(cluster.port("proxy-1")).await;
-    run(
+    run_commands(
         &mut client,
         "SET cnt 5 PX 300|INCR cnt|PERSIST cnt|SET session s PX 300|PEXPIRE session 5000000|SET gone g PX 300|\
          SET moved m PX 300|RENAME moved kept|PERSIST kept",
     )
     .await;
-    let_short_times_end(&mut client).await;
+    expire_short_ttls(&mut client).await;
     tokio::time::sleep(Duration::from_millis(200)).await;
-    let_short_times_end(&mut client).await;
+    expire_short_ttls(&mut client).await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(content, "{log}");
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(succeeded, "{log}");
     let mut target = feed.server.connect().await;
     assert_eq!(get(&mut target, "cnt").await.as_deref(), Some("6"));
     assert_eq!(get(&mut target, "kept").await.as_deref(), Some("m"));
@@ -282,7 +284,7 @@ async fn h20_effects_applied_after_their_time_give_what_they_gave_in_time() {
 #[test]
 fn catches_h20_expiries_that_are_not_deferred() {
     assert_catches(
-        "h20_effects_applied_after_their_time_give_what_they_gave_in_time",
+        "h20_effects_applied_after_a_keys_expiry_give_the_same_result",
         "h20_expiries_are_not_deferred",
     );
 }
@@ -296,7 +298,7 @@ async fn field_a(feed: &Feed) -> Option<u64> {
 #[tokio::test]
 async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
     for name in ["redis-8.2.3", "valkey-9.1.2"] {
-        let program = stock(name);
+        let program = stock_server(name);
         let options = Options {
             replicas: 0,
             server: Some(program.clone()),
@@ -304,7 +306,7 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         };
         let mut cluster = DevCluster::start(options).await;
         let mut client = connect(cluster.port("proxy-1")).await;
-        run(
+        run_commands(
             &mut client,
             "HSET h a 1 b 2 c 3 d 4|HPEXPIRE h 300 FIELDS 2 a b|HINCRBY h a 5|HPEXPIRE h 5000000 FIELDS 1 a|\
              HEXPIRE h 4000 FIELDS 1 c|HSETEX h EX 6000 FIELDS 1 e 5|HGETEX h EX 7000 FIELDS 1 d",
@@ -312,8 +314,8 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
         .await;
         tokio::time::sleep(Duration::from_millis(800)).await;
         let feed = Feed::new(&cluster, Server::start_debuggable(&program, &[]).await);
-        let (content, log) = feed.run(&["--until-tail"]).await;
-        assert!(content, "{name}: {log}");
+        let (succeeded, log) = feed.run(&["--until-tail"]).await;
+        assert!(succeeded, "{name}: {log}");
         assert_eq!(field_a(&feed).await, Some(6), "{name}");
         // Repeat the check with random commands. The replays apply them both while the clients write and afterwards.
         let writers = Writers::start(&cluster, seed(), true);
@@ -324,16 +326,16 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         println!("{name}: {} commands", writers.stop().await);
-        run(
+        run_commands(
             &mut client,
             "DEL h|HSET h a 1 b 2 c 3 d 4|HPEXPIRE h 300 FIELDS 2 a b|HPEXPIRE h 5000000 FIELDS 1 a|\
             HEXPIRE h 4000 FIELDS 1 c|HSETEX h EX 6000 FIELDS 1 e 5|HGETEX h EX 7000 FIELDS 1 d",
         )
         .await;
-        let_short_times_end(&mut client).await;
+        expire_short_ttls(&mut client).await;
         feed.assert_equal_at_the_end(&cluster).await;
-        let of_master = field_times(&mut connect(cluster.port("master-1")).await).await;
-        let of_target = field_times(&mut feed.server.connect().await).await;
+        let of_master = field_expiry_times(&mut connect(cluster.port("master-1")).await).await;
+        let of_target = field_expiry_times(&mut feed.server.connect().await).await;
         assert_eq!(of_master, of_target, "{name}");
         let h = of_target
             .iter()
@@ -350,13 +352,13 @@ async fn h20_fields_of_hashes_are_deferred_as_keys_are() {
 }
 
 #[tokio::test]
-async fn only_one_program_moves_a_targets_position() {
+async fn only_a_single_replay_moves_a_targets_position() {
     let mut cluster = cluster().await;
     let mut client = connect(cluster.port("proxy-1")).await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
-    run(&mut client, "SET k 1").await;
+    run_commands(&mut client, "SET k 1").await;
     let first = feed.start(&[]);
-    has(&feed, "k", "1").await;
+    wait_for_target_value(&feed, "k", "1").await;
     let second = feed.start(&[]);
     eventually("the second one begins", SOON, || {
         let log = second.log();
@@ -364,10 +366,10 @@ async fn only_one_program_moves_a_targets_position() {
     })
     .await;
     for n in 0..50 {
-        run(&mut client, &format!("INCR n|SET k {n}")).await;
+        run_commands(&mut client, &format!("INCR n|SET k {n}")).await;
     }
-    has(&feed, "k", "49").await;
-    has(&feed, "n", "50").await;
+    wait_for_target_value(&feed, "k", "49").await;
+    wait_for_target_value(&feed, "n", "50").await;
     // One of the two replays detects the other and stops. It can be either of them.
     wait_for_log("another program moves its position", SOON, || second.log()).await;
     drop((first, second));
@@ -376,26 +378,26 @@ async fn only_one_program_moves_a_targets_position() {
 }
 
 #[tokio::test]
-async fn a_target_on_which_an_effect_fails_is_never_followed_into_again() {
+async fn a_target_is_never_fed_again_after_an_effect_fails() {
     let mut cluster = cluster().await;
     let mut client = connect(cluster.port("proxy-1")).await;
     let feed = Feed::new(&cluster, Server::start(&[]).await);
-    run(&mut client, "LPUSH l a").await;
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(content, "{log}");
+    run_commands(&mut client, "LPUSH l a").await;
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(succeeded, "{log}");
     // Another client writes to the target.
     let mut target = feed.server.connect().await;
-    run(&mut target, "DEL l|SET l mine").await;
-    run(&mut client, "LPUSH l secret-value").await;
-    let (content, log) = feed.run(&[]).await;
-    assert!(!content);
+    run_commands(&mut target, "DEL l|SET l mine").await;
+    run_commands(&mut client, "LPUSH l secret-value").await;
+    let (succeeded, log) = feed.run(&[]).await;
+    assert!(!succeeded);
     assert!(
         log.contains("LPUSH before ") && log.contains("WRONGTYPE"),
         "{log}"
     );
     assert!(!log.contains("secret-value"), "{log}");
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(!content);
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(!succeeded);
     assert!(log.contains("is not equal to the journal"), "{log}");
     cluster.down().await;
 }
@@ -405,31 +407,31 @@ async fn a_database_that_the_target_lacks_is_noticed_before_anything_is_written(
     let mut cluster = cluster().await;
     let mut client = connect(cluster.port("proxy-1")).await;
     let feed = Feed::new(&cluster, Server::start(&["--databases", "4"]).await);
-    run(&mut client, "SELECT 3|SET k v").await;
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(content, "{log}");
-    run(&mut client, "SELECT 5|SET wrong 1").await;
-    let (content, log) = feed.run(&["--until-tail"]).await;
+    run_commands(&mut client, "SELECT 3|SET k v").await;
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(succeeded, "{log}");
+    run_commands(&mut client, "SELECT 5|SET wrong 1").await;
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
     assert!(
-        !content && log.contains("SELECT 5") && log.contains("out of range"),
+        !succeeded && log.contains("SELECT 5") && log.contains("out of range"),
         "{log}"
     );
     let mut target = feed.server.connect().await;
     for db in 0..4 {
-        run(&mut target, &format!("SELECT {db}")).await;
+        run_commands(&mut target, &format!("SELECT {db}")).await;
         assert_eq!(get(&mut target, "wrong").await, None);
     }
-    run(&mut target, "SELECT 0").await;
-    let position = get(&mut target, KEY).await.unwrap();
+    run_commands(&mut target, "SELECT 0").await;
+    let position = get(&mut target, POSITION_KEY).await.unwrap();
     assert!(position.contains(" stage=following "), "{position}");
     cluster.down().await;
 }
 
 #[tokio::test]
-async fn a_target_that_holds_something_else_is_left_as_it_is() {
+async fn a_target_with_foreign_data_is_left_unchanged() {
     let mut cluster = cluster().await;
     let mut client = connect(cluster.port("proxy-1")).await;
-    run(&mut client, "SET k v").await;
+    run_commands(&mut client, "SET k v").await;
     for (setup, refusal) in [
         ("SELECT 7|SET mine 1", "it holds 1 keys and no position"),
         ("SET redoubt:position 1", "is no position"),
@@ -437,36 +439,36 @@ async fn a_target_that_holds_something_else_is_left_as_it_is() {
     ] {
         let feed = Feed::new(&cluster, Server::start(&[]).await);
         let mut target = feed.server.connect().await;
-        run(&mut target, setup).await;
-        let (content, log) = feed.run(&[]).await;
-        assert!(!content && log.contains(refusal), "{setup}: {log}");
-        run(&mut target, "SELECT 0").await;
+        run_commands(&mut target, setup).await;
+        let (succeeded, log) = feed.run(&[]).await;
+        assert!(!succeeded && log.contains(refusal), "{setup}: {log}");
+        run_commands(&mut target, "SELECT 0").await;
         assert_eq!(get(&mut target, "k").await, None);
     }
     let feed = Feed::new(&cluster, Server::start(&[]).await);
     let mut target = feed.server.connect().await;
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     exec(&mut target, ("FUNCTION", "LOAD", library)).await;
-    let (content, log) = feed.run(&[]).await;
-    assert!(!content && log.contains("function libraries"), "{log}");
+    let (succeeded, log) = feed.run(&[]).await;
+    assert!(!succeeded && log.contains("function libraries"), "{log}");
 
     // A user writes a key with the same name as the replay's position key. The replay stops before that write, and explains how to
     // continue.
     let feed = Feed::new(&cluster, Server::start(&[]).await);
-    run(&mut client, "SET before 1|SET redoubt:position users|SET after 1").await;
-    let (content, log) = feed.run(&[]).await;
+    run_commands(&mut client, "SET before 1|SET redoubt:position users|SET after 1").await;
+    let (succeeded, log) = feed.run(&[]).await;
     assert!(
-        !content && log.contains("SET before") && log.contains("--position-key"),
+        !succeeded && log.contains("SET before") && log.contains("--position-key"),
         "{log}"
     );
     let mut target = feed.server.connect().await;
     assert_eq!(get(&mut target, "before").await.as_deref(), Some("1"));
     assert_eq!(get(&mut target, "after").await, None);
-    run(&mut target, "RENAME redoubt:position redoubt:other").await;
-    let (content, log) = feed
+    run_commands(&mut target, "RENAME redoubt:position redoubt:other").await;
+    let (succeeded, log) = feed
         .run(&["--until-tail", "--position-key", "redoubt:other"])
         .await;
-    assert!(content, "{log}");
+    assert!(succeeded, "{log}");
     assert_eq!(
         get(&mut target, "redoubt:position").await.as_deref(),
         Some("users")

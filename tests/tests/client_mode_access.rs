@@ -2,8 +2,8 @@
 
 use crate::feed::Feed;
 use redoubt_tests::{
-    Authority, DevCluster, Options, Server, assert_equal, connect, free_base, query, run, try_connect_as,
-    wait_for_log_with_all, words_of, write_all_types,
+    Authority, DevCluster, Options, Server, assert_equal, connect, free_base, query, run_commands,
+    try_connect_as, wait_for_log_with_all, words_of, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const RIGHTS: &str = "~* &* -@all +@write +multi +exec +watch +get +select +info
     +scan +hscan +type +pexpiretime";
 
 #[tokio::test]
-async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
+async fn a_target_is_reached_by_password_acl_user_tls_or_unix_socket() {
     let at_once = ["--repl-diskless-sync-delay", "0"].map(|arg| ("replica", arg.to_owned()));
     let options = Options {
         args: at_once.into(),
@@ -24,11 +24,11 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
     let mut cluster = DevCluster::start(options).await;
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
-    cluster.fold().await;
+    cluster.compact().await;
 
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "first");
-    let stranger = Authority::new(dir.path(), "stranger").ca();
+    let foreign_ca = Authority::new(dir.path(), "stranger").ca();
     let ((cert, key), (own_cert, own_key)) = (authority.sign("server"), authority.sign("replay"));
     let (ca, socket) = (authority.ca(), dir.path().join("socket"));
     let socket = socket.to_str().unwrap();
@@ -43,21 +43,21 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
     let plain = server.address();
     let mut feed = Feed::new(&cluster, server);
 
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(!content && log.contains("NOAUTH"), "{log}");
-    let (content, log) = feed
-        .by(&format!("redis://:wrong-one@{plain}"))
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(!succeeded && log.contains("NOAUTH"), "{log}");
+    let (succeeded, log) = feed
+        .set_url(&format!("redis://:wrong-one@{plain}"))
         .run(&["--until-tail"])
         .await;
     assert!(
-        !content && log.contains("WRONGPASS") && !log.contains("wrong-one"),
+        !succeeded && log.contains("WRONGPASS") && !log.contains("wrong-one"),
         "{log}"
     );
 
     let login = "feeder:p%40ss%3Aword@";
     let tls = format!("rediss://{login}localhost:{tls_port}");
-    let shown = ["--into-cert", &own_cert, "--into-key", &own_key, "--until-tail"];
-    let with_ca = |ca| [&["--into-ca", ca][..], &shown].concat();
+    let client_cert_flags = ["--into-cert", &own_cert, "--into-key", &own_key, "--until-tail"];
+    let with_ca = |ca| [&["--into-ca", ca][..], &client_cert_flags].concat();
     for (n, (url, args)) in [
         // The first run loads the base.
         (format!("redis://{login}{plain}"), vec!["--until-tail"]),
@@ -68,10 +68,10 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
     .into_iter()
     .enumerate()
     {
-        run(&mut client, &format!("SET n {n}|PEXPIRE ttl 900000{n}")).await;
-        let (content, log) = feed.by(&url).run(&args).await;
+        run_commands(&mut client, &format!("SET n {n}|PEXPIRE ttl 900000{n}")).await;
+        let (succeeded, log) = feed.set_url(&url).run(&args).await;
         assert!(
-            content && !log.contains("p@ss") && !log.contains(PASSWORD),
+            succeeded && !log.contains("p@ss") && !log.contains(PASSWORD),
             "{url}: {log}"
         );
         let mut target = try_connect_as(feed.server.port, "", PASSWORD).await.unwrap();
@@ -80,19 +80,19 @@ async fn a_target_may_want_a_password_a_user_a_certificate_or_be_a_socket() {
     }
 
     // The replay rejects a server whose certificate comes from another authority.
-    let replay = feed.start(&with_ca(&stranger));
+    let replay = feed.start(&with_ca(&foreign_ca));
     wait_for_log_with_all(&["can't be reached", "certificate"], SOON, || replay.log()).await;
     replay.kill().await;
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(!content && log.contains("--into-ca"), "{log}");
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(!succeeded && log.contains("--into-ca"), "{log}");
 
-    let (content, log) = feed
-        .by(&format!("redis://{login}{plain}"))
+    let (succeeded, log) = feed
+        .set_url(&format!("redis://{login}{plain}"))
         .run(&["--let-go"])
         .await;
-    assert!(content, "{log}");
+    assert!(succeeded, "{log}");
     let mut target = try_connect_as(feed.server.port, "", PASSWORD).await.unwrap();
-    run(&mut target, "DEL redoubt:position").await;
+    run_commands(&mut target, "DEL redoubt:position").await;
     assert_equal(&mut connect(cluster.port("master-1")).await, &mut target).await;
     cluster.down().await;
 }

@@ -1,7 +1,9 @@
 //! Tests that, in client mode, an empty target server starts from the journal's base if the journal has been trimmed (docs/client-mode.md).
 
-use crate::feed::{Feed, KEY, field_times, let_short_times_end};
-use redoubt_tests::{DevCluster, Options, Server, connect, eventually, query, run, stock, write_all_types};
+use crate::feed::{Feed, POSITION_KEY, expire_short_ttls, field_expiry_times};
+use redoubt_tests::{
+    DevCluster, Options, Server, connect, eventually, query, run_commands, stock_server, write_all_types,
+};
 use redoubt_types::Offset;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,12 +27,12 @@ async fn cluster(server: Option<PathBuf>) -> DevCluster {
 }
 
 /// Compacts the journal and waits until it is trimmed. It first writes padding, because the log is trimmed only between two editlogs.
-async fn fold(cluster: &DevCluster) {
+async fn compact_and_trim(cluster: &DevCluster) {
     let mut client = connect(cluster.port("proxy-1")).await;
     for _ in 0..20 {
-        run(&mut client, &format!("SET pad {}", "x".repeat(20_000))).await;
+        run_commands(&mut client, &format!("SET pad {}", "x".repeat(20_000))).await;
     }
-    cluster.fold().await;
+    cluster.compact().await;
     let journal = cluster.journal();
     let base = journal.describe(SOON).await.unwrap().base.expect("a base");
     eventually("the nodes have trimmed", SOON, || async {
@@ -51,49 +53,49 @@ async fn an_empty_target_begins_from_the_journals_base() {
     for name in ["redis-7.0", "redis-8.2.3", "valkey-9.1.2"] {
         let program = match name {
             "redis-7.0" => PathBuf::from("redis-server"),
-            name => stock(name),
+            name => stock_server(name),
         };
-        let fields = name != "redis-7.0";
-        let mut cluster = cluster(fields.then(|| program.clone())).await;
+        let has_field_expiry = name != "redis-7.0";
+        let mut cluster = cluster(has_field_expiry.then(|| program.clone())).await;
         let mut client = connect(cluster.port("proxy-1")).await;
         write_all_types(&mut client).await;
-        run(
+        run_commands(
             &mut client,
             "SET cnt 5 PX 1500|SET gone g PX 1500|SET kept k PX 4000000|HSET h a 1 b 2 c 3|PEXPIRE h 5000000",
         )
         .await;
-        if fields {
-            run(
+        if has_field_expiry {
+            run_commands(
                 &mut client,
                 "HSET f a 1 b 2 c 3 d 4|HPEXPIRE f 1500 FIELDS 2 a b|HPEXPIRE f 5000000 FIELDS 1 c|PEXPIRE f 6000000",
             )
             .await;
         }
-        fold(&cluster).await;
+        compact_and_trim(&cluster).await;
         // The master runs these commands before the keys expire. The target runs them long afterwards.
-        run(
+        run_commands(
             &mut client,
             "INCR cnt|PERSIST cnt|SELECT 3|APPEND elsewhere w|SELECT 0",
         )
         .await;
-        if fields {
-            run(&mut client, "HINCRBY f a 5|HPEXPIRE f 5000000 FIELDS 1 a").await;
+        if has_field_expiry {
+            run_commands(&mut client, "HINCRBY f a 5|HPEXPIRE f 5000000 FIELDS 1 a").await;
         }
         tokio::time::sleep(Duration::from_millis(1600)).await;
-        let_short_times_end(&mut client).await;
+        expire_short_ttls(&mut client).await;
 
         let feed = Feed::new(&cluster, Server::start_debuggable(&program, &[]).await);
-        let (content, log) = feed.run(&["--until-tail"]).await;
+        let (succeeded, log) = feed.run(&["--until-tail"]).await;
         assert!(
-            content && log.contains("giving it the journal's base"),
+            succeeded && log.contains("giving it the journal's base"),
             "{name}: {log}"
         );
         feed.assert_equal_at_the_end(&cluster).await;
-        if fields {
-            let of_master = field_times(&mut connect(cluster.port("master-1")).await).await;
+        if has_field_expiry {
+            let of_master = field_expiry_times(&mut connect(cluster.port("master-1")).await).await;
             assert_eq!(
                 of_master,
-                field_times(&mut feed.server.connect().await).await,
+                field_expiry_times(&mut feed.server.connect().await).await,
                 "{name}"
             );
         }
@@ -101,8 +103,8 @@ async fn an_empty_target_begins_from_the_journals_base() {
         // If the target can't read the base, the replay reports that and writes nothing to it (H24).
         if name.starts_with("valkey") {
             let feed = Feed::new(&cluster, Server::start(&[]).await);
-            let (content, log) = feed.run(&["--until-tail"]).await;
-            assert!(!content && log.contains("is redis 7.0"), "{log}");
+            let (succeeded, log) = feed.run(&["--until-tail"]).await;
+            assert!(!succeeded && log.contains("is redis 7.0"), "{log}");
             assert!(log.contains("valkey 9.1.2 wrote as RDB version 80"), "{log}");
             assert_eq!(dbsize(&feed.server).await, 0);
         }
@@ -111,7 +113,7 @@ async fn an_empty_target_begins_from_the_journals_base() {
 }
 
 #[tokio::test]
-async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_base_is_never_let_go() {
+async fn a_target_behind_the_trim_is_refused_and_a_half_loaded_target_is_never_detached() {
     let mut cluster = cluster(None).await;
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
@@ -119,15 +121,15 @@ async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_
         &cluster,
         Server::start_program(Path::new("redis-server"), &[]).await,
     );
-    let (content, log) = old.run(&["--until-tail"]).await;
-    assert!(content && !log.contains("base"), "{log}");
+    let (succeeded, log) = old.run(&["--until-tail"]).await;
+    assert!(succeeded && !log.contains("base"), "{log}");
     for n in 0..200 {
-        run(&mut client, &format!("SET k{n} {n}")).await;
+        run_commands(&mut client, &format!("SET k{n} {n}")).await;
     }
-    fold(&cluster).await;
-    let (content, log) = old.run(&["--until-tail"]).await;
+    compact_and_trim(&cluster).await;
+    let (succeeded, log) = old.run(&["--until-tail"]).await;
     assert!(
-        !content && log.contains("Empty it (FLUSHALL, FUNCTION FLUSH)"),
+        !succeeded && log.contains("Empty it (FLUSHALL, FUNCTION FLUSH)"),
         "{log}"
     );
 
@@ -138,19 +140,22 @@ async fn a_target_that_lacks_what_is_trimmed_is_told_so_and_one_that_has_half_a_
     tokio::time::sleep(Duration::from_millis(1500)).await;
     replay.kill().await;
     let mut target = feed.server.connect().await;
-    let position: String = query(&mut target, ("GET", KEY)).await;
+    let position: String = query(&mut target, ("GET", POSITION_KEY)).await;
     assert!(
         position.contains(" offset=0 ") && position.contains(" stage=loading:"),
         "{position}"
     );
-    let (content, log) = feed.run(&["--let-go"]).await;
-    assert!(!content && log.contains("a part of the journal's base"), "{log}");
+    let (succeeded, log) = feed.run(&["--let-go"]).await;
+    assert!(
+        !succeeded && log.contains("a part of the journal's base"),
+        "{log}"
+    );
 
     // A new compaction replaces that base before the replay resumes, so the replay must remove the partly loaded data.
-    run(&mut client, "DEL k7 s|FUNCTION FLUSH|SET new 1").await;
-    fold(&cluster).await;
-    let (content, log) = feed.run(&["--until-tail"]).await;
-    assert!(content, "{log}");
+    run_commands(&mut client, "DEL k7 s|FUNCTION FLUSH|SET new 1").await;
+    compact_and_trim(&cluster).await;
+    let (succeeded, log) = feed.run(&["--until-tail"]).await;
+    assert!(succeeded, "{log}");
     feed.assert_equal_at_the_end(&cluster).await;
     cluster.down().await;
 }

@@ -58,7 +58,7 @@ impl Node {
 }
 
 /// Asserts that no line repeats a clause. Skips lines of JSON.
-fn assert_says_nothing_twice(text: &str) {
+fn assert_no_repeated_clause(text: &str) {
     for line in text.lines().filter(|line| !line.starts_with('{')) {
         let parts: Vec<&str> = line
             .split([':', ';'])
@@ -71,37 +71,45 @@ fn assert_says_nothing_twice(text: &str) {
     }
 }
 
-/// Runs a command that must exit with `code` and print all of `said` to stderr. Returns its stdout.
-async fn fails(code: i32, args: &[&str], said: &[&str]) -> String {
-    let (ended, out, err) = redoubt(args).await;
-    assert_eq!(ended, code, "{args:?}: {out}{err}");
-    for said in said {
-        assert!(err.contains(said), "{args:?} does not say {said:?}: {err}");
+/// Runs a command that must exit with `code` and print all of `expected` to stderr. Returns its stdout.
+async fn assert_fails(code: i32, args: &[&str], expected: &[&str]) -> String {
+    let (exit_code, out, err) = redoubt(args).await;
+    assert_eq!(exit_code, code, "{args:?}: {out}{err}");
+    for expected in expected {
+        assert!(
+            err.contains(expected),
+            "{args:?} does not say {expected:?}: {err}"
+        );
     }
-    assert_says_nothing_twice(&err);
-    assert_says_nothing_twice(&out);
+    assert_no_repeated_clause(&err);
+    assert_no_repeated_clause(&out);
     out
 }
 
 #[tokio::test]
-async fn who_writes_no_address_is_told_what_to_write() {
-    for (address, said) in [
+async fn an_invalid_address_gets_an_error_that_shows_the_right_form() {
+    for (address, expected) in [
         ("http://127.0.0.1:7101", "write 127.0.0.1:7101, without http://"),
         ("127.0.0.1", "write HOST:PORT"),
         ("127.0.0.1:70000", "a port from 1 to 65535"),
     ] {
         for command in ["status", "tail", "bootstrap", "compact", "verify"] {
-            fails(2, &[command, "--endpoints", address], &[said]).await;
+            assert_fails(2, &[command, "--endpoints", address], &[expected]).await;
         }
-        fails(2, &["rebuild", "--endpoints", "a:1", "--into", address], &[said]).await;
-        fails(2, &["adopt", "--endpoints", "a:1", address], &[said]).await;
+        assert_fails(
+            2,
+            &["rebuild", "--endpoints", "a:1", "--into", address],
+            &[expected],
+        )
+        .await;
+        assert_fails(2, &["adopt", "--endpoints", "a:1", address], &[expected]).await;
     }
 }
 
 #[tokio::test]
-async fn where_nobody_answers_everything_is_unknown() {
+async fn status_shows_unknown_when_no_node_answers() {
     let address = free_address();
-    let out = fails(
+    let out = assert_fails(
         3,
         &["status", "--endpoints", &address],
         &["no journal node answers"],
@@ -109,28 +117,28 @@ async fn where_nobody_answers_everything_is_unknown() {
     .await;
     assert!(out.contains("unknown") && !out.contains("none yet"), "{out}");
     let json = ["status", "--endpoints", &address, "--output", "json"];
-    let out = fails(3, &json, &["no journal node answers"]).await;
+    let out = assert_fails(3, &json, &["no journal node answers"]).await;
     let view: serde_json::Value = serde_json::from_str(&out).expect("an object");
     assert!(
         view["writer"].is_null() && view["nodes"][0]["error"].is_string(),
         "{out}"
     );
     for command in ["tail", "compact"] {
-        fails(3, &[command, "--endpoints", &address], &[&address]).await;
+        assert_fails(3, &[command, "--endpoints", &address], &[&address]).await;
     }
 }
 
 #[tokio::test]
-async fn nodes_that_are_no_cluster_yet_are_said_to_need_bootstrap() {
+async fn commands_suggest_bootstrap_for_nodes_without_a_cluster() {
     let node = Node::start("journal-1").await;
     let command = format!("redoubt bootstrap --endpoints {}", node.address);
-    let out = fails(3, &["status", "--endpoints", &node.address], &[&command]).await;
+    let out = assert_fails(3, &["status", "--endpoints", &node.address], &[&command]).await;
     assert!(
         out.contains("not bootstrapped") && !out.contains("unknown"),
         "{out}"
     );
     for command in ["tail", "compact"] {
-        fails(3, &[command, "--endpoints", &node.address], &["bootstrap"]).await;
+        assert_fails(3, &[command, "--endpoints", &node.address], &["bootstrap"]).await;
     }
 }
 
@@ -139,18 +147,18 @@ async fn another_cluster_and_another_journal_are_refused() {
     let (ours, theirs) = (Node::start("ours").await, Node::start("theirs").await);
     let (our_id, their_id) = (ours.bootstrap().await, theirs.bootstrap().await);
     let status = ["status", "--endpoints", &theirs.address, "--cluster", &our_id];
-    let said = format!("the endpoints belong to cluster {their_id}, not to {our_id}");
-    fails(1, &status, &[&said]).await;
+    let expected = format!("the endpoints belong to cluster {their_id}, not to {our_id}");
+    assert_fails(1, &status, &[&expected]).await;
     let both = format!("{},{}", ours.address, theirs.address);
-    let said = format!("leave out {}", theirs.address);
-    fails(1, &["status", "--endpoints", &both], &[&said]).await;
+    let expected = format!("leave out {}", theirs.address);
+    assert_fails(1, &["status", "--endpoints", &both], &[&expected]).await;
     for command in ["tail", "compact"] {
         let args = [command, "--endpoints", &theirs.address, "--cluster", &our_id];
-        fails(1, &args, &[&our_id, &their_id]).await;
+        assert_fails(1, &args, &[&our_id, &their_id]).await;
     }
     for command in ["status", "tail", "compact"] {
         let args = [command, "--endpoints", &ours.address, "--journal", "nosuch"];
-        fails(1, &args, &["there is no journal \"nosuch\""]).await;
+        assert_fails(1, &args, &["there is no journal \"nosuch\""]).await;
     }
 }
 

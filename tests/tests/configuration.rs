@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The variable that makes the test regenerate the reference in docs/configuration.md.
-const WRITE: &str = "REDOUBT_WRITE_DOCS";
+const WRITE_DOCS_VARIABLE: &str = "REDOUBT_WRITE_DOCS";
 
 /// Each program, with the name of its table in the configuration file.
 const PROGRAMS: [(&str, &str); 6] = [
@@ -27,10 +27,10 @@ pub(crate) async fn run(program: &str, args: &[&str], variables: &[(&str, &str)]
     command.args(args).envs(variables.iter().copied());
     let ended = tokio::time::timeout(Duration::from_secs(20), command.kill_on_drop(true).output()).await;
     let output = ended.expect("it ends").expect("it runs");
-    let said = [output.stdout, output.stderr].concat();
+    let printed = [output.stdout, output.stderr].concat();
     (
         output.status.code().unwrap_or(-1),
-        String::from_utf8_lossy(&said).into_owned(),
+        String::from_utf8_lossy(&printed).into_owned(),
     )
 }
 
@@ -40,14 +40,14 @@ async fn sample(program: &str) -> String {
     sample
 }
 
-fn written(dir: &tempfile::TempDir, text: &str) -> String {
+fn write_config(dir: &tempfile::TempDir, text: &str) -> String {
     let path = dir.path().join("redoubt.toml");
     std::fs::write(&path, text).expect("a temporary file");
     path.to_string_lossy().into_owned()
 }
 
 /// Uncomments the keys of a sample file.
-fn without_hashes(sample: &str) -> String {
+fn uncomment_keys(sample: &str) -> String {
     let line = |line: &str| {
         let key = line
             .strip_prefix('#')
@@ -58,7 +58,7 @@ fn without_hashes(sample: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_print_config_says_is_a_valid_file_with_every_default() {
+async fn print_config_prints_a_valid_file_with_every_default() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for (program, table) in PROGRAMS {
         let sample = sample(program).await;
@@ -68,12 +68,12 @@ async fn what_print_config_says_is_a_valid_file_with_every_default() {
             "redoubt" => &[],
             _ => &["--endpoints", "a:1"],
         };
-        for text in [without_hashes(&sample), sample] {
-            let file = written(&dir, &text);
+        for text in [uncomment_keys(&sample), sample] {
+            let file = write_config(&dir, &text);
             let args = [&["--check-config", "--config", &file], needed].concat();
-            let (code, said) = run(program, &args, &[]).await;
+            let (code, printed) = run(program, &args, &[]).await;
             assert_eq!(
-                (code, &*said),
+                (code, &*printed),
                 (0, &*format!("{file} is good for {program}\n")),
                 "{text}"
             );
@@ -82,7 +82,7 @@ async fn what_print_config_says_is_a_valid_file_with_every_default() {
 }
 
 #[tokio::test]
-async fn the_reference_is_what_the_programs_print() {
+async fn the_reference_matches_the_output_of_print_config() {
     let mut reference = String::new();
     for (program, table) in PROGRAMS {
         let sample = sample(program).await;
@@ -97,18 +97,18 @@ async fn the_reference_is_what_the_programs_print() {
     let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
     let text = std::fs::read_to_string(&page).expect("the page");
     let (before, _) = text.split_once("\n## All keys\n").expect("its last heading");
-    let anew = format!("{before}\n## All keys\n\n```toml\n{reference}```\n");
-    if std::env::var_os(WRITE).is_some() {
-        std::fs::write(&page, anew).expect("the page is written");
-    } else if text != anew {
+    let regenerated = format!("{before}\n## All keys\n\n```toml\n{reference}```\n");
+    if std::env::var_os(WRITE_DOCS_VARIABLE).is_some() {
+        std::fs::write(&page, regenerated).expect("the page is written");
+    } else if text != regenerated {
         panic!(
-            "docs/configuration.md is not what the programs print: run this test with {WRITE}=1, and look at the difference"
+            "docs/configuration.md is not what the programs print: run this test with {WRITE_DOCS_VARIABLE}=1, and look at the difference"
         );
     }
 }
 
 #[tokio::test]
-async fn one_file_serves_a_node_its_bootstrap_and_whoever_asks() {
+async fn a_single_file_configures_a_node_and_the_command_line() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let address = free_address();
     let data = dir.path().join("data");
@@ -116,7 +116,7 @@ async fn one_file_serves_a_node_its_bootstrap_and_whoever_asks() {
         "endpoints = ['{address}']\n[node]\nname = 'of-the-file'\nlisten = '{address}'\ndir = '{}'\nsegment-bytes = '1MiB'\n[cli]\noutput = 'json'\n",
         data.display()
     );
-    let file = written(&dir, &text);
+    let file = write_config(&dir, &text);
     let log = dir.path().join("log");
     let _node = Program::start("redoubt-journal", &["--config", &file], Path::new(&log));
     redoubt_until_success(&["bootstrap", "--config", &file], Duration::from_secs(20)).await;
@@ -131,55 +131,61 @@ async fn one_file_serves_a_node_its_bootstrap_and_whoever_asks() {
 async fn a_flag_wins_over_a_variable_and_a_variable_over_the_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     // Nothing listens on these addresses, so the error shows which one was used.
-    let (of_file, of_variable, of_flag) = (free_address(), free_address(), free_address());
-    let text = format!("endpoints = '{of_file}'\n[proxy]\nlease-ms = '1s'\n[cli]\noutput = 'json'");
-    let file = written(&dir, &text);
+    let (file_address, variable_address, flag_address) = (free_address(), free_address(), free_address());
+    let text = format!("endpoints = '{file_address}'\n[proxy]\nlease-ms = '1s'\n[cli]\noutput = 'json'");
+    let file = write_config(&dir, &text);
     let file = ("REDOUBT_CONFIG", &*file);
-    let variables = [("REDOUBT_ENDPOINTS", &*of_variable), file];
-    let (_, said) = run("redoubt", &["status"], &[file]).await;
-    assert!(said.contains(&of_file), "{said}");
-    let (_, said) = run("redoubt", &["status"], &variables).await;
-    assert!(said.contains(&of_variable) && !said.contains(&of_file), "{said}");
-    let (_, said) = run("redoubt", &["status", "--endpoints", &of_flag], &variables).await;
-    assert!(said.contains(&of_flag) && !said.contains(&of_variable), "{said}");
-    // `verify` checks the given directory, although the file names nodes.
-    let (_, said) = run("redoubt", &["verify", "/nonexistent"], &variables).await;
+    let variables = [("REDOUBT_ENDPOINTS", &*variable_address), file];
+    let (_, printed) = run("redoubt", &["status"], &[file]).await;
+    assert!(printed.contains(&file_address), "{printed}");
+    let (_, printed) = run("redoubt", &["status"], &variables).await;
     assert!(
-        said.contains("/nonexistent") && !said.contains("cannot be used"),
-        "{said}"
+        printed.contains(&variable_address) && !printed.contains(&file_address),
+        "{printed}"
+    );
+    let (_, printed) = run("redoubt", &["status", "--endpoints", &flag_address], &variables).await;
+    assert!(
+        printed.contains(&flag_address) && !printed.contains(&variable_address),
+        "{printed}"
+    );
+    // `verify` checks the given directory, although the file names nodes.
+    let (_, printed) = run("redoubt", &["verify", "/nonexistent"], &variables).await;
+    assert!(
+        printed.contains("/nonexistent") && !printed.contains("cannot be used"),
+        "{printed}"
     );
     // These variables work although no flag declares them.
     let bad = [("REDOUBT_PROXY_LEASE_MS", "1h"), file];
-    let (code, said) = run("redoubt-proxy", &["--check-config"], &bad).await;
-    assert!(code == 2 && said.contains("3600000 is not in"), "{said}");
-    let (code, said) = run("redoubt-proxy", &["--check-config", "--lease-ms", "2s"], &bad).await;
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = run("redoubt-proxy", &["--check-config"], &bad).await;
+    assert!(code == 2 && printed.contains("3600000 is not in"), "{printed}");
+    let (code, printed) = run("redoubt-proxy", &["--check-config", "--lease-ms", "2s"], &bad).await;
+    assert_eq!(code, 0, "{printed}");
     // An empty variable counts as unset.
     let nothing = [("REDOUBT_PROXY_LEASE_MS", ""), ("REDOUBT_TLS_LISTEN", ""), file];
-    let (code, said) = run("redoubt-proxy", &["--check-config"], &nothing).await;
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = run("redoubt-proxy", &["--check-config"], &nothing).await;
+    assert_eq!(code, 0, "{printed}");
 }
 
 #[tokio::test]
-async fn a_bad_file_starts_nothing_and_each_program_checks_what_is_its_own() {
+async fn a_bad_key_stops_only_the_program_that_it_belongs_to() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let file = written(
+    let file = write_config(
         &dir,
         "endpoints = 'a:1'\n\n[proxy]\nlsten = '127.0.0.1:0'\n[replay]\nname = 'r'\n",
     );
     for args in [&["--config", &*file][..], &["--check-config", "--config", &*file]] {
-        let (code, said) = run("redoubt-proxy", args, &[]).await;
+        let (code, printed) = run("redoubt-proxy", args, &[]).await;
         let expected = format!("error: {file}: unknown key \"lsten\" in line 4: did you mean \"listen\"?\n");
-        assert_eq!((code, said), (2, expected));
+        assert_eq!((code, printed), (2, expected));
     }
-    let (code, said) = run("redoubt-replay", &["--check-config", "--config", &file], &[]).await;
-    assert_eq!(code, 0, "{said}");
-    let file = written(&dir, "endpoints = 'a:1'\n[proxy]\ntls-cert = 'a.pem'\n");
-    let (code, said) = run("redoubt-proxy", &["--config", &file], &[]).await;
+    let (code, printed) = run("redoubt-replay", &["--check-config", "--config", &file], &[]).await;
+    assert_eq!(code, 0, "{printed}");
+    let file = write_config(&dir, "endpoints = 'a:1'\n[proxy]\ntls-cert = 'a.pem'\n");
+    let (code, printed) = run("redoubt-proxy", &["--config", &file], &[]).await;
     let expected = format!("The keys of {file} count as flags.");
     assert!(
-        code == 2 && said.contains("--tls-listen") && said.contains(&expected),
-        "{said}"
+        code == 2 && printed.contains("--tls-listen") && printed.contains(&expected),
+        "{printed}"
     );
 }
 
@@ -187,23 +193,23 @@ async fn a_bad_file_starts_nothing_and_each_program_checks_what_is_its_own() {
 async fn a_file_and_variables_complete_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let text = "endpoints = ['127.0.0.1:1']\ncluster-ca = 'missing-ca.pem'\nmetrics-token-file = 'token'\n";
-    let file = written(&dir, text);
+    let file = write_config(&dir, text);
     let variables = [
         ("REDOUBT_CONFIG", &*file),
         ("REDOUBT_CLUSTER_CERT", "cert.pem"),
         ("REDOUBT_CLUSTER_KEY", "key.pem"),
     ];
-    let (_, said) = run("redoubt", &["status"], &variables).await;
-    assert!(said.contains("missing-ca.pem: No such file"), "{said}");
+    let (_, printed) = run("redoubt", &["status"], &variables).await;
+    assert!(printed.contains("missing-ca.pem: No such file"), "{printed}");
     // A service without metrics accepts a shared metrics token.
-    let (code, said) = run("redoubt-proxy", &["--check-config"], &variables).await;
-    assert_eq!(code, 0, "{said}");
+    let (code, printed) = run("redoubt-proxy", &["--check-config"], &variables).await;
+    assert_eq!(code, 0, "{printed}");
 }
 
 #[tokio::test]
 async fn redoubt_operator_passes_all_arguments_on() {
     let dir = tempfile::tempdir().unwrap();
-    let file = written(&dir, "[operator]\nnme = 'op-1'\n");
+    let file = write_config(&dir, "[operator]\nnme = 'op-1'\n");
     let rows: [(&[&str], &[&str]); 5] = [
         (&[], &["--help"]),
         (&[], &["plan", "--help"]),
@@ -217,6 +223,6 @@ async fn redoubt_operator_passes_all_arguments_on() {
             run("redoubt-operator", &[before, after].concat(), &[]).await
         );
     }
-    let (_, said) = run("redoubt", &["tail", "--journal", "operator", "--help"], &[]).await;
-    assert!(said.contains("Usage: redoubt tail"), "{said}");
+    let (_, printed) = run("redoubt", &["tail", "--journal", "operator", "--help"], &[]).await;
+    assert!(printed.contains("Usage: redoubt tail"), "{printed}");
 }

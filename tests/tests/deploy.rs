@@ -42,57 +42,64 @@ async fn five_clean_hosts_are_set_up_backed_up_restored_and_upgraded_by_the_page
 }
 
 /// Returns the elements of a JSON array. A missing array counts as empty.
-fn each(array: &Value) -> impl Iterator<Item = &Value> {
+fn elements(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }
 
 /// Whether a status shows a leader, two followers, a cell that serves, and a cell that could take over.
-fn is_whole(status: &Value) -> bool {
-    let nodes = |role: &str| each(&status["nodes"]).filter(|node| node["role"] == role).count();
+fn is_healthy(status: &Value) -> bool {
+    let nodes = |role: &str| {
+        elements(&status["nodes"])
+            .filter(|node| node["role"] == role)
+            .count()
+    };
     let stands_by = |cell: &Value| cell["writes"] == false && cell["unfit"].is_null();
     (nodes("leader"), nodes("follower")) == (1, 2)
         && status["writer"]["lease"] == "held"
-        && each(&status["cells"]).any(|cell| cell["writes"] == true)
-        && each(&status["cells"]).any(stands_by)
-        && each(&status["replicas"]).any(|replica| replica["state"] == "online")
+        && elements(&status["cells"]).any(|cell| cell["writes"] == true)
+        && elements(&status["cells"]).any(stands_by)
+        && elements(&status["replicas"]).any(|replica| replica["state"] == "online")
 }
 
-async fn whole(site: &Site) -> Value {
-    site.shows("status", "a whole cluster", is_whole).await
+async fn wait_until_healthy(site: &Site) -> Value {
+    site.wait_for_output("status", "a whole cluster", is_healthy)
+        .await
 }
 
 /// Installs and starts the cluster. Returns the block that bootstraps it.
 async fn set_up(site: &Site, page: &mut Page) -> Block {
     let [install] = page.take("1. Install");
     for (name, n) in HOSTS.iter().zip(1..) {
-        let own = format!("NAME={name} ADDRESS=10.0.0.{n}");
-        install.with("NAME=a ADDRESS=10.0.0.1", &own).run(site.host(name));
+        let host_variables = format!("NAME={name} ADDRESS=10.0.0.{n}");
+        install
+            .replace_example("NAME=a ADDRESS=10.0.0.1", &host_variables)
+            .run(site.host(name));
     }
     let [certificates, common] = page.take("2. Make the certificates");
     let [nodes, bootstrap] = page.take("3. Start the journal");
     let [cells, status] = page.take("4. Start the cells");
     for block in [&certificates, &common, &nodes, &bootstrap, &cells] {
-        site.follow(block);
+        site.run_block(block);
     }
-    let shown = whole(site).await;
+    let shown = wait_until_healthy(site).await;
     assert!(
-        each(&shown["nodes"]).all(|node| node["is_open_to_all"] == false),
+        elements(&shown["nodes"]).all(|node| node["is_open_to_all"] == false),
         "{shown}"
     );
-    println!("{}", site.follow(&status));
+    println!("{}", site.run_block(&status));
     bootstrap
 }
 
 async fn write_and_compact(site: &Site, page: &mut Page) {
     let [write, compact] = page.take("5. Write");
-    assert_eq!(site.follow(&write), "OK\nhello");
+    assert_eq!(site.run_block(&write), "OK\nhello");
     for port in [6379, 6380, 7201, 7301, 7400] {
         let plain = format!("redis-cli -h 10.0.0.1 -p {port} ping");
-        let (answered, said) = site.host("b").attempt(&plain);
-        assert!(!answered, "port {port} answers without TLS: {said}");
+        let (answered, printed) = site.host("b").try_run(&plain);
+        assert!(!answered, "port {port} answers without TLS: {printed}");
     }
-    site.follow(&compact);
-    site.shows("status", "a base with the key", |status| {
+    site.run_block(&compact);
+    site.wait_for_output("status", "a base with the key", |status| {
         status["base"]["keys"] == 1
     })
     .await;
@@ -110,29 +117,32 @@ async fn write_and_compact(site: &Site, page: &mut Page) {
 async fn back_up(site: &Site, page: &mut Page) {
     let [configure, check] = page
         .take("Backup")
-        .map(|block| block.with("my-bucket", "archive"));
+        .map(|block| block.replace_example("my-bucket", "archive"));
     let stand_in = format!("http://{STORE}\nAWS_ALLOW_HTTP=true");
-    site.follow(&configure.with("https://s3.us-east-1.amazonaws.com", &stand_in));
+    site.run_block(&configure.replace_example("https://s3.us-east-1.amazonaws.com", &stand_in));
     // The base holds the first key. This second key exists only in the stream after the base.
     assert_eq!(site.host("a").run("redis-cli set later too"), "OK");
-    let tail = whole(site).await["tail"].as_u64();
-    site.shows("status", "an archive up to the tail", |status| {
-        each(&status["replicas"])
+    let tail = wait_until_healthy(site).await["tail"].as_u64();
+    site.wait_for_output("status", "an archive up to the tail", |status| {
+        elements(&status["replicas"])
             .any(|r| r["address"].to_string().contains("s3://") && r["acked"].as_u64() >= tail)
     })
     .await;
-    println!("{}", site.follow(&check));
+    println!("{}", site.run_block(&check));
 }
 
 async fn restore(site: &Site, page: &mut Page, bootstrap: &Block) {
     let [one_key, everything] = page
         .take("Restore")
-        .map(|block| block.with("my-bucket", "archive"));
-    let said = site.follow(&one_key);
-    assert!(said.starts_with("1\n") && said.ends_with("\nhello"), "{said}");
+        .map(|block| block.replace_example("my-bucket", "archive"));
+    let printed = site.run_block(&one_key);
+    assert!(
+        printed.starts_with("1\n") && printed.ends_with("\nhello"),
+        "{printed}"
+    );
 
-    let old = whole(site).await;
-    site.shows(
+    let old = wait_until_healthy(site).await;
+    site.wait_for_output(
         "archive list s3://archive/redis",
         "an archive up to the tail",
         |listed| listed["to"].as_u64() >= old["tail"].as_u64(),
@@ -146,30 +156,30 @@ async fn restore(site: &Site, page: &mut Page, bootstrap: &Block) {
     for name in NODES {
         site.host(name).run("systemctl start redoubt-journal");
     }
-    site.follow(bootstrap);
+    site.run_block(bootstrap);
     for name in CELLS {
         site.host(name)
             .run("systemctl start redis-server redoubt-replay redoubt-proxy");
     }
-    assert_ne!(whole(site).await["cluster"], old["cluster"]);
+    assert_ne!(wait_until_healthy(site).await["cluster"], old["cluster"]);
     assert_eq!(site.host("b").run("redis-cli dbsize"), "0");
     let old = old["cluster"].as_str().unwrap();
     let listed = site
         .host("a")
-        .attempt(". ~/.exported; redoubt archive list s3://archive/redis")
+        .try_run(". ~/.exported; redoubt archive list s3://archive/redis")
         .1;
     assert!(listed.contains(old), "{listed}");
-    site.follow(&everything.with("OLD-ID", old));
+    site.run_block(&everything.replace_example("OLD-ID", old));
     assert_eq!(site.host("b").run("redis-cli mget greeting later"), "hello\ntoo");
 }
 
 fn acknowledged(client: &Machine) -> Vec<u32> {
-    let noted = std::fs::read_to_string(client.path("/root/acknowledged")).unwrap_or_default();
-    noted.lines().map(|line| line.parse().unwrap()).collect()
+    let contents = std::fs::read_to_string(client.path("/root/acknowledged")).unwrap_or_default();
+    contents.lines().map(|line| line.parse().unwrap()).collect()
 }
 
 /// Waits until each cell has acknowledged five more writes.
-async fn writes_go_on(client: &Machine) {
+async fn wait_for_more_writes(client: &Machine) {
     let before = acknowledged(client).len();
     eventually("writes through both cells", SOON, || async {
         let new = acknowledged(client).split_off(before);
@@ -184,30 +194,30 @@ async fn upgrade(site: &Site, page: &mut Page) {
     let client = site.host("journal-1");
     client.write("/root/writer", WRITER);
     client.run("systemd-run --unit writer sh /root/writer");
-    writes_go_on(client).await;
+    wait_for_more_writes(client).await;
     for name in NODES {
         node.run(site.host(name));
-        whole(site).await;
-        writes_go_on(client).await;
+        wait_until_healthy(site).await;
+        wait_for_more_writes(client).await;
     }
-    let order = if whole(site).await["writer"]["name"] == "a" {
+    let order = if wait_until_healthy(site).await["writer"]["name"] == "a" {
         ["b", "a"]
     } else {
         ["a", "b"]
     };
     for name in order {
         cell.run(site.host(name));
-        writes_go_on(client).await;
-        whole(site).await;
-        site.follow(&failover);
-        writes_go_on(client).await;
+        wait_for_more_writes(client).await;
+        wait_until_healthy(site).await;
+        site.run_block(&failover);
+        wait_for_more_writes(client).await;
     }
     client.run("systemctl stop writer");
 
-    let held = site.host("a").run("redis-cli smembers numbers");
-    let held: BTreeSet<u32> = held.lines().map(|line| line.parse().unwrap()).collect();
+    let stored = site.host("a").run("redis-cli smembers numbers");
+    let stored: BTreeSet<u32> = stored.lines().map(|line| line.parse().unwrap()).collect();
     let acknowledged = acknowledged(client);
-    let lost: Vec<_> = acknowledged.iter().filter(|n| !held.contains(n)).collect();
+    let lost: Vec<_> = acknowledged.iter().filter(|n| !stored.contains(n)).collect();
     assert!(lost.is_empty(), "acknowledged and lost: {lost:?}");
     println!(
         "{} writes were acknowledged during the upgrade",
@@ -231,17 +241,17 @@ async fn reload_and_widen_the_sandbox(site: &Site, page: &mut Page) {
         site.host(name)
             .run("sed -i 's/^name = \"/&new-/' /etc/redoubt/redoubt.toml");
     }
-    site.follow(&reload);
+    site.run_block(&reload);
     for (name, unit) in [("a", "proxy"), ("b", "replay"), ("journal-1", "journal")] {
-        let told = format!("journalctl --unit redoubt-{unit} | grep -c 'restart.*name'");
-        site.host(name).until(&told, "1").await;
+        let count_restart_notices = format!("journalctl --unit redoubt-{unit} | grep -c 'restart.*name'");
+        site.host(name).wait_for_output(&count_restart_notices, "1").await;
     }
     assert_eq!(processes(), before);
 
-    site.follow(&widen);
+    site.run_block(&widen);
     let in_sandbox = "nsenter --mount --target $(systemctl show --value --property MainPID redoubt-replay)";
     site.host("a")
         .run(&format!("{in_sandbox} touch /mnt/archive/file"));
-    let said = site.host("a").attempt(&format!("{in_sandbox} touch /mnt/file")).1;
-    assert!(said.contains("Read-only file system"), "{said}");
+    let printed = site.host("a").try_run(&format!("{in_sandbox} touch /mnt/file")).1;
+    assert!(printed.contains("Read-only file system"), "{printed}");
 }

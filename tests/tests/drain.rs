@@ -1,6 +1,6 @@
 //! Before a proxy stops on request, it answers every executed command and releases its lease.
 
-use crate::standby::{Standby, unserved};
+use crate::standby::{Standby, start_without_proxy};
 use redoubt_env::Env;
 use redoubt_tests::{Options, assert_catches, connect, eventually, query, try_query};
 use redoubt_types::HolderId;
@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 const SOON: Duration = Duration::from_secs(30);
 const CLIENTS: usize = 8;
 /// How many commands a client sends ahead of its replies. The number is large, so that some commands are always in flight.
-const AHEAD: usize = 5_000;
+const PIPELINE_DEPTH: usize = 5_000;
 const OK: &[u8] = b"+OK\r\n";
 
 /// Sets `key:0`, `key:1`, … in a deep pipeline until the connection ends. Returns how many writes were acknowledged.
@@ -23,11 +23,11 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
         .await
         .expect("the proxy listens");
     let (mut read, mut write) = stream.into_split();
-    let (sent, own) = (AtomicUsize::new(0), AtomicUsize::new(0));
+    let (sent, own_acked) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let sending = async {
         loop {
             let n = sent.load(Ordering::SeqCst);
-            if n >= own.load(Ordering::SeqCst) + AHEAD {
+            if n >= own_acked.load(Ordering::SeqCst) + PIPELINE_DEPTH {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 continue;
             }
@@ -52,7 +52,7 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
             );
             bytes += n;
             let now = bytes / OK.len();
-            acked.fetch_add(now - own.swap(now, Ordering::SeqCst), Ordering::SeqCst);
+            acked.fetch_add(now - own_acked.swap(now, Ordering::SeqCst), Ordering::SeqCst);
         }
         assert_eq!(bytes % OK.len(), 0, "an answer was cut");
         bytes / OK.len()
@@ -67,8 +67,8 @@ async fn pipeline(port: u16, key: usize, acked: Arc<AtomicUsize>) -> usize {
 /// How often each test stops a proxy. A proxy that does not wait for its clients could pass a single run by chance.
 const STOPS: usize = 2;
 
-async fn stopped_under_load(shared: bool) {
-    let cluster = unserved(Options::default().restart("never")).await;
+async fn stop_proxy_under_load(shared: bool) {
+    let cluster = start_without_proxy(Options::default().restart("never")).await;
     let shared = format!("--shared-upstream={shared}");
     let proxy = Standby::start_with(&cluster, cluster.port("master-1"), None, &[&shared]).await;
     let acked = Arc::new(AtomicUsize::new(0));
@@ -113,8 +113,8 @@ async fn stopped_under_load(shared: bool) {
     }
     // The server and the journal hold exactly the acknowledged writes.
     let all: usize = counts.iter().sum();
-    let rebuilt = cluster.rebuilt().await;
-    for (what, port) in [
+    let rebuilt = cluster.rebuild_new_server().await;
+    for (source, port) in [
         ("the server", cluster.port("master-1")),
         ("the journal", rebuilt.port),
     ] {
@@ -122,7 +122,7 @@ async fn stopped_under_load(shared: bool) {
         let size: usize = query(&mut conn, "DBSIZE").await;
         assert_eq!(
             size, all,
-            "{what} has other writes than were acknowledged: {counts:?}"
+            "{source} has other writes than were acknowledged: {counts:?}"
         );
         for (key, count) in counts.iter().enumerate() {
             let (last, next) = (
@@ -130,37 +130,40 @@ async fn stopped_under_load(shared: bool) {
                 format!("{key}:{count}"),
             );
             let has: usize = query(&mut conn, ("EXISTS", last, next)).await;
-            assert_eq!(has, 1, "{what}: of client {key} {count} writes were acknowledged");
+            assert_eq!(
+                has, 1,
+                "{source}: of client {key} {count} writes were acknowledged"
+            );
         }
     }
 }
 
 #[tokio::test]
-async fn at_sigterm_all_that_was_executed_is_answered_and_in_the_journal() {
+async fn at_sigterm_every_executed_command_is_answered_and_journaled() {
     for _ in 0..STOPS {
-        stopped_under_load(false).await;
+        stop_proxy_under_load(false).await;
     }
 }
 
 #[tokio::test]
-async fn at_sigterm_clients_that_share_a_connection_get_their_answers() {
+async fn at_sigterm_clients_that_share_a_connection_get_their_replies() {
     for _ in 0..STOPS {
-        stopped_under_load(true).await;
+        stop_proxy_under_load(true).await;
     }
 }
 
 #[test]
 fn catches_a_proxy_that_stops_without_waiting_for_its_clients() {
     assert_catches(
-        "at_sigterm_all_that_was_executed_is_answered_and_in_the_journal",
+        "at_sigterm_every_executed_command_is_answered_and_journaled",
         "stop_without_drain",
     );
 }
 
 #[test]
-fn catches_a_proxy_whose_clients_that_share_are_not_waited_for() {
+fn catches_a_proxy_that_stops_without_waiting_for_shared_clients() {
     assert_catches(
-        "at_sigterm_clients_that_share_a_connection_get_their_answers",
+        "at_sigterm_clients_that_share_a_connection_get_their_replies",
         "stop_without_drain",
     );
 }

@@ -3,8 +3,8 @@
 
 use redoubt_client::Description;
 use redoubt_tests::{
-    DevCluster, Dice, Marker, Options, Tokens, assert_catches, connect, ensure, eventually, info_field,
-    wait_equal,
+    DevCluster, Options, PausePoint, Random, TokenWriters, assert_catches, connect, ensure, eventually,
+    info_field, wait_equal,
 };
 use redoubt_types::Epoch;
 use rustix::process::Signal;
@@ -14,15 +14,15 @@ use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(10);
 /// The time allowed for a server to restart, receive the journal and be promoted, on two shared cores.
-const AGAIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn described(cluster: &DevCluster) -> Description {
+async fn describe_journal(cluster: &DevCluster) -> Description {
     let journal = cluster.journal();
     journal.describe(SOON).await.expect("the journal answers")
 }
 
 async fn epoch(cluster: &DevCluster) -> Epoch {
-    described(cluster).await.writer.epoch.expect("a writer")
+    describe_journal(cluster).await.writer.epoch.expect("a writer")
 }
 
 async fn run_id(cluster: &DevCluster) -> String {
@@ -31,13 +31,13 @@ async fn run_id(cluster: &DevCluster) -> String {
 }
 
 /// Measures the longest time without an acknowledged write.
-struct Gap {
+struct OutageTimer {
     stop: Arc<AtomicBool>,
     longest: tokio::task::JoinHandle<Duration>,
 }
 
-impl Gap {
-    fn began(acked: impl Fn() -> u64 + Send + 'static) -> Gap {
+impl OutageTimer {
+    fn start(acked: impl Fn() -> u64 + Send + 'static) -> OutageTimer {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let longest = tokio::spawn(async move {
@@ -52,7 +52,7 @@ impl Gap {
             }
             longest.max(since.elapsed())
         });
-        Gap { stop, longest }
+        OutageTimer { stop, longest }
     }
 
     async fn end(self) -> Duration {
@@ -79,14 +79,14 @@ impl Victim {
     }
 }
 
-/// Suspends the followers and waits for `lasting`. Writes then reach the master but can't be committed, so none may be acknowledged.
+/// Suspends the followers and waits for `duration`. Writes then reach the master but can't be committed, so none may be acknowledged.
 /// Returns the suspended nodes.
-async fn take_quorum(cluster: &DevCluster, tokens: &Tokens, lasting: Duration) -> Vec<String> {
-    if lasting.is_zero() {
+async fn suspend_quorum(cluster: &DevCluster, tokens: &TokenWriters, duration: Duration) -> Vec<String> {
+    if duration.is_zero() {
         return Vec::new();
     }
     let leader = cluster.leader().await;
-    let journals = cluster.of_kind("journal");
+    let journals = cluster.components_of_kind("journal");
     let followers: Vec<String> = journals
         .into_iter()
         .map(|j| j.name)
@@ -107,7 +107,7 @@ async fn take_quorum(cluster: &DevCluster, tokens: &Tokens, lasting: Duration) -
         }
     })
     .await;
-    tokio::time::sleep(lasting).await;
+    tokio::time::sleep(duration).await;
     assert_eq!(tokens.acked(), acked, "a write was acknowledged without a quorum");
     followers
 }
@@ -115,32 +115,32 @@ async fn take_quorum(cluster: &DevCluster, tokens: &Tokens, lasting: Duration) -
 /// Kills the victim under load, and waits until clients are served again under a new epoch. Returns the length of the outage.
 async fn kill_and_wait(
     cluster: &DevCluster,
-    tokens: &Tokens,
+    tokens: &TokenWriters,
     victim: Victim,
     quorum_gone: Duration,
 ) -> Duration {
-    tokens.progress(100, AGAIN).await;
-    let (before, run_before) = (described(cluster).await, run_id(cluster).await);
-    let gap = Gap::began(tokens.counter());
-    let stopped = take_quorum(cluster, tokens, quorum_gone).await;
+    tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
+    let (before, run_before) = (describe_journal(cluster).await, run_id(cluster).await);
+    let outage_timer = OutageTimer::start(tokens.counter());
+    let stopped = suspend_quorum(cluster, tokens, quorum_gone).await;
     let killed: Vec<u32> = victim.names().iter().map(|name| cluster.kill(name)).collect();
     for node in &stopped {
         cluster.signal(node, Signal::CONT);
     }
     for (name, pid) in victim.names().iter().zip(killed) {
-        cluster.restarted(name, pid).await;
+        cluster.wait_for_restart(name, pid).await;
     }
     let epoch_before = before.writer.epoch;
-    eventually("a new epoch", AGAIN, || async {
-        let now = described(cluster).await.writer.epoch;
+    eventually("a new epoch", RECOVERY_TIMEOUT, || async {
+        let now = describe_journal(cluster).await.writer.epoch;
         ensure(now > epoch_before, format!("{now:?}"))
     })
     .await;
     // The killed processes acknowledge nothing more, so this progress belongs to the new epoch.
-    tokens.progress(100, AGAIN).await;
-    let outage = gap.end().await;
+    tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
+    let outage = outage_timer.end().await;
 
-    let (after, run_after) = (described(cluster).await, run_id(cluster).await);
+    let (after, run_after) = (describe_journal(cluster).await, run_id(cluster).await);
     let session = after.writer.session.expect("a session");
     assert_eq!(
         session.run_id.to_string(),
@@ -178,7 +178,7 @@ async fn kill_and_wait(
 
 /// Stops the load. Asserts that every token (a unique value that a client wrote) that was acknowledged or read is on the master, on the
 /// replica, and in a server rebuilt from the journal alone.
-async fn nothing_is_missing(cluster: &DevCluster, tokens: Tokens) {
+async fn assert_nothing_missing(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
     println!(
         "{} tokens acknowledged, {} connections broken",
@@ -189,26 +189,26 @@ async fn nothing_is_missing(cluster: &DevCluster, tokens: Tokens) {
     outcome.assert_kept_by(&mut proxy).await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     let mut fresh = fresh.connect().await;
     outcome.assert_kept_by(&mut fresh).await;
     wait_equal(&mut master, &mut fresh).await;
 }
 
-async fn killed_under_load(victim: Victim) {
+async fn kill_under_load(victim: Victim) {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 8, "failover");
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 8, "failover");
     for quorum_gone in [Duration::ZERO, Duration::from_millis(300), Duration::ZERO] {
         let outage = kill_and_wait(&cluster, &tokens, victim, quorum_gone).await;
         println!("{victim:?} killed, {quorum_gone:?} after the quorum was gone: outage {outage:?}");
     }
-    nothing_is_missing(&cluster, tokens).await;
+    assert_nothing_missing(&cluster, tokens).await;
     cluster.down().await;
 }
 
 #[tokio::test]
 async fn a_killed_master_is_served_again_by_itself_and_nothing_is_missing() {
-    killed_under_load(Victim::Master).await;
+    kill_under_load(Victim::Master).await;
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn catches_a_killed_master_whose_replies_were_not_held() {
 
 #[tokio::test]
 async fn master_and_proxy_killed_together_are_served_again_and_nothing_is_missing() {
-    killed_under_load(Victim::Both).await;
+    kill_under_load(Victim::Both).await;
 }
 
 #[test]
@@ -233,16 +233,20 @@ fn catches_master_and_proxy_whose_replies_were_not_held() {
 }
 
 /// Kills the master, lets the proxy promote it again, and kills the proxy between REPLICAOF NO ONE and the lineage record.
-async fn proxy_killed_before_the_lineage_record(cluster: &DevCluster, tokens: &Tokens, pause: &Marker) {
+async fn kill_proxy_before_the_lineage_record(
+    cluster: &DevCluster,
+    tokens: &TokenWriters,
+    pause: &PausePoint,
+) {
     const HELD: &str = "held before the lineage record";
-    let before = described(cluster).await;
+    let before = describe_journal(cluster).await;
     let (held_before, run_before) = (
         cluster.log("proxy-1").matches(HELD).count(),
         run_id(cluster).await,
     );
     pause.hold();
     cluster.kill("master-1");
-    eventually("a promotion without a name", AGAIN, || async {
+    eventually("a promotion without a name", RECOVERY_TIMEOUT, || async {
         let held = cluster.log("proxy-1").matches(HELD).count() > held_before;
         ensure(held, "the proxy is not there yet")
     })
@@ -255,18 +259,18 @@ async fn proxy_killed_before_the_lineage_record(cluster: &DevCluster, tokens: &T
     assert_ne!(promoted, run_before);
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
     assert_eq!(
-        described(cluster).await.lineage,
+        describe_journal(cluster).await.lineage,
         before.lineage,
         "the lineage knows it already"
     );
     let acked = tokens.acked();
     let (syncs, killed) = (cluster.full_syncs(), cluster.kill("proxy-1"));
-    pause.let_go();
-    cluster.restarted("proxy-1", killed).await;
-    tokens.progress(100, AGAIN).await;
+    pause.release();
+    cluster.wait_for_restart("proxy-1", killed).await;
+    tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
 
     assert!(tokens.acked() > acked);
-    let after = described(cluster).await;
+    let after = describe_journal(cluster).await;
     let session = after.writer.session.expect("a session");
     assert_eq!(
         session.run_id.to_string(),
@@ -290,28 +294,28 @@ async fn proxy_killed_before_the_lineage_record(cluster: &DevCluster, tokens: &T
 }
 
 #[tokio::test]
-async fn a_proxy_killed_between_no_one_and_the_lineage_record_is_finished_by_the_next() {
-    let pause = Marker::new("pause_before_lineage");
+async fn the_next_proxy_finishes_a_promotion_interrupted_before_the_lineage_record() {
+    let pause = PausePoint::new("pause_before_lineage");
     let options = Options::default().bugs(pause.planted());
     let mut cluster = DevCluster::start(options).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 8, "failover");
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 8, "failover");
     for _ in 0..2 {
-        tokens.progress(100, AGAIN).await;
-        let gap = Gap::began(tokens.counter());
-        proxy_killed_before_the_lineage_record(&cluster, &tokens, &pause).await;
+        tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
+        let outage_timer = OutageTimer::start(tokens.counter());
+        kill_proxy_before_the_lineage_record(&cluster, &tokens, &pause).await;
         println!(
             "the proxy was killed before the lineage record: outage {:?}",
-            gap.end().await
+            outage_timer.end().await
         );
     }
-    nothing_is_missing(&cluster, tokens).await;
+    assert_nothing_missing(&cluster, tokens).await;
     cluster.down().await;
 }
 
 #[test]
-fn catches_a_promotion_that_is_not_finished_by_the_next() {
+fn catches_a_promotion_that_the_next_proxy_does_not_finish() {
     assert_catches(
-        "a_proxy_killed_between_no_one_and_the_lineage_record_is_finished_by_the_next",
+        "the_next_proxy_finishes_a_promotion_interrupted_before_the_lineage_record",
         "resume_only_what_is_named",
     );
 }
@@ -325,8 +329,8 @@ enum Round {
 
 /// Returns `count` random rounds. The same seed gives the same rounds (splitmix64).
 fn random_rounds(seed: u64, count: usize) -> Vec<Round> {
-    let mut dice = Dice::new(seed, 0);
-    let mut next = |below| dice.roll(below);
+    let mut dice = Random::new(seed, 0);
+    let mut next = |below| dice.below(below);
     let mut round = || {
         let victim = match next(4) {
             0 => Victim::Master,
@@ -354,10 +358,10 @@ async fn a_random_mix_of_kills_loses_nothing() {
         |s| s.parse().expect("REDOUBT_TEST_SEED is a number"),
     );
     println!("REDOUBT_TEST_SEED={seed}");
-    let pause = Marker::new("pause_before_lineage");
+    let pause = PausePoint::new("pause_before_lineage");
     let options = Options::default().bugs(pause.planted()).restart("200ms");
     let mut cluster = DevCluster::start(options).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 8, "mix");
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 8, "mix");
     for round in random_rounds(seed, 6) {
         let began = epoch(&cluster).await;
         match round {
@@ -366,13 +370,16 @@ async fn a_random_mix_of_kills_loses_nothing() {
                 println!("{round:?} in epoch {began}: outage {outage:?}");
             }
             Round::BeforeLineage => {
-                tokens.progress(100, AGAIN).await;
-                let gap = Gap::began(tokens.counter());
-                proxy_killed_before_the_lineage_record(&cluster, &tokens, &pause).await;
-                println!("{round:?} in epoch {began}: outage {:?}", gap.end().await);
+                tokens.wait_for_progress(100, RECOVERY_TIMEOUT).await;
+                let outage_timer = OutageTimer::start(tokens.counter());
+                kill_proxy_before_the_lineage_record(&cluster, &tokens, &pause).await;
+                println!(
+                    "{round:?} in epoch {began}: outage {:?}",
+                    outage_timer.end().await
+                );
             }
         }
     }
-    nothing_is_missing(&cluster, tokens).await;
+    assert_nothing_missing(&cluster, tokens).await;
     cluster.down().await;
 }

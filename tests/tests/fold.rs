@@ -3,9 +3,9 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    Aside, DevCluster, Dice, Options, Program, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_catches, assert_equal, connect, ensure, env_number, eventually, info_field, run, succeeded,
-    try_query, wait_equal, words_of, write_all_types,
+    DevCluster, Options, Program, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
+    assert_any_moment_is_restored, assert_catches, assert_equal, connect, ensure, env_number, eventually,
+    info_field, run_commands, succeeded, try_query, wait_equal, words_of, write_all_types,
 };
 use redoubt_types::{Base, BaseName};
 use std::path::Path;
@@ -16,11 +16,11 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(30);
 /// The time allowed for one compaction under load. During it, a replica forks and sends its RDB, a temporary scratch server receives the
 /// journal, and three nodes receive the new base.
-const ONE_FOLD: Duration = Duration::from_secs(90);
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of bytes after which a compaction is due.
-const FOLD_AT: u64 = 2 << 20;
+const COMPACT_AT_BYTES: u64 = 2 << 20;
 /// The size of the values that are constantly overwritten.
-const VALUE: usize = 1024;
+const VALUE_BYTES: usize = 1024;
 /// The number of keys of each kind.
 const KEYS: u32 = 2000;
 /// Each pipeline costs the nodes one append, so the load sends several rounds of writes at once.
@@ -34,7 +34,7 @@ fn options(retain: &str) -> Options {
     Options {
         args: vec![
             journal(retain),
-            journal(&format!("--fold-at-bytes={FOLD_AT}")),
+            journal(&format!("--fold-at-bytes={COMPACT_AT_BYTES}")),
             journal("--segment-bytes=262144"),
             // Without this, each compaction would wait while the replica delays its RDB for further receivers.
             ("replica", "--repl-diskless-sync-delay".to_owned()),
@@ -83,7 +83,7 @@ fn add_round(pipe: &mut redis::Pipeline, n: u32) {
     let key = |kind: &str| format!("{kind}:{}", n % KEYS);
     pipe.cmd("SET")
         .arg(key("s"))
-        .arg(format!("{n}-").repeat(VALUE / 8))
+        .arg(format!("{n}-").repeat(VALUE_BYTES / 8))
         .ignore();
     pipe.cmd("SET")
         .arg(key("t"))
@@ -132,7 +132,7 @@ fn size_of(dir: &Path) -> u64 {
 }
 
 /// Returns the disk usage of the largest node.
-fn largest(cluster: &DevCluster) -> u64 {
+fn largest_disk_usage(cluster: &DevCluster) -> u64 {
     let sizes = (1..=3).map(|n| size_of(&cluster.dir.join(format!("journal-{n}/data"))));
     sizes.max().unwrap()
 }
@@ -143,7 +143,7 @@ async fn base(cluster: &DevCluster) -> Option<Base> {
 
 /// Waits for a base that is not `old`.
 async fn next_base(cluster: &DevCluster, old: Option<BaseName>) -> Base {
-    eventually("a new base", ONE_FOLD, || async {
+    eventually("a new base", COMPACTION_TIMEOUT, || async {
         match base(cluster).await {
             Some(base) if Some(base.name) != old => Ok(base),
             _ => Err(cluster
@@ -158,7 +158,7 @@ async fn next_base(cluster: &DevCluster, old: Option<BaseName>) -> Base {
 }
 
 /// Waits until writes have stopped and all `servers` are at the journal's tail, and returns that offset. The first server is the master.
-async fn at_rest(cluster: &DevCluster, servers: &mut [MultiplexedConnection]) -> u64 {
+async fn wait_until_idle(cluster: &DevCluster, servers: &mut [MultiplexedConnection]) -> u64 {
     let journal = cluster.journal();
     // An expired key stays until the master finds it, which could add a DEL at any moment.
     tokio::time::sleep(SHORT_LIVED).await;
@@ -187,13 +187,13 @@ fn rounds() -> u32 {
 }
 
 #[tokio::test]
-async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_from_the_first_byte() {
-    let retain = format!("--retain-bytes={}", 3 * FOLD_AT);
+async fn a_compacted_journal_stays_bounded_and_equals_a_full_replay() {
+    let retain = format!("--retain-bytes={}", 3 * COMPACT_AT_BYTES);
     let mut cluster = DevCluster::start(options(&retain)).await;
-    let aside = Aside::start(&cluster.journal());
+    let recorded_stream = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
-    let tokens = Tokens::start(port, 4, "fold");
+    let tokens = TokenWriters::start(port, 4, "fold");
     let load = Load::start(port);
     let (mut last, mut sizes) = (None, Vec::new());
     let full_syncs = cluster.full_syncs();
@@ -204,9 +204,9 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
             "fold {round}: {} bytes at {}, nodes have {}",
             base.bytes,
             base.at(),
-            largest(&cluster)
+            largest_disk_usage(&cluster)
         );
-        sizes.push(largest(&cluster));
+        sizes.push(largest_disk_usage(&cluster));
     }
     assert_eq!(
         cluster.full_syncs(),
@@ -214,7 +214,7 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
         "clients and replicas notice nothing"
     );
     // Writes continue while a compaction runs.
-    let bytes = aside.len();
+    let bytes = recorded_stream.len();
     println!("{bytes} bytes were written; nodes have had {sizes:?}");
 
     // Wipe a journal node, add a replica, wipe the other replica, and kill the master.
@@ -234,7 +234,7 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
     cluster.dev("start", "replica-1").await;
     let acked = tokens.acked();
     cluster.kill_all(&["master-1"]).await;
-    tokens.progress(200, Duration::from_secs(60)).await;
+    tokens.wait_for_progress(200, Duration::from_secs(60)).await;
     println!("served again after {acked} acknowledgements");
     drop(load);
     let outcome = tokens.stop().await;
@@ -243,8 +243,10 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
         connect(cluster.port("replica-1")).await,
         fresh.connect().await,
     ];
-    let tail = at_rest(&cluster, &mut servers).await;
-    let replayed = aside.replayed(Path::new(REDIS_SERVER), tail).await;
+    let tail = wait_until_idle(&cluster, &mut servers).await;
+    let replayed = recorded_stream
+        .replay_into_new_server(Path::new(REDIS_SERVER), tail)
+        .await;
     let mut replayed = replayed.server.connect().await;
     for server in &mut servers[1..] {
         assert_equal(server, &mut replayed).await;
@@ -253,8 +255,8 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
     outcome.assert_kept_by(&mut replayed).await;
     // The size limit allows for the retained history, the next base, the stream until a compaction is due, and the writes during a
     // compaction.
-    let most = sizes.iter().max().unwrap();
-    assert!(*most < 8 * FOLD_AT, "nodes have {sizes:?} bytes");
+    let largest_size = sizes.iter().max().unwrap();
+    assert!(*largest_size < 8 * COMPACT_AT_BYTES, "nodes have {sizes:?} bytes");
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
     let oldest = bases.iter().map(|b| b.at()).find(|at| *at >= beginning);
     let (dir, seed) = (
@@ -262,26 +264,33 @@ async fn a_journal_that_folds_is_bounded_and_what_comes_of_it_equals_a_replay_fr
         redoubt_env::Env::real().random_nonzero(),
     );
     println!("seed {seed}, {} bases to restore from", bases.len());
-    let mut dice = Dice::new(seed, 0);
-    assert_any_moment_is_restored(&cluster, &aside, oldest.unwrap().get(), dir.path(), &mut dice).await;
+    let mut dice = Random::new(seed, 0);
+    assert_any_moment_is_restored(
+        &cluster,
+        &recorded_stream,
+        oldest.unwrap().get(),
+        dir.path(),
+        &mut dice,
+    )
+    .await;
     cluster.down().await;
 }
 
 /// Returns the scratch server's process id, if one runs.
-fn scratch(cluster: &DevCluster) -> Option<u32> {
+fn scratch_server_pid(cluster: &DevCluster) -> Option<u32> {
     cluster.scratch_servers().pop()
 }
 
 /// Returns the scratch directories that compactions have left behind.
-fn litter(cluster: &DevCluster) -> Vec<String> {
+fn leftover_directories(cluster: &DevCluster) -> Vec<String> {
     let names = |dir: &Path| -> Vec<String> {
         let entries = std::fs::read_dir(dir).unwrap().flatten();
         entries
             .map(|e| e.file_name().to_string_lossy().into_owned())
             .collect()
     };
-    let scratch = names(&cluster.dir.join("replay-1"));
-    scratch
+    let entries_of_replay = names(&cluster.dir.join("replay-1"));
+    entries_of_replay
         .into_iter()
         .filter(|n| n.starts_with("redoubt-scratch"))
         .collect()
@@ -323,25 +332,25 @@ fn kills() -> u32 {
 }
 
 #[tokio::test]
-async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left() {
+async fn kills_during_compaction_lose_nothing_and_leave_no_files_behind() {
     let mut cluster = DevCluster::start(options("--retain-seconds=0")).await;
     let journal = cluster.journal();
-    let aside = Aside::start(&journal);
+    let recorded_stream = RecordedStream::start(&journal);
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
-    let tokens = Tokens::start(port, 4, "kills");
+    let tokens = TokenWriters::start(port, 4, "kills");
     let load = Load::start(port);
     let seed = redoubt_env::Env::real().random_nonzero();
     println!("seed {seed}");
-    let mut dice = Dice::new(seed, 0);
-    let mut folded = std::collections::BTreeSet::new();
+    let mut dice = Random::new(seed, 0);
+    let mut seen_bases = std::collections::BTreeSet::new();
     for round in 0..kills() {
         let last = base(&cluster).await.map(|b| b.name);
-        folded.extend(last);
+        seen_bases.extend(last);
         // Request a compaction, so that it starts without the pause that follows a failed compaction.
         let _unless_no_leader = journal.compact(SOON).await;
-        eventually("a fold that runs", ONE_FOLD, || async {
-            match scratch(&cluster) {
+        eventually("a fold that runs", COMPACTION_TIMEOUT, || async {
+            match scratch_server_pid(&cluster) {
                 Some(_) => Ok(()),
                 None => Err("no scratch server runs"),
             }
@@ -349,29 +358,31 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
         .await;
         tokens.full_speed_for(Duration::from_secs(2));
         dice.pause(0, 1500).await;
-        let victim = match dice.roll(5) {
+        let victim = match dice.below(5) {
             0 => "replay-1".to_owned(),
             1 => "scratch".to_owned(),
             2 => "replica-1".to_owned(),
             3 => cluster.leader().await,
             _ => {
                 let leader = cluster.leader().await;
-                let mut nodes = cluster.of_kind("journal").into_iter().map(|c| c.name);
+                let mut nodes = cluster.components_of_kind("journal").into_iter().map(|c| c.name);
                 nodes.find(|n| *n != leader).unwrap()
             }
         };
         println!("round {round}: {victim}");
         if victim == "scratch" {
-            if let Some(pid) = scratch(&cluster).and_then(|p| rustix::process::Pid::from_raw(p as i32)) {
+            if let Some(pid) =
+                scratch_server_pid(&cluster).and_then(|p| rustix::process::Pid::from_raw(p as i32))
+            {
                 let _gone = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
             }
         } else {
             cluster.kill_all(&[&victim]).await;
         }
-        tokens.progress(50, Duration::from_secs(60)).await;
+        tokens.wait_for_progress(50, Duration::from_secs(60)).await;
         assert_bases_are_whole(&cluster).await;
     }
-    println!("{} bases in {} rounds", folded.len(), kills());
+    println!("{} bases in {} rounds", seen_bases.len(), kills());
     let last = base(&cluster).await.map(|b| b.name);
     let _unless_no_leader = journal.compact(SOON).await;
     next_base(&cluster, last).await;
@@ -381,17 +392,19 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
         connect(cluster.port("master-1")).await,
         connect(cluster.port("replica-1")).await,
     ];
-    let tail = at_rest(&cluster, &mut servers).await;
-    let replayed = aside.replayed(Path::new(REDIS_SERVER), tail).await;
+    let tail = wait_until_idle(&cluster, &mut servers).await;
+    let replayed = recorded_stream
+        .replay_into_new_server(Path::new(REDIS_SERVER), tail)
+        .await;
     let mut replayed = replayed.server.connect().await;
     outcome.assert_kept_by(&mut replayed).await;
     assert_equal(&mut servers[1], &mut replayed).await;
     wait_equal(&mut servers[0], &mut replayed).await;
     // Rebuild a replica, which starts from the last base.
-    let rebuilt = cluster.rebuilt().await;
+    let rebuilt = cluster.rebuild_new_server().await;
     assert_equal(&mut rebuilt.connect().await, &mut replayed).await;
     eventually("no litter", SOON, || {
-        let left = litter(&cluster);
+        let left = leftover_directories(&cluster);
         std::future::ready(ensure(left.is_empty(), format!("{left:?}")))
     })
     .await;
@@ -399,7 +412,7 @@ async fn whatever_is_killed_during_a_fold_nothing_is_lost_and_no_litter_is_left(
 }
 
 #[tokio::test]
-async fn compact_folds_now_and_says_what_came_of_it() {
+async fn the_compact_command_compacts_at_once_and_reports_the_result() {
     let cluster = DevCluster::start(Options::default()).await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
@@ -416,9 +429,9 @@ async fn compact_folds_now_and_says_what_came_of_it() {
     assert_eq!(base.db.get(), 0);
 
     // The next compaction detects a replica that a client has changed, names it, and makes it equal again.
-    run(&mut proxy, "SET another 1").await;
+    run_commands(&mut proxy, "SET another 1").await;
     let mut replica = connect(cluster.port("replica-1")).await;
-    run(
+    run_commands(
         &mut replica,
         "CONFIG SET replica-read-only no|SET s tampered|CONFIG SET replica-read-only yes",
     )
@@ -440,7 +453,7 @@ async fn compact_folds_now_and_says_what_came_of_it() {
 }
 
 #[tokio::test]
-async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
+async fn a_differing_replica_of_another_replay_is_reported_and_rebuilt() {
     let mut options = options("--retain-seconds=0");
     options.args.push(("replay", "--fold=off".to_owned()));
     let cluster = DevCluster::start(options).await;
@@ -448,25 +461,25 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
     let mut proxy = connect(cluster.port("proxy-1")).await;
     for i in 0..40 {
-        run(&mut proxy, &format!("SET k{i} v")).await;
+        run_commands(&mut proxy, &format!("SET k{i} v")).await;
     }
     // The replay that compacts is not the replay that feeds the replica.
     let dir = cluster.dir.join("replay-2");
     std::fs::create_dir(&dir).unwrap();
     let args = format!("--listen 127.0.0.1:0 --name replay-2 --endpoints {endpoints}");
     let args = words_of(&args);
-    let fold_dir = ["--fold-dir", dir.to_str().unwrap()];
+    let compact_dir = ["--fold-dir", dir.to_str().unwrap()];
     let _replay = Program::start(
         "redoubt-replay",
-        &[&args[..], &fold_dir].concat(),
+        &[&args[..], &compact_dir].concat(),
         &dir.join("log"),
     );
     succeeded(cluster.redoubt(&compact).await);
     let before = base(&cluster).await.map(|b| b.name);
-    run(&mut proxy, "SET another 1").await;
+    run_commands(&mut proxy, "SET another 1").await;
     let mut replica = connect(cluster.port("replica-1")).await;
     // Slow down the load of the base, so that the test can observe it.
-    run(
+    run_commands(
         &mut replica,
         "CONFIG SET key-load-delay 100000|CONFIG SET replica-read-only no|SET k7 tampered|CONFIG SET replica-read-only yes",
     )
@@ -477,15 +490,15 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
     assert!(err.contains(&address) && err.contains("differs"), "{err}");
     // The replica can't be promoted while it loads the base: its link is down then, and promotion requires the link to be up.
     let alarm = format!("{address} DIFFERS");
-    for (what, differs, state) in [
+    for (description, differs, state) in [
         ("an alarm while it takes the base", true, " sync "),
         ("no alarm once it follows", false, " online "),
     ] {
-        eventually(what, SOON, || async {
-            let told = cluster.redoubt(&["status", "--endpoints", &endpoints]).await.1;
-            let mut lines = told.lines();
-            let is_so = lines.any(|line| line.contains(&address) && line.contains(state));
-            ensure(is_so && told.contains(&alarm) == differs, told)
+        eventually(description, SOON, || async {
+            let status = cluster.redoubt(&["status", "--endpoints", &endpoints]).await.1;
+            let mut lines = status.lines();
+            let has_state = lines.any(|line| line.contains(&address) && line.contains(state));
+            ensure(has_state && status.contains(&alarm) == differs, status)
         })
         .await;
     }
@@ -497,13 +510,13 @@ async fn a_replica_that_differs_is_named_barred_and_rebuilt_whoever_feeds_it() {
 #[test]
 fn catches_a_base_that_is_compared_with_itself() {
     assert_catches(
-        "compact_folds_now_and_says_what_came_of_it",
+        "the_compact_command_compacts_at_once_and_reports_the_result",
         "h19_compared_with_itself",
     );
 }
 
 /// Returns the number of the editlog in which a node's log begins, from the file names in its directory.
-fn begins_in(cluster: &DevCluster, node: &str) -> Option<u32> {
+fn first_editlog(cluster: &DevCluster, node: &str) -> Option<u32> {
     let names = std::fs::read_dir(cluster.dir.join(node).join("data")).ok()?;
     let number = |name: &str| name.strip_prefix("beginning-")?.parse().ok();
     names
@@ -514,7 +527,7 @@ fn begins_in(cluster: &DevCluster, node: &str) -> Option<u32> {
 
 /// The log gets entries even without writes, because the proxy keeps renewing its lease.
 #[tokio::test]
-async fn a_journal_that_nobody_writes_to_does_not_grow() {
+async fn an_idle_journal_does_not_grow() {
     let cluster = DevCluster::start(Options {
         args: vec![
             ("journal", "--segment-bytes=8192".to_owned()),
@@ -530,17 +543,17 @@ async fn a_journal_that_nobody_writes_to_does_not_grow() {
     })
     .await;
     let mut proxy = connect(cluster.port("proxy-1")).await;
-    run(&mut proxy, "SET k v").await;
+    run_commands(&mut proxy, "SET k v").await;
     let endpoints = cluster.endpoints().join(",");
     let compact = ["compact", "--endpoints", &endpoints, "--timeout", "60s"];
     succeeded(cluster.redoubt(&compact).await);
     for node in ["journal-1", "journal-2", "journal-3"] {
-        let first = eventually("a first trim", ONE_FOLD, || async {
-            begins_in(&cluster, node).ok_or("none yet")
+        let first = eventually("a first trim", COMPACTION_TIMEOUT, || async {
+            first_editlog(&cluster, node).ok_or("none yet")
         })
         .await;
-        eventually("the next ones", ONE_FOLD, || async {
-            match begins_in(&cluster, node) {
+        eventually("the next ones", COMPACTION_TIMEOUT, || async {
+            match first_editlog(&cluster, node) {
                 Some(now) if now > first + 1 => Ok(()),
                 now => Err(format!("{node} begins in {now:?}, after {first}")),
             }

@@ -2,11 +2,11 @@
 //! refuses a version that is too old. It brings a stale server up to date before it serves clients. It does not promote a server that
 //! failed to load a full sync.
 
-use crate::standby::{Interposed, Mode, Standby};
+use crate::standby::{Mode, Relay, Standby};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Raw, Server, Tokens, assert_catches, assert_equal, connect, ensure, eventually,
-    exec, info_field, query, redoubt, try_connect, try_query, wait_equal,
+    DevCluster, Options, RawClient, Server, TokenWriters, assert_catches, assert_equal, connect, ensure,
+    eventually, exec, info_field, query, redoubt, try_connect, try_query, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const DEMOTES: &str = " a replica of the replay";
 const ACQUIRES: &str = "next: acquire the next epoch";
 const PROMOTES: &str = "next: promote the server";
 const REFUSES: &str = "refused: ";
-const AGAIN: Duration = Duration::from_secs(40);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Starts a cluster whose journal holds `k` = `newest`, and stops its writer.
 async fn journal_without_a_writer() -> DevCluster {
@@ -33,7 +33,7 @@ async fn set(conn: &mut MultiplexedConnection, key: &str, value: &str) {
 
 /// Waits until the proxy serves, and returns the result of the first read of `k`.
 async fn first_read(port: u16) -> Option<String> {
-    eventually("service", AGAIN, || async {
+    eventually("service", RECOVERY_TIMEOUT, || async {
         let mut conn = try_connect(port).await?;
         try_query(&mut conn, ("GET", "k")).await
     })
@@ -41,7 +41,7 @@ async fn first_read(port: u16) -> Option<String> {
 }
 
 /// Starts a server with data that is in no journal.
-async fn with_data(args: &[&str]) -> Server {
+async fn start_foreign_server(args: &[&str]) -> Server {
     let server = Server::start(args).await;
     let mut conn = server.connect().await;
     for i in 0..20 {
@@ -68,25 +68,25 @@ async fn copy_of(server: &Server) -> Server {
 async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server) {
     let identity = async || {
         let mut conn = server.connect().await;
-        let mut told = Vec::new();
+        let mut fields = Vec::new();
         for field in ["role", "master_replid", "master_host", "master_port"] {
             let text: String = query(&mut conn, ("INFO", "replication")).await;
-            told.extend(
+            fields.extend(
                 text.lines()
                     .find(|l| l.starts_with(&format!("{field}:")))
                     .map(str::to_owned),
             );
         }
-        told
+        fields
     };
     let (identity_before, epoch_before) = (identity().await, cluster.epoch().await);
     let standby = Standby::start(cluster, server.port, None).await;
-    standby.says("refused: the server is", DEMOTES).await;
-    let mut client = Raw::connect(standby.port).await;
+    standby.wait_for_log("refused: the server is", DEMOTES).await;
+    let mut client = RawClient::connect(standby.port).await;
     client.send(&[b"GET", b"k"]).await;
     // The proxy inspects the server again during this time.
     client
-        .stays_silent(Duration::from_secs(4), "what a foreign server holds")
+        .assert_silent(Duration::from_secs(4), "what a foreign server holds")
         .await;
 
     let log = standby.log();
@@ -111,9 +111,9 @@ async fn assert_left_alone(cluster: &DevCluster, server: &Server, copy: &Server)
 }
 
 #[tokio::test]
-async fn a_server_with_data_that_is_not_the_journals_is_refused_and_left_as_it_is() {
+async fn a_server_with_foreign_data_is_refused_and_left_unchanged() {
     let mut cluster = journal_without_a_writer().await;
-    let server = with_data(&["--repl-diskless-sync-delay", "0"]).await;
+    let server = start_foreign_server(&["--repl-diskless-sync-delay", "0"]).await;
     let copy = copy_of(&server).await;
     assert_left_alone(&cluster, &server, &copy).await;
 
@@ -145,13 +145,13 @@ async fn a_server_with_data_that_is_not_the_journals_is_refused_and_left_as_it_i
 #[test]
 fn catches_a_foreign_server_that_is_fed() {
     assert_catches(
-        "a_server_with_data_that_is_not_the_journals_is_refused_and_left_as_it_is",
+        "a_server_with_foreign_data_is_refused_and_left_unchanged",
         "foreign_is_fed",
     );
 }
 
 #[tokio::test]
-async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
+async fn h23_a_server_older_than_7_is_refused_and_left_unchanged() {
     let mut cluster = journal_without_a_writer().await;
     let replay = cluster.component("replay-1").address;
     let (host, port) = replay.split_once(':').unwrap();
@@ -160,17 +160,17 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
     let mut conn = server.connect().await;
     let version = info_field(&mut conn, "server", "redis_version").await;
     let old = format!("{:0<1$}", "6.2.14", version.len());
-    let lies = [(format!("redis_version:{version}"), format!("redis_version:{old}"))];
-    let upstream = Interposed::start(Mode::Through(server.port), lies.to_vec()).await;
+    let replacements = [(format!("redis_version:{version}"), format!("redis_version:{old}"))];
+    let upstream = Relay::start(Mode::Through(server.port), replacements.to_vec()).await;
     let epoch_before = cluster.epoch().await;
     let standby = Standby::start(&cluster, upstream.port, None).await;
     standby
-        .says("refused: the server is redis 6.2.14", ACQUIRES)
+        .wait_for_log("refused: the server is redis 6.2.14", ACQUIRES)
         .await;
-    let mut client = Raw::connect(standby.port).await;
+    let mut client = RawClient::connect(standby.port).await;
     client.send(&[b"GET", b"k"]).await;
     client
-        .stays_silent(Duration::from_secs(4), "what an old server holds")
+        .assert_silent(Duration::from_secs(4), "what an old server holds")
         .await;
     let log = standby.log();
     assert!(
@@ -205,13 +205,13 @@ async fn h23_a_server_older_than_7_is_refused_and_left_as_it_is() {
 #[test]
 fn catches_a_server_of_any_version() {
     assert_catches(
-        "h23_a_server_older_than_7_is_refused_and_left_as_it_is",
+        "h23_a_server_older_than_7_is_refused_and_left_unchanged",
         "h23_any_version",
     );
 }
 
 #[tokio::test]
-async fn a_stale_master_is_fed_before_anybody_is_served() {
+async fn a_stale_master_is_fed_before_any_client_is_served() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut proxy = connect(cluster.port("proxy-1")).await;
     set(&mut proxy, "k", "stale").await;
@@ -219,8 +219,8 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
     exec(&mut master, "SAVE").await;
     let old = tempfile::tempdir().unwrap();
     std::fs::copy(cluster.dir.join("master-1/dump.rdb"), old.path().join("dump.rdb")).unwrap();
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "stale");
-    tokens.progress(300, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "stale");
+    tokens.wait_for_progress(300, SOON).await;
     let outcome = tokens.stop().await;
     set(&mut proxy, "k", "newest").await;
     cluster.dev("stop", "proxy-1").await;
@@ -234,12 +234,12 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
     assert_eq!(info_field(&mut conn, "replication", "role").await, "master");
 
     let standby = Standby::start(&cluster, server.port, None).await;
-    standby.says(DEMOTES, REFUSES).await;
+    standby.wait_for_log(DEMOTES, REFUSES).await;
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
     let mut served = connect(standby.port).await;
     outcome.assert_kept_by(&mut served).await;
-    let own: bool = query(&mut served, ("EXISTS", "own")).await;
-    assert!(!own, "a write that is in no journal is shown");
+    let has_unjournaled_key: bool = query(&mut served, ("EXISTS", "own")).await;
+    assert!(!has_unjournaled_key, "a write that is in no journal is shown");
     set(&mut served, "goes", "on").await;
     cluster.wait_equal_to(&server, "replica-1").await;
     standby.kill().await;
@@ -247,9 +247,9 @@ async fn a_stale_master_is_fed_before_anybody_is_served() {
 }
 
 #[test]
-fn catches_a_stale_master_that_is_not_known_again() {
+fn catches_a_stale_master_that_is_mistaken_for_a_foreign_server() {
     assert_catches(
-        "a_stale_master_is_fed_before_anybody_is_served",
+        "a_stale_master_is_fed_before_any_client_is_served",
         "stale_is_foreign",
     );
 }
@@ -257,7 +257,7 @@ fn catches_a_stale_master_that_is_not_known_again() {
 #[tokio::test]
 async fn h16_a_server_whose_load_failed_is_not_promoted() {
     let mut cluster = journal_without_a_writer().await;
-    let replay = Interposed::start(Mode::Through(cluster.port("replay-1")), Vec::new()).await;
+    let replay = Relay::start(Mode::Through(cluster.port("replay-1")), Vec::new()).await;
     let replay_port = replay.port.to_string();
     let server = Server::start(&["--replicaof", "127.0.0.1", &replay_port]).await;
     let described = cluster.journal().describe(SOON).await.unwrap();
@@ -265,47 +265,49 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
         described.position.tail.to_string(),
         described.lineage.last().replid.to_string(),
     );
-    let fed = async |link: &str, size: u64| {
+    let check_server = async |link: &str, size: u64| {
         let mut conn = server.connect().await;
         let now: u64 = try_query(&mut conn, "DBSIZE").await.map_err(|e| e.to_string())?;
-        let mut told = Vec::new();
+        let mut fields = Vec::new();
         for field in [
             "role",
             "master_link_status",
             "master_repl_offset",
             "master_replid",
         ] {
-            told.push(info_field(&mut conn, "replication", field).await);
+            fields.push(info_field(&mut conn, "replication", field).await);
         }
         let wanted = ["slave", link, &tail, &replid];
         ensure(
-            now == size && told == wanted,
-            format!("{now} keys, {told:?}, not {wanted:?}"),
+            now == size && fields == wanted,
+            format!("{now} keys, {fields:?}, not {wanted:?}"),
         )
     };
-    eventually("a server that is fed to the tail", SOON, || fed("up", 1)).await;
+    eventually("a server that is fed to the tail", SOON, || check_server("up", 1)).await;
 
     // The proxy inspects the server and asks for an epoch. The nodes are suspended, so it gets the epoch only after the load has failed. By
     // then the full sync has emptied the server. But the server still reports the tail's offset, and REPLICAOF NO ONE would succeed.
-    let journals = cluster.of_kind("journal");
+    let journals = cluster.components_of_kind("journal");
     for node in &journals {
         cluster.signal(&node.name, Signal::STOP);
     }
     let standby = Standby::start(&cluster, server.port, Some(replay.port)).await;
-    standby.says(ACQUIRES, REFUSES).await;
-    replay.lead_to(Mode::BadSync {
+    standby.wait_for_log(ACQUIRES, REFUSES).await;
+    replay.set_mode(Mode::BadSync {
         replid: replid.clone(),
         offset: tail.clone(),
     });
-    eventually("a server whose load has failed", SOON, || fed("down", 0)).await;
+    eventually("a server whose load has failed", SOON, || check_server("down", 0)).await;
     for node in &journals {
         cluster.signal(&node.name, Signal::CONT);
     }
-    standby.says("its link to the replay is not up", PROMOTES).await;
-    let mut client = Raw::connect(standby.port).await;
+    standby
+        .wait_for_log("its link to the replay is not up", PROMOTES)
+        .await;
+    let mut client = RawClient::connect(standby.port).await;
     client.send(&[b"GET", b"k"]).await;
     client
-        .stays_silent(Duration::from_secs(2), "what a server shows whose load failed")
+        .assert_silent(Duration::from_secs(2), "what a server shows whose load failed")
         .await;
     let log = standby.log();
     assert!(
@@ -313,12 +315,12 @@ async fn h16_a_server_whose_load_failed_is_not_promoted() {
         "{log}"
     );
     assert!(
-        fed("down", 0).await.is_ok(),
+        check_server("down", 0).await.is_ok(),
         "it is no longer what this test is about"
     );
 
     // After a successful sync, the proxy promotes the server and serves clients.
-    replay.lead_to(Mode::Through(cluster.port("replay-1")));
+    replay.set_mode(Mode::Through(cluster.port("replay-1")));
     assert_eq!(first_read(standby.port).await.as_deref(), Some("newest"));
     cluster.wait_equal_to(&server, "replica-1").await;
     standby.kill().await;

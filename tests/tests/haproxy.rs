@@ -19,7 +19,7 @@ fn configuration(cluster: &DevCluster, port: u16) -> String {
         let at = cluster.component(proxy).metrics.unwrap();
         at.rsplit_once(':').unwrap().1.to_owned()
     };
-    for (there, here) in [
+    for (documented, local) in [
         ("bind :6379".to_owned(), format!("bind 127.0.0.1:{port}")),
         (
             "10.0.0.1:6379".to_owned(),
@@ -38,13 +38,13 @@ fn configuration(cluster: &DevCluster, port: u16) -> String {
             ),
         ),
     ] {
-        assert_eq!(text.matches(&there).count(), 1, "{there} in\n{text}");
-        text = text.replace(&there, &here);
+        assert_eq!(text.matches(&documented).count(), 1, "{documented} in\n{text}");
+        text = text.replace(&documented, &local);
     }
     text
 }
 
-async fn counts(port: u16) -> i64 {
+async fn increment(port: u16) -> i64 {
     eventually("a write through HAProxy", SOON, || async {
         let mut conn = try_connect(port).await.map_err(|e| e.to_string())?;
         let counted = tokio::time::timeout(Duration::from_secs(2), async {
@@ -67,7 +67,7 @@ async fn haproxy_follows_the_cell_that_serves() {
     let args = ["-db", "-f", &file.to_string_lossy()];
     let program = redoubt_tests::on_path("haproxy");
     let haproxy = Program::start(program.to_str().unwrap(), &args, &dir.path().join("haproxy.log"));
-    let first = counts(port).await;
+    let first = increment(port).await;
     let endpoints = cluster.endpoints().join(",");
     for _ in 0..2 {
         eventually("a handover", SOON, || async {
@@ -75,7 +75,7 @@ async fn haproxy_follows_the_cell_that_serves() {
             ensure(code == 0, format!("{out}{err}"))
         })
         .await;
-        assert!(counts(port).await > first);
+        assert!(increment(port).await > first);
     }
     haproxy.stop().await;
     cluster.down().await;

@@ -4,7 +4,8 @@ use futures_util::future::join_all;
 use redoubt_client::{AppendError, AppendStart, Grant, Position, WriterError};
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    DevCluster, Options, Raw, Tokens, assert_catches, connect, eventually, query, served, wait_equal,
+    DevCluster, Options, RawClient, TokenWriters, assert_catches, connect, eventually, query,
+    read_journal_bytes, wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
 use rustix::process::Signal;
@@ -36,7 +37,7 @@ async fn until_midway(cluster: &DevCluster, start: u64) {
 /// Asserts that the journal holds the fragments of the killed writer's unfinished transaction, and serves none of them to readers.
 async fn assert_unfinished(cluster: &DevCluster) {
     let position = position(cluster).await;
-    let bytes = served(&cluster.journal()).await;
+    let bytes = read_journal_bytes(&cluster.journal()).await;
     assert!(
         position.pending_end.get() >= position.tail.get() + MIDWAY,
         "the writer was not killed between fragments: {position:?}"
@@ -46,13 +47,13 @@ async fn assert_unfinished(cluster: &DevCluster) {
 
 /// Asserts that the master, the replica and a server rebuilt from the journal alone are equal and hold all acknowledged tokens. Every h03
 /// test ends with this check.
-async fn assert_all_kept(cluster: &DevCluster, tokens: Tokens) {
+async fn assert_all_kept(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
     assert!(outcome.acked_count() > 0);
     let mut master = connect(cluster.port("master-1")).await;
     let mut replica = connect(cluster.port("replica-1")).await;
     wait_equal(&mut master, &mut replica).await;
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     let mut fresh = fresh.connect().await;
     wait_equal(&mut master, &mut fresh).await;
     outcome.assert_kept_by(&mut fresh).await;
@@ -62,12 +63,12 @@ async fn assert_all_kept(cluster: &DevCluster, tokens: Tokens) {
 async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     const BYTES: usize = 100 << 20;
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h03");
-    tokens.progress(20, Duration::from_secs(20)).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h03");
+    tokens.wait_for_progress(20, Duration::from_secs(20)).await;
     let before = position(&cluster).await.tail.get();
     let full_syncs = cluster.full_syncs();
 
-    let mut writer = Raw::connect(cluster.port("proxy-1")).await;
+    let mut writer = RawClient::connect(cluster.port("proxy-1")).await;
     let sending = tokio::spawn(async move {
         let sent = writer.send(&[b"SET", b"big", &vec![b'x'; BYTES]]).await;
         (writer, sent)
@@ -76,12 +77,14 @@ async fn h03_a_value_of_100_mb_survives_its_proxy_killed_between_fragments() {
     let killed = cluster.kill("proxy-1");
     assert_unfinished(&cluster).await;
     let (mut writer, _) = sending.await.expect("no panic");
-    let what = "the value, before it was journalled";
-    writer.closes_without_a_byte(Duration::from_secs(5), what).await;
+    let description = "the value, before it was journalled";
+    writer
+        .assert_closed_without_data(Duration::from_secs(5), description)
+        .await;
 
     // The server still runs and has the value, so the new proxy captures it from there.
-    cluster.restarted("proxy-1", killed).await;
-    tokens.progress(20, Duration::from_secs(90)).await;
+    cluster.wait_for_restart("proxy-1", killed).await;
+    tokens.wait_for_progress(20, Duration::from_secs(90)).await;
     let mut master = connect(cluster.port("master-1")).await;
     let held: usize = query(&mut master, ("STRLEN", "big")).await;
     assert_eq!(held, BYTES);
@@ -99,14 +102,14 @@ fn catches_fragments_that_are_served() {
 }
 
 #[tokio::test]
-async fn h03_a_huge_transaction_whose_writer_dies_midway_is_there_as_a_whole_or_not_at_all() {
+async fn h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway() {
     const COMMANDS: usize = 6000;
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h03");
-    tokens.progress(20, Duration::from_secs(20)).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h03");
+    tokens.wait_for_progress(20, Duration::from_secs(20)).await;
     let before = position(&cluster).await.tail.get();
 
-    let mut writer = Raw::connect(cluster.port("proxy-1")).await;
+    let mut writer = RawClient::connect(cluster.port("proxy-1")).await;
     let sending = tokio::spawn(async move {
         let value = vec![b'x'; 10 * 1024];
         writer.send(&[b"MULTI"]).await;
@@ -125,9 +128,9 @@ async fn h03_a_huge_transaction_whose_writer_dies_midway_is_there_as_a_whole_or_
     drop(sending.await.expect("no panic"));
 
     // The server has lost the transaction, and the journal never had all of it.
-    cluster.restarted("proxy-1", proxy).await;
-    cluster.restarted("master-1", master).await;
-    tokens.progress(20, Duration::from_secs(90)).await;
+    cluster.wait_for_restart("proxy-1", proxy).await;
+    cluster.wait_for_restart("master-1", master).await;
+    tokens.wait_for_progress(20, Duration::from_secs(90)).await;
     let mut master = connect(cluster.port("master-1")).await;
     let held: usize = query(&mut master, ("LLEN", "huge")).await;
     assert_eq!(held, 0, "a part of a transaction is there");
@@ -143,14 +146,14 @@ async fn h03_a_huge_transaction_whose_writer_dies_midway_is_there_as_a_whole_or_
 #[test]
 fn catches_a_transaction_that_is_served_in_part() {
     assert_catches(
-        "h03_a_huge_transaction_whose_writer_dies_midway_is_there_as_a_whole_or_not_at_all",
+        "h03_a_huge_transaction_stays_atomic_when_its_writer_dies_midway",
         "h03_serve_fragments",
     );
 }
 
 /// Lets sixteen writers request the epoch at the same time. Returns the writers that got it.
 async fn race(cluster: &DevCluster, lease: Duration) -> Vec<(HolderId, Grant)> {
-    let askers = (1..=16).map(|n| {
+    let racers = (1..=16).map(|n| {
         let journal = cluster.journal();
         async move {
             let holder = HolderId::new(1000 + n).unwrap();
@@ -167,14 +170,14 @@ async fn race(cluster: &DevCluster, lease: Duration) -> Vec<(HolderId, Grant)> {
             }
         }
     });
-    join_all(askers).await.into_iter().flatten().collect()
+    join_all(racers).await.into_iter().flatten().collect()
 }
 
 #[tokio::test]
-async fn h01_of_writers_that_race_for_the_epoch_one_gets_it_and_the_others_are_fenced() {
+async fn h01_a_race_for_the_epoch_has_a_single_winner() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h01");
-    tokens.progress(50, Duration::from_secs(20)).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h01");
+    tokens.wait_for_progress(50, Duration::from_secs(20)).await;
     cluster.signal("proxy-1", Signal::STOP);
     let journal = cluster.journal();
     let leader = cluster.component(&cluster.leader().await).address;
@@ -225,9 +228,9 @@ async fn h01_of_writers_that_race_for_the_epoch_one_gets_it_and_the_others_are_f
     }
 
     cluster.signal("proxy-1", Signal::CONT);
-    tokens.progress(50, Duration::from_secs(60)).await;
+    tokens.wait_for_progress(50, Duration::from_secs(60)).await;
     let outcome = tokens.stop().await;
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     let mut fresh = fresh.connect().await;
     outcome.assert_kept_by(&mut fresh).await;
     let stolen: bool = query(&mut fresh, ("EXISTS", "stolen")).await;
@@ -238,7 +241,7 @@ async fn h01_of_writers_that_race_for_the_epoch_one_gets_it_and_the_others_are_f
 #[test]
 fn catches_two_leases_at_the_same_time() {
     assert_catches(
-        "h01_of_writers_that_race_for_the_epoch_one_gets_it_and_the_others_are_fenced",
+        "h01_a_race_for_the_epoch_has_a_single_winner",
         "h01_acquire_ignores_renewals",
     );
 }

@@ -3,8 +3,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, Tokens, assert_catches, config_set, connect, ensure, eventually, exec,
-    info_field, query, wait_equal,
+    DevCluster, Options, PausePoint, RawClient, TokenWriters, assert_catches, config_set, connect, ensure,
+    eventually, exec, info_field, query, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::{Duration, Instant};
@@ -38,23 +38,23 @@ async fn flood(master: &mut MultiplexedConnection, megabytes: usize) {
 }
 
 #[tokio::test]
-async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fed_again() {
-    let fence = Marker::new("pause_before_fence");
-    let options = Options::default().bugs(fence.planted());
+async fn h13_a_backlog_overrun_during_a_capture_cut_causes_a_full_sync() {
+    let barrier = PausePoint::new("pause_before_fence");
+    let options = Options::default().bugs(barrier.planted());
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
-    let tokens = Tokens::start(port, 2, "overrun");
-    tokens.progress(50, SOON).await;
+    let tokens = TokenWriters::start(port, 2, "overrun");
+    tokens.wait_for_progress(50, SOON).await;
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
     let mut master = connect(cluster.port("master-1")).await;
     // Read a value that will be lost. The read's barrier is delayed.
-    let mut reader = Raw::connect(port).await;
+    let mut reader = RawClient::connect(port).await;
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
-    fence.hold();
+    barrier.hold();
     exec(&mut master, ("SET", "direct:0", "dirty")).await;
     reader.send(&[b"GET", b"direct:0"]).await;
     reader
-        .stays_silent(Duration::from_millis(300), "a reply without a fence")
+        .assert_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
 
     cut_capture(&cluster, &mut master).await;
@@ -62,11 +62,13 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
     flood(&mut master, 4).await;
     exec(&mut master, ("SET", "after", "flood")).await;
     let began = Instant::now();
-    fence.let_go();
+    barrier.release();
     cluster.signal("proxy-1", Signal::CONT);
-    reader.closes_without_a_byte(SOON, "a read of what is lost").await;
+    reader
+        .assert_closed_without_data(SOON, "a read of what is lost")
+        .await;
 
-    tokens.progress(50, Duration::from_secs(60)).await;
+    tokens.wait_for_progress(50, Duration::from_secs(60)).await;
     println!("served again {:?} after capture was lost", began.elapsed());
     assert!(cluster.epoch().await > before);
     assert_eq!(
@@ -83,7 +85,7 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
     let backlog = info_field(&mut master, "replication", "repl_backlog_size").await;
     assert_eq!(backlog, (256 << 20).to_string());
     wait_equal(&mut master, &mut replica).await;
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     let mut fresh = fresh.connect().await;
     wait_equal(&mut master, &mut fresh).await;
     outcome.assert_kept_by(&mut fresh).await;
@@ -91,21 +93,21 @@ async fn h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fe
 }
 
 #[test]
-fn catches_a_read_of_what_is_lost_and_a_lost_capture_that_is_waited_for() {
+fn catches_a_read_of_lost_data_and_an_endless_wait_for_capture() {
     for bug in ["hold_no_hold", "h13_lost_capture_is_waited_for"] {
         assert_catches(
-            "h13_a_cut_capture_whose_backlog_was_overrun_ends_in_a_server_that_is_fed_again",
+            "h13_a_backlog_overrun_during_a_capture_cut_causes_a_full_sync",
             bug,
         );
     }
 }
 
 #[tokio::test]
-async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
+async fn h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync() {
     const KEYS: usize = 300_000;
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "burst");
-    tokens.progress(50, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "burst");
+    tokens.wait_for_progress(50, SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     // All keys expire at the same moment, and none is removed before the test allows it.
     exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 0)).await;
@@ -119,13 +121,16 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
         eval.arg(script).arg(0).arg(n).arg(due_ms);
         eval.exec_async(&mut proxy).await.unwrap();
     }
-    let held: usize = query(&mut master, "DBSIZE").await;
-    assert!(held >= KEYS, "this machine is too slow for this test: {held}");
+    let key_count: usize = query(&mut master, "DBSIZE").await;
+    assert!(
+        key_count >= KEYS,
+        "this machine is too slow for this test: {key_count}"
+    );
     let mut replica = connect(cluster.port("replica-1")).await;
     eventually("all of them on the replica", SOON, || async {
         let mut replica = replica.clone();
-        let held: usize = query(&mut replica, "DBSIZE").await;
-        if held >= KEYS { Ok(()) } else { Err(held) }
+        let key_count: usize = query(&mut replica, "DBSIZE").await;
+        if key_count >= KEYS { Ok(()) } else { Err(key_count) }
     })
     .await;
     let (before, full_syncs) = (cluster.epoch().await, cluster.full_syncs());
@@ -143,8 +148,8 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
     exec(&mut master, ("DEBUG", "SET-ACTIVE-EXPIRE", 1)).await;
     eventually("the burst is over", Duration::from_secs(60), || async {
         let mut master = master.clone();
-        let held: usize = query(&mut master, "DBSIZE").await;
-        ensure(held < 100, format!("{held} keys"))
+        let key_count: usize = query(&mut master, "DBSIZE").await;
+        ensure(key_count < 100, format!("{key_count} keys"))
     })
     .await;
     let now: u64 = info_field(&mut master, "replication", "master_repl_offset")
@@ -155,7 +160,7 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
     assert!(now - offset > 5 << 20, "that was no burst");
     cluster.signal("proxy-1", Signal::CONT);
 
-    tokens.progress(50, Duration::from_secs(60)).await;
+    tokens.wait_for_progress(50, Duration::from_secs(60)).await;
     assert_eq!(cluster.epoch().await, before, "the session ended");
     assert_eq!(cluster.full_syncs(), full_syncs, "something was synced anew");
     assert_eq!(info_field(&mut master, "stats", "sync_full").await, "0");
@@ -169,7 +174,7 @@ async fn h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew() {
 #[test]
 fn catches_a_backlog_that_is_too_small() {
     assert_catches(
-        "h13_an_expiry_burst_during_a_cut_is_continued_not_synced_anew",
+        "h13_an_expiry_burst_during_a_capture_cut_needs_no_full_sync",
         "h13_no_backlog",
     );
 }

@@ -2,7 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, ensure, eventually, exec, flip, place_of, succeeded, try_exec, wait_for_log,
+    DevCluster, Options, TokenWriters, ensure, eventually, exec, find_on_node, flip_bit, succeeded, try_exec,
+    wait_for_log,
 };
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,13 +13,13 @@ const SOON: Duration = Duration::from_secs(20);
 
 /// Starts a cluster with a simulated disk fault. The fault affects each process whose id the test writes into the returned file.
 async fn with_bad_disks(bug: &str) -> (DevCluster, PathBuf, tempfile::TempDir) {
-    with(bug, &[]).await
+    with_bad_disks_and_args(bug, &[]).await
 }
 
 /// Like [`with_bad_disks`], with extra arguments for the nodes.
-async fn with(bug: &str, more: &[&str]) -> (DevCluster, PathBuf, tempfile::TempDir) {
-    let keep = tempfile::tempdir().unwrap();
-    let switch = keep.path().join("switch");
+async fn with_bad_disks_and_args(bug: &str, node_args: &[&str]) -> (DevCluster, PathBuf, tempfile::TempDir) {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let switch = temp_dir.path().join("switch");
     let bugs: &'static str = format!("{bug}={}", switch.display()).leak();
     // Use small sizes, so that the disks fill up soon.
     let small = ["--segment-bytes=1048576", "--reserve-bytes=8388608"];
@@ -26,16 +27,16 @@ async fn with(bug: &str, more: &[&str]) -> (DevCluster, PathBuf, tempfile::TempD
         bugs,
         args: small
             .iter()
-            .chain(more)
+            .chain(node_args)
             .map(|arg| ("journal", (*arg).to_owned()))
             .collect(),
         ..Options::default()
     };
-    (DevCluster::start(options).await, switch, keep)
+    (DevCluster::start(options).await, switch, temp_dir)
 }
 
 /// Returns the process ids of these nodes.
-fn ids(cluster: &DevCluster, names: &[&str]) -> String {
+fn pids_of(cluster: &DevCluster, names: &[&str]) -> String {
     let pids = names.iter().filter_map(|n| cluster.component(n).pid);
     pids.map(|pid| pid.to_string()).collect::<Vec<_>>().join(" ")
 }
@@ -46,33 +47,33 @@ async fn write_big(proxy: &mut MultiplexedConnection, n: u32) -> redis::RedisRes
     try_exec(proxy, ("SET", key, vec![b'x'; 60_000])).await
 }
 
-/// Writes until the node's log contains `told`.
-async fn write_until(cluster: &DevCluster, node: &str, told: &str) {
+/// Writes until the node's log contains `message`.
+async fn write_until(cluster: &DevCluster, node: &str, message: &str) {
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
     for n in 0..400 {
-        if cluster.log(node).contains(told) {
+        if cluster.log(node).contains(message) {
             return;
         }
         write_big(&mut proxy, n).await.expect("SET");
     }
-    panic!("{node} did not say {told:?}: {}", cluster.log(node));
+    panic!("{node} did not say {message:?}: {}", cluster.log(node));
 }
 
 #[tokio::test]
 async fn h04_a_leader_whose_disk_is_full_hands_over_and_data_goes_on() {
     let (mut cluster, switch, _keep) = with_bad_disks("full_disk").await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "full");
-    tokens.progress(200, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "full");
+    tokens.wait_for_progress(200, SOON).await;
     let leader = cluster.leader().await;
     let pid = cluster.component(&leader).pid;
-    std::fs::write(&switch, ids(&cluster, &[&leader])).unwrap();
+    std::fs::write(&switch, pids_of(&cluster, &[&leader])).unwrap();
     write_until(&cluster, &leader, "hands the leadership over").await;
     // The leader logs the handover before it happens.
     eventually("another leader", SOON, || async {
         (cluster.leader().await != leader).then_some(()).ok_or(&leader)
     })
     .await;
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     assert_eq!(tokens.broken(), 0, "a client noticed");
     assert_eq!(cluster.component(&leader).pid, pid, "it did not stay up");
     std::fs::remove_file(&switch).unwrap();
@@ -83,12 +84,12 @@ async fn h04_a_leader_whose_disk_is_full_hands_over_and_data_goes_on() {
 }
 
 #[tokio::test]
-async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
+async fn h04_with_a_full_majority_writes_wait_and_the_lease_is_renewed() {
     let (mut cluster, switch, _keep) = with_bad_disks("full_disk").await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "full");
-    tokens.progress(200, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "full");
+    tokens.wait_for_progress(200, SOON).await;
     let names = ["journal-1", "journal-2", "journal-3"];
-    let pids = ids(&cluster, &names);
+    let pids = pids_of(&cluster, &names);
     let epoch = cluster.journal().describe(SOON).await.unwrap().writer.epoch;
     std::fs::write(&switch, &pids).unwrap();
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
@@ -111,10 +112,10 @@ async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
     assert_eq!(before.position.tail, after.position.tail, "data was admitted");
     assert!(after.confirmed, "the quorum is gone");
     assert_eq!(after.writer.epoch, epoch, "the lease was lost");
-    assert_eq!(ids(&cluster, &names), pids, "a node ended");
+    assert_eq!(pids_of(&cluster, &names), pids, "a node ended");
     // Writes resume as soon as there is space.
     std::fs::remove_file(&switch).unwrap();
-    tokens.progress(200, SOON).await;
+    tokens.wait_for_progress(200, SOON).await;
     filler.abort();
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
@@ -122,25 +123,25 @@ async fn h04_where_a_majority_is_full_data_waits_and_the_lease_lives() {
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_is_slow_holds_nobody_up_and_gives_the_leadership_away() {
+async fn a_leader_with_a_slow_disk_delays_no_write_and_hands_over() {
     let (mut cluster, switch, _keep) = with_bad_disks("slow_disk").await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "slow");
-    tokens.progress(200, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "slow");
+    tokens.wait_for_progress(200, SOON).await;
     let leader = cluster.leader().await;
-    std::fs::write(&switch, ids(&cluster, &[&leader])).unwrap();
+    std::fs::write(&switch, pids_of(&cluster, &[&leader])).unwrap();
     // Each of the leader's syncs takes 700 ms, and its disk counts as slow after 3 s. Until then, the two followers commit without the
     // leader's disk.
     let begun = std::time::Instant::now();
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     println!("500 writes with a slow leader took {:?}", begun.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
     eventually("another leader", SOON, || async {
-        let now = cluster.leader().await;
-        (now != leader).then_some(()).ok_or(now)
+        let current = cluster.leader().await;
+        (current != leader).then_some(()).ok_or(current)
     })
     .await;
     assert!(cluster.log(&leader).contains("does not let it lead well"));
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     assert_eq!(tokens.broken(), 0, "a client noticed");
     let outcome = tokens.stop().await;
     println!("longest gap {:?}", outcome.outage);
@@ -148,60 +149,60 @@ async fn a_leader_whose_disk_is_slow_holds_nobody_up_and_gives_the_leadership_aw
     cluster.down().await;
 }
 
-/// Returns how often `told` occurs in a node's log.
-fn said(cluster: &DevCluster, node: &str, told: &str) -> usize {
-    cluster.log(node).matches(told).count()
+/// Returns how often `message` occurs in a node's log.
+fn count_in_log(cluster: &DevCluster, node: &str, message: &str) -> usize {
+    cluster.log(node).matches(message).count()
 }
 
-/// Calls `meanwhile` repeatedly until the node's log contains `told` more than `before` times.
-async fn says_again(
+/// Calls `meanwhile` repeatedly until the node's log contains `message` more than `before` times.
+async fn wait_for_new_log_message(
     cluster: &DevCluster,
     node: &str,
-    (told, before): (&str, usize),
+    (message, before): (&str, usize),
     meanwhile: impl AsyncFn() -> Result<(), String>,
 ) {
-    eventually(told, Duration::from_secs(30), || async {
+    eventually(message, Duration::from_secs(30), || async {
         meanwhile().await?;
-        ensure(said(cluster, node, told) > before, cluster.log(node))
+        ensure(count_in_log(cluster, node, message) > before, cluster.log(node))
     })
     .await;
 }
 
 #[tokio::test]
 async fn h04_h07_a_disk_rots_one_fills_up_and_a_node_is_killed_in_turn_under_load() {
-    let (mut cluster, switch, _keep) = with("full_disk", &["--scrub-every=1"]).await;
+    let (mut cluster, switch, _keep) = with_bad_disks_and_args("full_disk", &["--scrub-every=1"]).await;
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
     let word = b"[stands nowhere else]".repeat(100);
     exec(&mut proxy, ("SET", "word", &word)).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "turn");
-    tokens.progress(200, SOON).await;
-    for turn in 0..3 {
-        let rots = format!("journal-{}", 1 + turn % 3);
-        let told = "repaired what rotted";
-        let repaired = (told, said(&cluster, &rots, told));
-        let (path, at) = place_of(&cluster, &rots, &word);
-        flip(&path, at + 50);
-        says_again(&cluster, &rots, repaired, async || Ok(())).await;
-        tokens.progress(100, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "turn");
+    tokens.wait_for_progress(200, SOON).await;
+    for round in 0..3 {
+        let corrupted_node = format!("journal-{}", 1 + round % 3);
+        let message = "repaired what rotted";
+        let repaired = (message, count_in_log(&cluster, &corrupted_node, message));
+        let (path, at) = find_on_node(&cluster, &corrupted_node, &word);
+        flip_bit(&path, at + 50);
+        wait_for_new_log_message(&cluster, &corrupted_node, repaired, async || Ok(())).await;
+        tokens.wait_for_progress(100, SOON).await;
 
-        let fills = cluster.leader().await;
-        let now = |told| (told, said(&cluster, &fills, told));
-        let handed_over = now("hands the leadership over");
-        let has_room = now("there is room on the disk again");
-        std::fs::write(&switch, ids(&cluster, &[&fills])).unwrap();
+        let full_node = cluster.leader().await;
+        let current = |message| (message, count_in_log(&cluster, &full_node, message));
+        let handed_over = current("hands the leadership over");
+        let has_space = current("there is room on the disk again");
+        std::fs::write(&switch, pids_of(&cluster, &[&full_node])).unwrap();
         let write = async || {
-            let written = write_big(&mut proxy.clone(), turn).await;
+            let written = write_big(&mut proxy.clone(), round).await;
             written.map_err(|e| e.to_string())
         };
-        says_again(&cluster, &fills, handed_over, write).await;
-        tokens.progress(100, SOON).await;
+        wait_for_new_log_message(&cluster, &full_node, handed_over, write).await;
+        tokens.wait_for_progress(100, SOON).await;
         std::fs::remove_file(&switch).unwrap();
-        says_again(&cluster, &fills, has_room, async || Ok(())).await;
+        wait_for_new_log_message(&cluster, &full_node, has_space, async || Ok(())).await;
 
         let killed = cluster.leader().await;
         let old = cluster.kill(&killed);
-        cluster.restarted(&killed, old).await;
-        tokens.progress(100, SOON).await;
+        cluster.wait_for_restart(&killed, old).await;
+        tokens.wait_for_progress(100, SOON).await;
     }
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;

@@ -4,18 +4,19 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Forward, Marker, Options, Program, Raw, Server, assert_catches, connect, ensure, eventually,
-    exec, info_field, try_connect, try_exec, try_query, wait_equal, wait_for_key, wait_for_log_with_all,
+    DevCluster, Forward, Options, PausePoint, Program, RawClient, Server, assert_catches, connect, ensure,
+    eventually, exec, info_field, try_connect, try_exec, try_query, wait_equal, wait_for_key,
+    wait_for_log_with_all,
 };
 use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 /// Longer than a restart, a takeover and a full sync together.
-const AGAIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a cluster with planted pauses, such as before a barrier or before capture reconnects.
-async fn cluster_with(pauses: &[&Marker], args: Vec<(&'static str, String)>) -> DevCluster {
+async fn cluster_with(pauses: &[&PausePoint], args: Vec<(&'static str, String)>) -> DevCluster {
     let planted: Vec<_> = pauses.iter().map(|p| p.planted()).collect();
     let options = Options {
         bugs: planted.join(",").leak(),
@@ -31,14 +32,14 @@ async fn set(server: &mut MultiplexedConnection, key: &str, bytes: usize) {
 }
 
 /// Waits until `key` is on the replica, which proves that it is in the journal.
-async fn journalled(cluster: &DevCluster, key: &str) {
+async fn wait_until_journaled(cluster: &DevCluster, key: &str) {
     wait_for_key(&connect(cluster.port("replica-1")).await, key, SOON).await;
 }
 
 /// Waits until the proxy serves again by itself, `key` holds `value`, and master and replica are equal.
-async fn serves_again(cluster: &DevCluster, key: &str, value: &str) {
+async fn wait_for_service(cluster: &DevCluster, key: &str, value: &str) {
     let port = cluster.port("proxy-1");
-    eventually("service", AGAIN, || async {
+    eventually("service", RECOVERY_TIMEOUT, || async {
         let mut conn = try_connect(port).await?;
         try_exec(&mut conn, ("SET", "again", "1")).await?;
         let read: Option<String> = try_query(&mut conn, ("GET", key)).await?;
@@ -55,94 +56,94 @@ async fn replicaof(server: &mut MultiplexedConnection, host: &str, port: &str) {
 }
 
 #[tokio::test]
-async fn h09_a_server_restarted_between_a_reply_and_its_fence_releases_nothing() {
-    let fence = Marker::new("pause_before_fence");
-    let mut cluster = cluster_with(&[&fence], Vec::new()).await;
+async fn h09_a_server_restarted_between_a_reply_and_its_barrier_releases_nothing() {
+    let barrier = PausePoint::new("pause_before_fence");
+    let mut cluster = cluster_with(&[&barrier], Vec::new()).await;
     let mut client = cluster.client_with_key(SOON).await;
-    fence.hold();
+    barrier.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
-    journalled(&cluster, "held").await;
+    wait_until_journaled(&cluster, "held").await;
     client
-        .stays_silent(Duration::from_millis(300), "a reply without a fence")
+        .assert_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
     cluster.kill_all(&["master-1"]).await;
-    fence.let_go();
+    barrier.release();
     client
-        .closes_without_a_byte(SOON, "a reply of a process that is gone")
+        .assert_closed_without_data(SOON, "a reply of a process that is gone")
         .await;
-    serves_again(&cluster, "held", "1").await;
+    wait_for_service(&cluster, "held", "1").await;
     cluster.down().await;
 }
 
 #[test]
 fn catches_replies_that_are_not_held() {
     assert_catches(
-        "h09_a_server_restarted_between_a_reply_and_its_fence_releases_nothing",
+        "h09_a_server_restarted_between_a_reply_and_its_barrier_releases_nothing",
         "hold_no_hold",
     );
 }
 
 #[tokio::test]
-async fn h09_a_server_told_replicaof_and_no_one_from_outside_releases_nothing() {
-    let (fence, attach) = (
-        Marker::new("pause_before_fence"),
-        Marker::new("pause_before_attach"),
+async fn h09_a_server_demoted_and_promoted_from_outside_releases_nothing() {
+    let (barrier, attach) = (
+        PausePoint::new("pause_before_fence"),
+        PausePoint::new("pause_before_attach"),
     );
-    let mut cluster = cluster_with(&[&fence, &attach], Vec::new()).await;
+    let mut cluster = cluster_with(&[&barrier, &attach], Vec::new()).await;
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let replid = info_field(&mut master, "replication", "master_replid").await;
     // The barrier alone must detect the change. The role change also cuts the capture link, so keep the proxy from reconnecting that link.
-    fence.hold();
+    barrier.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
-    journalled(&cluster, "held").await;
-    let nobody = redoubt_tests::free_port().to_string();
-    replicaof(&mut master, "127.0.0.1", &nobody).await;
+    wait_until_journaled(&cluster, "held").await;
+    let unused_port = redoubt_tests::free_port().to_string();
+    replicaof(&mut master, "127.0.0.1", &unused_port).await;
     replicaof(&mut master, "NO", "ONE").await;
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
     assert_ne!(
         info_field(&mut master, "replication", "master_replid").await,
         replid
     );
-    fence.let_go();
+    barrier.release();
     client
-        .closes_without_a_byte(SOON, "a reply whose fence is of another history")
+        .assert_closed_without_data(SOON, "a reply whose fence is of another history")
         .await;
-    attach.let_go();
-    serves_again(&cluster, "held", "1").await;
+    attach.release();
+    wait_for_service(&cluster, "held", "1").await;
     cluster.down().await;
 }
 
 #[test]
-fn catches_a_fence_that_ignores_the_replid() {
+fn catches_a_barrier_that_ignores_the_replid() {
     assert_catches(
-        "h09_a_server_told_replicaof_and_no_one_from_outside_releases_nothing",
+        "h09_a_server_demoted_and_promoted_from_outside_releases_nothing",
         "h09_fence_ignores_replid",
     );
 }
 
 #[tokio::test]
 async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
-    let (fence, attach) = (
-        Marker::new("pause_before_fence"),
-        Marker::new("pause_before_attach"),
+    let (barrier, attach) = (
+        PausePoint::new("pause_before_fence"),
+        PausePoint::new("pause_before_attach"),
     );
     // The lease outlasts this test, so only the replid keeps the reply back.
     let lease = vec![("proxy", "--lease-ms=20000".to_owned())];
-    let mut cluster = cluster_with(&[&fence, &attach], lease).await;
+    let mut cluster = cluster_with(&[&barrier, &attach], lease).await;
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let other = Server::start(&["--repl-diskless-sync-delay", "0"]).await;
     let mut elsewhere = other.connect().await;
     set(&mut elsewhere, "seed", 1).await;
     let leader = cluster.leader().await;
-    let journals = cluster.of_kind("journal");
+    let journals = cluster.components_of_kind("journal");
     let followers: Vec<_> = journals.iter().filter(|j| j.name != leader).collect();
     // Advance the journal past the last barrier, so that an offset of another history can lie between the two.
-    fence.hold();
+    barrier.hold();
     set(&mut master, "filler", 64 << 10).await;
-    journalled(&cluster, "filler").await;
+    wait_until_journaled(&cluster, "filler").await;
     attach.hold();
     // Nothing can be committed, so the write is in no journal.
     for node in &followers {
@@ -156,26 +157,26 @@ async fn h09_a_write_that_only_another_history_covers_is_not_acknowledged() {
     set(&mut elsewhere, "elsewhere", 8 << 10).await;
     wait_for_key(&master, "elsewhere", SOON).await;
     replicaof(&mut master, "NO", "ONE").await;
-    fence.let_go();
+    barrier.release();
     client
-        .closes_without_a_byte(SOON, "a write that is in no journal")
+        .assert_closed_without_data(SOON, "a write that is in no journal")
         .await;
     for node in &followers {
         cluster.signal(&node.name, Signal::CONT);
     }
-    attach.let_go();
+    attach.release();
 
     // The server now holds data that is not from the journal, so the proxy refuses it and leaves it unchanged. After a restart, the server
     // receives the journal again.
     wait_for_log_with_all(
         &["the journal knows neither replid", "--replicaof"],
-        AGAIN,
+        RECOVERY_TIMEOUT,
         || cluster.log("proxy-1"),
     )
     .await;
     assert_eq!(info_field(&mut master, "replication", "role").await, "master");
     cluster.kill_all(&["master-1"]).await;
-    serves_again(&cluster, "k", "v").await;
+    wait_for_service(&cluster, "k", "v").await;
     cluster.down().await;
 }
 
@@ -188,7 +189,7 @@ fn catches_a_write_acknowledged_by_another_history() {
 }
 
 #[tokio::test]
-async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data() {
+async fn h09_a_redirected_upstream_address_never_shows_another_servers_data() {
     let mut cluster = DevCluster::start(Options::default()).await;
     drop(cluster.client_with_key(SOON).await);
     cluster.dev("stop", "proxy-1").await;
@@ -202,27 +203,35 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
     );
     let args = ["--name", "cell-2", "--listen", &listen, "--upstream", &upstream];
     // Each client gets a dedicated connection, which goes to the address's current target.
-    let own = "--shared-upstream=false";
-    let args = [&args[..], &["--endpoints", &endpoints, "--replay", &replay, own]].concat();
+    let dedicated_flag = "--shared-upstream=false";
+    let args = [
+        &args[..],
+        &["--endpoints", &endpoints, "--replay", &replay, dedicated_flag],
+    ]
+    .concat();
     let proxy = Program::start("redoubt-proxy", &args, &logs.path().join("proxy.log"));
     eventually("the proxy listens", SOON, || try_connect(port)).await;
-    let mut served = Raw::connect(port).await;
-    served.exchange(&[b"GET", b"k"], "$1\r\nv\r\n", AGAIN).await;
+    let mut served = RawClient::connect(port).await;
+    served
+        .exchange(&[b"GET", b"k"], "$1\r\nv\r\n", RECOVERY_TIMEOUT)
+        .await;
 
     let other = Server::start(&[]).await;
     let mut wrong = other.connect().await;
     exec(&mut wrong, ("SET", "k", "wrong")).await;
-    forward.lead_to(other.port);
-    let mut comes = Raw::connect(port).await;
-    comes.send(&[b"GET", b"k"]).await;
-    comes
-        .stays_silent(Duration::from_secs(2), "another server's data")
+    forward.set_target(other.port);
+    let mut new_client = RawClient::connect(port).await;
+    new_client.send(&[b"GET", b"k"]).await;
+    new_client
+        .assert_silent(Duration::from_secs(2), "another server's data")
         .await;
-    served.closes_without_a_byte(SOON, "the session is over").await;
+    served
+        .assert_closed_without_data(SOON, "the session is over")
+        .await;
     assert!(proxy.log().contains("not the session's"), "{}", proxy.log());
 
-    forward.lead_to(cluster.port("master-1"));
-    eventually("service", AGAIN, || async {
+    forward.set_target(cluster.port("master-1"));
+    eventually("service", RECOVERY_TIMEOUT, || async {
         let mut conn = try_connect(port).await?;
         let read: String = try_query(&mut conn, ("GET", "k")).await?;
         assert_eq!(read, "v");
@@ -231,36 +240,36 @@ async fn h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data()
     .await;
     proxy.kill().await;
     cluster.dev("start", "proxy-1").await;
-    serves_again(&cluster, "k", "v").await;
+    wait_for_service(&cluster, "k", "v").await;
     cluster.down().await;
 }
 
 #[test]
 fn catches_connections_that_are_not_proven() {
     assert_catches(
-        "h09_an_address_that_leads_elsewhere_shows_nobody_another_servers_data",
+        "h09_a_redirected_upstream_address_never_shows_another_servers_data",
         "h09_no_run_id",
     );
 }
 
 #[tokio::test]
-async fn h25_a_master_amid_a_failover_gives_no_fence() {
-    let (fence, attach) = (
-        Marker::new("pause_before_fence"),
-        Marker::new("pause_before_attach"),
+async fn h25_a_master_amid_a_failover_gives_no_barrier_offset() {
+    let (barrier, attach) = (
+        PausePoint::new("pause_before_fence"),
+        PausePoint::new("pause_before_attach"),
     );
     // During the failover, the master connects to the proxy, which refuses it. If another thread handled that connection, the refusal could
     // end the failover before the client's barrier is sent.
     let one_thread = vec![("proxy", "--threads=1".to_owned())];
-    let mut cluster = cluster_with(&[&fence, &attach], one_thread).await;
+    let mut cluster = cluster_with(&[&barrier, &attach], one_thread).await;
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
-    fence.hold();
+    barrier.hold();
     attach.hold();
     client.send(&[b"SET", b"held", b"1"]).await;
-    journalled(&cluster, "held").await;
+    wait_until_journaled(&cluster, "held").await;
     client
-        .stays_silent(Duration::from_millis(300), "a reply without a fence")
+        .assert_silent(Duration::from_millis(300), "a reply without a fence")
         .await;
     // Send FAILOVER directly, since the proxy refuses it. The master picks the proxy's capture link as its up-to-date replica and tries to
     // become a replica of the proxy. It keeps its replid, and keeps retrying an address that never answers.
@@ -275,22 +284,22 @@ async fn h25_a_master_amid_a_failover_gives_no_fence() {
         )
     })
     .await;
-    fence.let_go();
+    barrier.release();
     client
-        .closes_without_a_byte(SOON, "a reply without a master's fence")
+        .assert_closed_without_data(SOON, "a reply without a master's fence")
         .await;
-    attach.let_go();
+    attach.release();
     // Abort the failover, unless it has already ended.
     let ended = try_exec(&mut master, ("FAILOVER", "ABORT")).await;
     println!("FAILOVER ABORT: {ended:?}");
-    serves_again(&cluster, "held", "1").await;
+    wait_for_service(&cluster, "held", "1").await;
     cluster.down().await;
 }
 
 #[test]
-fn catches_a_fence_of_whatever_role() {
+fn catches_a_barrier_that_ignores_the_servers_role() {
     assert_catches(
-        "h25_a_master_amid_a_failover_gives_no_fence",
+        "h25_a_master_amid_a_failover_gives_no_barrier_offset",
         "h25_any_role_is_a_fence",
     );
 }

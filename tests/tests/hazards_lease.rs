@@ -3,8 +3,8 @@
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, assert_catches, config_set, connect, eventually, take_over_and_write,
-    try_connect, try_query, wait_equal, wait_for_log_with_all,
+    DevCluster, Options, PausePoint, RawClient, assert_catches, config_set, connect, eventually,
+    take_over_and_write, try_connect, try_query, wait_equal, wait_for_log_with_all,
 };
 use redoubt_types::JournalName;
 use rustix::process::Signal;
@@ -14,18 +14,18 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 #[tokio::test]
 async fn h14_a_proxy_stopped_past_its_lease_releases_no_read() {
-    no_read_after_a_pause("lease", None).await;
+    assert_no_read_after_a_pause("lease", None).await;
 }
 
 #[tokio::test]
 async fn h14_a_proxy_whose_clock_stood_still_in_a_pause_releases_no_read() {
-    no_read_after_a_pause("quorum", Some(Marker::new("clock_loses"))).await;
+    assert_no_read_after_a_pause("quorum", Some(PausePoint::new("clock_loses"))).await;
 }
 
 /// Suspends a proxy until another cell has written. If `clock` is given, the proxy's clock stops too.
-async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
+async fn assert_no_read_after_a_pause(reads: &str, clock: Option<PausePoint>) {
     let options = Options::default()
-        .bugs(clock.as_ref().map_or("", Marker::planted))
+        .bugs(clock.as_ref().map_or("", PausePoint::planted))
         .arg("proxy", format!("--reads={reads}"));
     let mut cluster = DevCluster::start(options).await;
     let port = cluster.port("proxy-1");
@@ -33,7 +33,7 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     // keeps it back.
     let mut master = connect(cluster.port("master-1")).await;
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
-    let mut reader = Raw::connect(port).await;
+    let mut reader = RawClient::connect(port).await;
     reader.send(&[b"SET", b"k", b"old"]).await;
     reader.expect("+OK\r\n", DEADLINE).await;
     reader.exchange(&[b"GET", b"k"], "$3\r\nold\r\n", DEADLINE).await;
@@ -43,22 +43,22 @@ async fn no_read_after_a_pause(reads: &str, clock: Option<Marker>) {
     take_over_and_write(&cluster.journal(), b"k", b"new").await;
     // Suspend the nodes, so that the proxy can't learn that a higher epoch has fenced it. It must hold the read, because it can't be sure
     // that it is still the writer.
-    let journals = cluster.of_kind("journal");
+    let journals = cluster.components_of_kind("journal");
     for node in &journals {
         cluster.signal(&node.name, Signal::STOP);
     }
     if let Some(clock) = &clock {
-        clock.lose(proxy, stopped.elapsed());
+        clock.set_clock_behind(proxy, stopped.elapsed());
     }
     cluster.signal("proxy-1", Signal::CONT);
     reader
-        .stays_silent(Duration::from_secs(3), "a read that may be of the past")
+        .assert_silent(Duration::from_secs(3), "a read that may be of the past")
         .await;
     for node in &journals {
         cluster.signal(&node.name, Signal::CONT);
     }
     reader
-        .closes_without_a_byte(Duration::from_secs(20), "a read under an epoch that was fenced")
+        .assert_closed_without_data(Duration::from_secs(20), "a read under an epoch that was fenced")
         .await;
     wait_for_log_with_all(
         &["the session ended", "fenced: epoch"],
@@ -118,7 +118,7 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
 
     // The old leader does not know about its successor, and no other node can inform it.
     let others = cluster
-        .of_kind("journal")
+        .components_of_kind("journal")
         .into_iter()
         .filter(|n| n.name != leader);
     let others: Vec<_> = others.map(|node| node.name).collect();
@@ -132,9 +132,11 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
         // Without the cluster id, the client would first wait for a quorum to confirm the id, and would never send the request.
         cluster: Some(described.cluster),
     };
-    let alone = Client::new(Env::real(), config);
-    let vouched = alone.confirm_writer(epoch, holder, Duration::from_secs(4)).await;
-    vouched.expect_err("one node is no quorum");
+    let old_leader_client = Client::new(Env::real(), config);
+    let confirmation = old_leader_client
+        .confirm_writer(epoch, holder, Duration::from_secs(4))
+        .await;
+    confirmation.expect_err("one node is no quorum");
     for node in others.iter().map(String::as_str).chain(["proxy-1"]) {
         cluster.signal(node, Signal::CONT);
     }
@@ -142,7 +144,7 @@ async fn h14_a_leader_that_was_deposed_confirms_no_writer() {
 }
 
 #[test]
-fn catches_a_leader_that_vouches_alone() {
+fn catches_a_leader_that_confirms_a_writer_without_a_quorum() {
     assert_catches(
         "h14_a_leader_that_was_deposed_confirms_no_writer",
         "h14_leader_vouches_alone",

@@ -8,7 +8,7 @@ use redoubt_types::{Lineage, Offset};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
-const AGAIN: Duration = Duration::from_secs(40);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 async fn lineage(cluster: &DevCluster) -> (Lineage, Offset) {
     let described = cluster
@@ -19,34 +19,34 @@ async fn lineage(cluster: &DevCluster) -> (Lineage, Offset) {
     (described.lineage, described.position.tail)
 }
 
-async fn written(cluster: &DevCluster, key: &str) {
+async fn write_key(cluster: &DevCluster, key: &str) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     exec(&mut proxy, ("SET", key, "v")).await;
 }
 
 /// Writes `key` and waits until it is on the replica. The replica must then have the newest replid.
-async fn written_and_fed(cluster: &DevCluster, key: &str) {
-    written(cluster, key).await;
+async fn write_and_wait_for_replica(cluster: &DevCluster, key: &str) {
+    write_key(cluster, key).await;
     let port = cluster.port("replica-1");
     eventually(&format!("{key} on the replica"), SOON, || async move {
         let mut replica = try_connect(port).await.map_err(|e| e.to_string())?;
-        let there: redis::RedisResult<bool> = try_query(&mut replica, ("EXISTS", key)).await;
-        ensure(there == Ok(true), format!("{there:?}"))
+        let exists: redis::RedisResult<bool> = try_query(&mut replica, ("EXISTS", key)).await;
+        ensure(exists == Ok(true), format!("{exists:?}"))
     })
     .await;
     let mut replica = connect(port).await;
-    let named = info_field(&mut replica, "replication", "master_replid").await;
+    let replid = info_field(&mut replica, "replication", "master_replid").await;
     assert_eq!(
-        named,
+        replid,
         lineage(cluster).await.0.last().replid.to_string(),
         "the replica holds {key} under an older name"
     );
 }
 
 /// Kills the master and waits until it serves again. This function only reads meanwhile, so the offset does not move.
-async fn promoted_again(cluster: &DevCluster, replids: usize) {
+async fn kill_and_promote_master(cluster: &DevCluster, replids: usize) {
     cluster.kill_all(&["master-1"]).await;
-    eventually("another replid that serves", AGAIN, || async {
+    eventually("another replid that serves", RECOVERY_TIMEOUT, || async {
         let mut proxy = try_connect(cluster.port("proxy-1"))
             .await
             .map_err(|e| e.to_string())?;
@@ -61,19 +61,19 @@ async fn promoted_again(cluster: &DevCluster, replids: usize) {
 }
 
 /// Returns how many full syncs and how many partial syncs the replay has given the component.
-fn syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
+fn count_syncs(cluster: &DevCluster, name: &str) -> (usize, usize) {
     let log = cluster.log("replay-1");
     let address = format!("address={:?}", cluster.component(name).address);
-    let of = |what: &str| {
+    let count_lines = |text: &str| {
         log.lines()
-            .filter(|l| l.contains(&address) && l.contains(what))
+            .filter(|l| l.contains(&address) && l.contains(text))
             .count()
     };
-    (of("full sync "), of(" continue "))
+    (count_lines("full sync "), count_lines(" continue "))
 }
 
 #[tokio::test]
-async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sync_in_all() {
+async fn h15_a_replica_follows_two_promotions_without_another_full_sync() {
     // Turn off the master's pings, which would move the tail. An epoch without writes then has no bytes.
     let quiet = ["--repl-ping-replica-period", "3600"];
     let options = Options {
@@ -81,11 +81,11 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
         ..Options::default()
     };
     let mut cluster = DevCluster::start(options).await;
-    written_and_fed(&cluster, "first").await;
+    write_and_wait_for_replica(&cluster, "first").await;
     let before = lineage(&cluster).await.0.len();
 
-    promoted_again(&cluster, before + 1).await;
-    promoted_again(&cluster, before + 2).await;
+    kill_and_promote_master(&cluster, before + 1).await;
+    kill_and_promote_master(&cluster, before + 2).await;
     let (steps, tail) = lineage(&cluster).await;
     let from: Vec<Offset> = steps.steps().skip(before).map(|s| s.from).collect();
     assert_eq!(
@@ -93,19 +93,19 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
         [tail, tail],
         "the first of the two epochs, or the second, has bytes"
     );
-    written_and_fed(&cluster, "second").await;
+    write_and_wait_for_replica(&cluster, "second").await;
     // A replica that had received these bytes under an older replid could not resume after them.
     cluster.kill_all(&["replay-1"]).await;
-    written_and_fed(&cluster, "third").await;
-    promoted_again(&cluster, before + 3).await;
-    written_and_fed(&cluster, "fourth").await;
+    write_and_wait_for_replica(&cluster, "third").await;
+    kill_and_promote_master(&cluster, before + 3).await;
+    write_and_wait_for_replica(&cluster, "fourth").await;
     // Such a replica could not resume after its own restart either.
     cluster.dev("stop", "replica-1").await;
-    written(&cluster, "fifth").await;
+    write_key(&cluster, "fifth").await;
     cluster.dev("start", "replica-1").await;
-    written_and_fed(&cluster, "sixth").await;
+    write_and_wait_for_replica(&cluster, "sixth").await;
 
-    let (full, continued) = syncs(&cluster, "replica-1");
+    let (full, continued) = count_syncs(&cluster, "replica-1");
     assert_eq!(full, 1, "full syncs of the replica:\n{}", cluster.log("replay-1"));
     assert!(
         continued >= 5,
@@ -120,7 +120,7 @@ async fn h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sy
 #[test]
 fn catches_a_link_that_outlives_its_replid() {
     assert_catches(
-        "h15_a_replica_across_two_promotions_one_without_bytes_takes_one_full_sync_in_all",
+        "h15_a_replica_follows_two_promotions_without_another_full_sync",
         "h15_link_outlives_replid",
     );
 }

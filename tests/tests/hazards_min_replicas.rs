@@ -3,7 +3,7 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Marker, Options, assert_catches, connect, ensure, eventually, exec, info_field, query,
+    DevCluster, Options, PausePoint, assert_catches, connect, ensure, eventually, exec, info_field, query,
     try_connect, try_exec, wait_equal, wait_for_key, wait_for_log,
 };
 use std::time::{Duration, Instant};
@@ -31,12 +31,12 @@ async fn start(max_lag: u64, bugs: &'static str) -> DevCluster {
     DevCluster::start(options).await
 }
 
-async fn is_there(master: &mut MultiplexedConnection, key: &str) -> bool {
+async fn has_key(master: &mut MultiplexedConnection, key: &str) -> bool {
     query(master, ("EXISTS", key)).await
 }
 
 /// Returns the offset that capture last acknowledged to the master, and the age of that acknowledgement in seconds.
-async fn heard(master: &mut MultiplexedConnection) -> (u64, u64) {
+async fn last_ack(master: &mut MultiplexedConnection) -> (u64, u64) {
     let capture = info_field(master, "replication", "slave0").await;
     let field = |name: &str| {
         let value = capture
@@ -49,20 +49,20 @@ async fn heard(master: &mut MultiplexedConnection) -> (u64, u64) {
     (field("offset"), field("lag"))
 }
 
-async fn written(master: &mut MultiplexedConnection) -> u64 {
+async fn master_offset(master: &mut MultiplexedConnection) -> u64 {
     let offset = info_field(master, "replication", "master_repl_offset").await;
     offset.parse().expect("an offset")
 }
 
 #[tokio::test]
-async fn h12_a_master_that_wants_replicas_takes_writes_as_long_as_capture_is_up() {
+async fn h12_a_master_that_requires_replicas_accepts_writes_while_capture_is_up() {
     let mut cluster = start(MAX_LAG, "").await;
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     for n in 0..2 {
         // Stay idle for longer than the master's maximum lag. There is nothing to commit meanwhile.
         tokio::time::sleep(Duration::from_secs(MAX_LAG + 1)).await;
-        let (_, lag) = heard(&mut master).await;
+        let (_, lag) = last_ack(&mut master).await;
         assert!(lag <= MAX_LAG, "it was last heard {lag} s ago");
         client.send(&[b"SET", b"idle", n.to_string().as_bytes()]).await;
         client.expect("+OK\r\n", SOON).await;
@@ -79,26 +79,26 @@ async fn h12_a_master_that_wants_replicas_takes_writes_as_long_as_capture_is_up(
 #[test]
 fn catches_a_capture_that_is_silent_when_idle() {
     assert_catches(
-        "h12_a_master_that_wants_replicas_takes_writes_as_long_as_capture_is_up",
+        "h12_a_master_that_requires_replicas_accepts_writes_while_capture_is_up",
         "h12_acks_not_repeated",
     );
 }
 
 #[tokio::test]
-async fn h12_the_master_never_hears_of_more_than_is_committed() {
+async fn h12_capture_never_acknowledges_more_than_is_committed() {
     let mut cluster = start(10, "").await;
     let mut client = cluster.client_with_key(SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let described = cluster.journal().describe(SOON).await.expect("a quorum");
     let committed = described.position.tail.get();
-    assert_eq!(committed, written(&mut master).await, "an idle master");
+    assert_eq!(committed, master_offset(&mut master).await, "an idle master");
 
     cluster.set_quorum_stopped(true);
     client.send(&[b"SET", b"waits", b"1"]).await;
     wait_for_key(&master, "waits", SOON).await;
     let end = Instant::now() + Duration::from_secs(5);
     while Instant::now() < end {
-        let (offset, lag) = heard(&mut master).await;
+        let (offset, lag) = last_ack(&mut master).await;
         assert!(
             offset <= committed,
             "{offset} was acknowledged, {committed} is committed"
@@ -109,17 +109,17 @@ async fn h12_the_master_never_hears_of_more_than_is_committed() {
         );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    assert!(written(&mut master).await > committed);
+    assert!(master_offset(&mut master).await > committed);
     client
-        .stays_silent(Duration::from_millis(100), "a write without a quorum")
+        .assert_silent(Duration::from_millis(100), "a write without a quorum")
         .await;
 
     cluster.set_quorum_stopped(false);
     client.expect("+OK\r\n", SOON).await;
-    let end = written(&mut master).await;
+    let end = master_offset(&mut master).await;
     eventually("the master hears of all of it", SOON, || async {
         let mut master = master.clone();
-        let (offset, _) = heard(&mut master).await;
+        let (offset, _) = last_ack(&mut master).await;
         ensure(offset == end, format!("{offset} of {end}"))
     })
     .await;
@@ -127,15 +127,15 @@ async fn h12_the_master_never_hears_of_more_than_is_committed() {
 }
 
 #[test]
-fn catches_an_acknowledgement_of_what_was_only_captured() {
+fn catches_an_acknowledgement_of_uncommitted_bytes() {
     assert_catches(
-        "h12_the_master_never_hears_of_more_than_is_committed",
+        "h12_capture_never_acknowledges_more_than_is_committed",
         "h12_ack_captured",
     );
 }
 
 #[tokio::test]
-async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_long() {
+async fn h12_capture_stops_acknowledging_while_bytes_stay_uncommitted_too_long() {
     let mut cluster = start(MAX_LAG, "").await;
     let (mut first, mut second) = (
         cluster.client_with_key(SOON).await,
@@ -153,28 +153,28 @@ async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_lon
         if good == "0" {
             Ok(())
         } else {
-            Err(format!("{:?}", heard(&mut master).await))
+            Err(format!("{:?}", last_ack(&mut master).await))
         }
     })
     .await;
     second.send(&[b"SET", b"second", b"1"]).await;
     second
-        .stays_silent(
+        .assert_silent(
             Duration::from_secs(1),
             "a refusal behind a write that is not durable",
         )
         .await;
     first
-        .stays_silent(Duration::from_millis(100), "a write without a quorum")
+        .assert_silent(Duration::from_millis(100), "a write without a quorum")
         .await;
     assert!(
-        !is_there(&mut master, "second").await,
+        !has_key(&mut master, "second").await,
         "written although nothing becomes durable"
     );
 
     cluster.set_quorum_stopped(false);
     first.expect("+OK\r\n", SOON).await;
-    second.begins("-NOREPLICAS", SOON).await;
+    second.expect_prefix("-NOREPLICAS", SOON).await;
     // The master counts its replicas once a second.
     let proxy = cluster.port("proxy-1");
     eventually("writes are taken again", SOON, || async {
@@ -190,14 +190,14 @@ async fn h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_lon
 #[test]
 fn catches_acknowledgements_that_go_on_without_commits() {
     assert_catches(
-        "h12_a_master_that_wants_replicas_hears_nothing_while_bytes_wait_too_long",
+        "h12_capture_stops_acknowledging_while_bytes_stay_uncommitted_too_long",
         "h12_acks_without_commits",
     );
 }
 
 #[tokio::test]
 async fn h12_nothing_is_forwarded_while_capture_is_down() {
-    let attach = Marker::new("pause_before_attach");
+    let attach = PausePoint::new("pause_before_attach");
     let mut cluster = start(10, attach.planted()).await;
     let (mut writer, mut reader) = (
         cluster.client_with_key(SOON).await,
@@ -212,17 +212,17 @@ async fn h12_nothing_is_forwarded_while_capture_is_down() {
     writer.send(&[b"SET", b"held-back", b"1"]).await;
     reader.send(&[b"GET", b"k"]).await;
     writer
-        .stays_silent(Duration::from_secs(2), "a write while capture is down")
+        .assert_silent(Duration::from_secs(2), "a write while capture is down")
         .await;
     reader
-        .stays_silent(Duration::from_millis(100), "a read while capture is down")
+        .assert_silent(Duration::from_millis(100), "a read while capture is down")
         .await;
-    assert!(!is_there(&mut master, "held-back").await, "it was forwarded");
+    assert!(!has_key(&mut master, "held-back").await, "it was forwarded");
     assert_eq!(
         info_field(&mut master, "replication", "connected_slaves").await,
         "0"
     );
-    attach.let_go();
+    attach.release();
     writer.expect("+OK\r\n", SOON).await;
     reader.expect("$1\r\nv\r\n", SOON).await;
     wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;

@@ -7,8 +7,8 @@ use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_client::ClusterClient;
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    Component, DevCluster, Options, Program, Server, Tokens, assert_catches, client_config, connect,
-    eventually, redoubt, served, succeeded, wait_equal,
+    Component, DevCluster, Options, Program, Server, TokenWriters, assert_catches, client_config, connect,
+    eventually, read_journal_bytes, redoubt, succeeded, wait_equal,
 };
 use redoubt_types::{HolderId, WallTime};
 use std::time::{Duration, Instant};
@@ -22,23 +22,25 @@ async fn identify(address: &str) -> v1::IdentifyResponse {
         let mut node = ClusterClient::connect(format!("http://{address}"))
             .await
             .map_err(|e| e.to_string())?;
-        let told = node.identify(v1::IdentifyRequest {}).await;
-        told.map(|told| told.into_inner()).map_err(|e| e.to_string())
+        let response = node.identify(v1::IdentifyRequest {}).await;
+        response
+            .map(|response| response.into_inner())
+            .map_err(|e| e.to_string())
     })
     .await
 }
 
 /// Sends a bootstrap request to one node. Returns the message if the node refuses.
-async fn seed(address: &str, request: &v1::BootstrapRequest) -> Option<String> {
+async fn send_bootstrap(address: &str, request: &v1::BootstrapRequest) -> Option<String> {
     let mut node = ClusterClient::connect(format!("http://{address}"))
         .await
         .expect("the node listens");
-    let told = node.bootstrap(request.clone()).await.expect("an answer");
-    told.into_inner().refused.map(|r| r.message)
+    let response = node.bootstrap(request.clone()).await.expect("an answer");
+    response.into_inner().refused.map(|r| r.message)
 }
 
 /// Asserts that, for the time of three elections, no node leads or confirms a tail, and no write is acknowledged.
-async fn assert_no_quorum(cluster: &DevCluster, tokens: &Tokens) {
+async fn assert_no_quorum(cluster: &DevCluster, tokens: &TokenWriters) {
     let (journal, acked) = (cluster.journal(), tokens.acked());
     let end = Instant::now() + ELECTIONS;
     while Instant::now() < end {
@@ -54,49 +56,52 @@ async fn assert_no_quorum(cluster: &DevCluster, tokens: &Tokens) {
 }
 
 /// The role of each journal node in the scenario.
-struct Fates {
+struct NodeRoles {
     /// The node that loses its disk and returns.
     wiped: Component,
     /// The node that misses entries which the other two commit. Later, only this node and the wiped node are running.
-    lags: Component,
+    lagging: Component,
     /// The node that has all entries and dies.
-    dies: Component,
+    dying: Component,
 }
 
-impl Fates {
-    /// Assigns the roles. `lags_led` says whether the lagging node is the current leader.
-    async fn of(cluster: &DevCluster, lags_led: bool) -> Fates {
+impl NodeRoles {
+    /// Assigns the roles. `lagging_is_leader` says whether the lagging node is the current leader.
+    async fn assign(cluster: &DevCluster, lagging_is_leader: bool) -> NodeRoles {
         let leader = cluster.leader().await;
         let (mut leading, mut following): (Vec<_>, Vec<_>) = cluster
-            .of_kind("journal")
+            .components_of_kind("journal")
             .into_iter()
             .partition(|j| j.name == leader);
         let mut next = |leads: bool| if leads { leading.pop() } else { following.pop() };
-        Fates {
-            lags: next(lags_led).expect("a node that lags"),
-            dies: next(!lags_led).expect("a node that dies"),
+        NodeRoles {
+            lagging: next(lagging_is_leader).expect("a node that lags"),
+            dying: next(!lagging_is_leader).expect("a node that dies"),
             wiped: next(false).expect("a node that is wiped"),
         }
     }
 
     /// Returns the endpoints of the wiped node and the lagging node.
-    fn left(&self) -> String {
-        format!("{},{}", self.wiped.address, self.lags.address)
+    fn remaining_endpoints(&self) -> String {
+        format!("{},{}", self.wiped.address, self.lagging.address)
     }
 }
 
 /// Runs this scenario: two nodes commit entries that the third lacks. One of the two restarts without its data, and the other dies. The
-/// third node then restarts, and `somebody` tries to repair the cluster as an administrator would.
-async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl AsyncFn(&Fates)) {
+/// third node then restarts, and `attempt_repair` tries to repair the cluster as an administrator would.
+async fn a_wiped_node_returns_while_a_peer_dies(
+    lagging_is_leader: bool,
+    attempt_repair: impl AsyncFn(&NodeRoles),
+) {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "h06");
-    tokens.progress(50, SOON).await;
-    let fates = Fates::of(&cluster, lags_led).await;
-    let (wiped, lags, dies) = (&fates.wiped, &fates.lags, &fates.dies);
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "h06");
+    tokens.wait_for_progress(50, SOON).await;
+    let roles = NodeRoles::assign(&cluster, lagging_is_leader).await;
+    let (wiped, lagging, dying) = (&roles.wiped, &roles.lagging, &roles.dying);
     // Kill the node first. A leader that stops cleanly hands over its leadership, so its stored vote would no longer say that it leads.
-    cluster.kill(&lags.name);
-    cluster.dev("stop", &lags.name).await;
-    tokens.progress(100, Duration::from_secs(30)).await;
+    cluster.kill(&lagging.name);
+    cluster.dev("stop", &lagging.name).await;
+    tokens.wait_for_progress(100, Duration::from_secs(30)).await;
     let old = identify(&wiped.address).await;
 
     cluster.kill(&wiped.name);
@@ -106,11 +111,11 @@ async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl A
     cluster.dev("start", &wiped.name).await;
     let new = identify(&wiped.address).await;
     assert_eq!((&new.name, &new.address), (&old.name, &old.address));
-    cluster.kill(&dies.name);
-    cluster.dev("stop", &dies.name).await;
-    cluster.dev("start", &lags.name).await;
-    identify(&lags.address).await;
-    somebody(&fates).await;
+    cluster.kill(&dying.name);
+    cluster.dev("stop", &dying.name).await;
+    cluster.dev("start", &lagging.name).await;
+    identify(&lagging.address).await;
+    attempt_repair(&roles).await;
     assert_no_quorum(&cluster, &tokens).await;
     assert_ne!(
         new.node_id, old.node_id,
@@ -118,11 +123,11 @@ async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl A
     );
 
     // The dead node has all entries. Together with the lagging node it is a majority of the original three.
-    cluster.dev("start", &dies.name).await;
-    tokens.progress(100, Duration::from_secs(60)).await;
+    cluster.dev("start", &dying.name).await;
+    tokens.wait_for_progress(100, Duration::from_secs(60)).await;
     let outcome = tokens.stop().await;
     let fresh = Server::start(&[]).await;
-    let endpoints = format!("{},{}", lags.address, dies.address);
+    let endpoints = format!("{},{}", lagging.address, dying.address);
     let (code, out, err) = redoubt(&["rebuild", "--endpoints", &endpoints, "--into", &fresh.address()]).await;
     assert_eq!(code, 0, "redoubt rebuild: {out}{err}");
     let mut fresh = fresh.connect().await;
@@ -134,10 +139,10 @@ async fn a_wiped_node_returns_while_a_peer_dies(lags_led: bool, somebody: impl A
 #[tokio::test]
 async fn h06_a_wiped_node_is_not_counted_and_not_bootstrapped_again() {
     // A stopped leader must also not resume as leader when it restarts.
-    a_wiped_node_returns_while_a_peer_dies(true, async |fates| {
-        let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &fates.left()]).await;
+    a_wiped_node_returns_while_a_peer_dies(true, async |roles| {
+        let (code, out, err) = redoubt(&["bootstrap", "--endpoints", &roles.remaining_endpoints()]).await;
         assert_eq!(code, 1, "{out}{err}");
-        let named = err.contains(&format!("`{}`", fates.wiped.name));
+        let named = err.contains(&format!("`{}`", roles.wiped.name));
         assert!(named && err.contains("wiped or replaced"), "{err}");
     })
     .await;
@@ -160,11 +165,11 @@ fn catches_an_identity_that_outlives_its_disk() {
 }
 
 #[tokio::test]
-async fn h06_a_wiped_node_seeded_by_hand_has_no_vote_in_the_old_cluster() {
-    a_wiped_node_returns_while_a_peer_dies(false, async |fates| {
+async fn h06_a_wiped_node_bootstrapped_by_hand_has_no_vote_in_the_old_cluster() {
+    a_wiped_node_returns_while_a_peer_dies(false, async |roles| {
         // Force a bootstrap of the same cluster, with the new node id in place of the old one.
-        let new = identify(&fates.wiped.address).await;
-        let known = identify(&fates.lags.address).await;
+        let new = identify(&roles.wiped.address).await;
+        let known = identify(&roles.lagging.address).await;
         let mut members = known.members.clone();
         for member in members.iter_mut().filter(|m| m.name == new.name) {
             member.node_id = new.node_id;
@@ -175,15 +180,15 @@ async fn h06_a_wiped_node_seeded_by_hand_has_no_vote_in_the_old_cluster() {
             replid: known.replid.expect("a replid"),
             members,
         };
-        assert_eq!(seed(&fates.wiped.address, &request).await, None);
+        assert_eq!(send_bootstrap(&roles.wiped.address, &request).await, None);
     })
     .await;
 }
 
 #[test]
-fn catches_votes_of_any_incarnation() {
+fn catches_votes_of_any_node_id() {
     assert_catches(
-        "h06_a_wiped_node_seeded_by_hand_has_no_vote_in_the_old_cluster",
+        "h06_a_wiped_node_bootstrapped_by_hand_has_no_vote_in_the_old_cluster",
         "h06_any_incarnation",
     );
 }
@@ -198,7 +203,7 @@ fn node(dir: &std::path::Path, name: &str, address: &str) -> Program {
 }
 
 #[tokio::test]
-async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
+async fn h06_an_interrupted_bootstrap_is_completed_with_the_same_identity() {
     let dir = tempfile::tempdir().unwrap();
     let addresses: Vec<_> = (0..3).map(|_| redoubt_tests::free_address()).collect();
     let names = ["n1", "n2", "n3"];
@@ -209,22 +214,22 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
         .collect();
     let mut members = Vec::new();
     for address in &addresses {
-        let told = identify(address).await;
-        assert_eq!(told.cluster_id, None);
+        let response = identify(address).await;
+        assert_eq!(response.cluster_id, None);
         members.push(v1::Member {
-            node_id: told.node_id,
-            name: told.name,
-            address: told.address,
+            node_id: response.node_id,
+            name: response.name,
+            address: response.address,
         });
     }
     members.sort_by_key(|m| m.node_id);
-    let begun = v1::BootstrapRequest {
+    let first_request = v1::BootstrapRequest {
         cluster_id: "ab".repeat(16),
         replid: "c".repeat(40),
         members,
     };
     // Only one of the three nodes gets the request, and is then killed.
-    assert_eq!(seed(&addresses[1], &begun).await, None);
+    assert_eq!(send_bootstrap(&addresses[1], &first_request).await, None);
     nodes[1].take().expect("it runs").kill().await;
     nodes[1] = Some(node(dir.path(), names[1], &addresses[1]));
 
@@ -232,17 +237,21 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
     for _ in 0..2 {
         let out = succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         assert!(
-            out.contains(&begun.cluster_id),
+            out.contains(&first_request.cluster_id),
             "another cluster was begun: {out}"
         );
     }
     for address in &addresses {
-        let told = identify(address).await;
-        assert_eq!(told.cluster_id.as_ref(), Some(&begun.cluster_id), "{address}");
-        assert_eq!(told.replid.as_ref(), Some(&begun.replid), "{address}");
-        assert_eq!(told.members, begun.members, "{address}");
+        let response = identify(address).await;
+        assert_eq!(
+            response.cluster_id.as_ref(),
+            Some(&first_request.cluster_id),
+            "{address}"
+        );
+        assert_eq!(response.replid.as_ref(), Some(&first_request.replid), "{address}");
+        assert_eq!(response.members, first_request.members, "{address}");
     }
-    assert_one_journal(&addresses, &begun.replid).await;
+    assert_one_journal(&addresses, &first_request.replid).await;
     for node in nodes.into_iter().flatten() {
         node.kill().await;
     }
@@ -250,8 +259,9 @@ async fn h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun() {
 
 /// Asserts that the nodes form one journal that begins under `replid`. It appends one write, and checks that each node serves it.
 async fn assert_one_journal(addresses: &[String], replid: &str) {
-    let of = |endpoints: &[String]| Client::new(Env::real(), client_config(endpoints.to_vec(), "default"));
-    let journal = of(addresses);
+    let client_of =
+        |endpoints: &[String]| Client::new(Env::real(), client_config(endpoints.to_vec(), "default"));
+    let journal = client_of(addresses);
     let holder = HolderId::new(7).unwrap();
     let grant = journal
         .acquire(holder, "test", Duration::from_secs(10), Duration::from_secs(30))
@@ -272,7 +282,7 @@ async fn assert_one_journal(addresses: &[String], replid: &str) {
     appender.next().await.expect("an append");
     for address in addresses {
         assert!(
-            served(&of(std::slice::from_ref(address))).await == bytes,
+            read_journal_bytes(&client_of(std::slice::from_ref(address))).await == bytes,
             "{address}"
         );
     }
@@ -281,7 +291,7 @@ async fn assert_one_journal(addresses: &[String], replid: &str) {
 #[test]
 fn catches_a_bootstrap_that_begins_anew() {
     assert_catches(
-        "h06_a_bootstrap_cut_midway_is_completed_as_it_was_begun",
+        "h06_an_interrupted_bootstrap_is_completed_with_the_same_identity",
         "h06_bootstrap_mints_again",
     );
 }

@@ -2,7 +2,8 @@
 //! of any replica.
 
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, wait_equal, wait_for_link,
+    DevCluster, Options, TokenWriters, assert_catches, connect, eventually, info_field, wait_equal,
+    wait_for_link,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -18,7 +19,7 @@ async fn start() -> DevCluster {
 
 /// Cuts every replica's link to its replay. Each replica then asks again for its next byte.
 async fn cut_links(cluster: &DevCluster) {
-    for replica in cluster.of_kind("replica") {
+    for replica in cluster.components_of_kind("replica") {
         let mut conn = connect(cluster.port(&replica.name)).await;
         let mut kill = redis::cmd("CLIENT");
         kill.arg(&["KILL", "TYPE", "master"]);
@@ -33,8 +34,8 @@ async fn offset_of(cluster: &DevCluster, replica: &str) -> u64 {
 }
 
 /// Waits until every replica's link is up again.
-async fn all_linked(cluster: &DevCluster) {
-    for replica in cluster.of_kind("replica") {
+async fn wait_for_all_links(cluster: &DevCluster) {
+    for replica in cluster.components_of_kind("replica") {
         let port = cluster.port(&replica.name);
         wait_for_link(port, SOON).await;
     }
@@ -42,13 +43,13 @@ async fn all_linked(cluster: &DevCluster) {
 
 /// Stops the load. Asserts that the replicas and a server rebuilt from the journal alone equal the master and hold every acknowledged
 /// write.
-async fn assert_nothing_lost(cluster: &DevCluster, tokens: Tokens) {
+async fn assert_nothing_lost(cluster: &DevCluster, tokens: TokenWriters) {
     let outcome = tokens.stop().await;
     let mut master = connect(cluster.port("master-1")).await;
-    for replica in cluster.of_kind("replica") {
+    for replica in cluster.components_of_kind("replica") {
         wait_equal(&mut master, &mut connect(cluster.port(&replica.name)).await).await;
     }
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     outcome.assert_kept_by(&mut fresh.connect().await).await;
     wait_equal(&mut master, &mut fresh.connect().await).await;
 }
@@ -56,13 +57,13 @@ async fn assert_nothing_lost(cluster: &DevCluster, tokens: Tokens) {
 #[tokio::test]
 async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced_anew() {
     let mut cluster = start().await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 8, "h08");
-    tokens.progress(100, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 8, "h08");
+    tokens.wait_for_progress(100, SOON).await;
     cluster.dev("stop", "journal-1").await;
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     // Wait until the replicas are ahead of node 1, even if their replay was reading from that node.
     let now = cluster.journal().describe(SOON).await.expect("a quorum answers");
-    for replica in cluster.of_kind("replica") {
+    for replica in cluster.components_of_kind("replica") {
         eventually(&format!("{} ahead of node 1", replica.name), SOON, || async {
             let at = offset_of(&cluster, &replica.name).await;
             (at >= now.position.tail.get()).then_some(()).ok_or(at)
@@ -78,11 +79,13 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
     cluster.dev("start", "journal-1").await;
     let (journal, address) = (cluster.journal(), cluster.component("journal-1").address);
     let behind = eventually("an answer of journal-1", SOON, || async {
-        let told = journal.describe_node(&address, false).await;
-        told.map(|d| d.position.tail.get()).map_err(|e| e.to_string())
+        let description = journal.describe_node(&address, false).await;
+        description
+            .map(|d| d.position.tail.get())
+            .map_err(|e| e.to_string())
     })
     .await;
-    for replica in cluster.of_kind("replica") {
+    for replica in cluster.components_of_kind("replica") {
         let ahead = offset_of(&cluster, &replica.name).await;
         assert!(
             ahead > behind,
@@ -97,7 +100,7 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
         full_syncs,
         "answered by what one node knows"
     );
-    for replica in cluster.of_kind("replica") {
+    for replica in cluster.components_of_kind("replica") {
         let mut conn = connect(cluster.port(&replica.name)).await;
         assert_eq!(
             info_field(&mut conn, "replication", "master_link_status").await,
@@ -108,15 +111,15 @@ async fn h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced
     for name in ["journal-2", "journal-3"] {
         cluster.signal(name, Signal::CONT);
     }
-    tokens.progress(100, SOON).await;
-    all_linked(&cluster).await;
+    tokens.wait_for_progress(100, SOON).await;
+    wait_for_all_links(&cluster).await;
     assert_eq!(cluster.full_syncs(), full_syncs, "a replica was synced anew");
     assert_nothing_lost(&cluster, tokens).await;
     cluster.down().await;
 }
 
 #[test]
-fn catches_an_answer_from_an_unconfirmed_tail() {
+fn catches_a_psync_reply_from_an_unconfirmed_tail() {
     assert_catches(
         "h08_a_replica_that_is_ahead_of_a_restarted_node_waits_and_is_not_synced_anew",
         "h08_unconfirmed_tail",
@@ -126,13 +129,13 @@ fn catches_an_answer_from_an_unconfirmed_tail() {
 #[tokio::test]
 async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_sync() {
     let mut cluster = start().await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 8, "h08");
-    tokens.progress(200, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 8, "h08");
+    tokens.wait_for_progress(200, SOON).await;
     let full_syncs = cluster.full_syncs();
     for name in ["journal-1", "journal-2", "journal-3"] {
         cluster.dev("stop", name).await;
         cut_links(&cluster).await;
-        tokens.progress(200, SOON).await;
+        tokens.wait_for_progress(200, SOON).await;
         cluster.dev("start", name).await;
         let (journal, address) = (cluster.journal(), cluster.component(name).address);
         eventually(&format!("{name} confirmed again"), SOON, || async {
@@ -145,10 +148,10 @@ async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_
             }
         })
         .await;
-        all_linked(&cluster).await;
+        wait_for_all_links(&cluster).await;
     }
     // Now restart all nodes at once.
-    tokens.progress(200, SOON).await;
+    tokens.wait_for_progress(200, SOON).await;
     for name in ["journal-1", "journal-2", "journal-3"] {
         cluster.kill(name);
     }
@@ -157,8 +160,8 @@ async fn h08_replicas_that_reconnect_all_through_a_rolling_restart_take_no_full_
         cluster.dev("start", name).await;
         cut_links(&cluster).await;
     }
-    tokens.progress(200, Duration::from_secs(40)).await;
-    all_linked(&cluster).await;
+    tokens.wait_for_progress(200, Duration::from_secs(40)).await;
+    wait_for_all_links(&cluster).await;
     assert_eq!(cluster.full_syncs(), full_syncs, "a replica was synced anew");
     assert_nothing_lost(&cluster, tokens).await;
     cluster.down().await;

@@ -1,19 +1,19 @@
 //! Tests H2 with real processes. If an append gets no response, either it is stored exactly once, or it is neither stored nor acknowledged.
 
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, assert_catches, connect, contains, ensure, eventually, info_field,
-    served, tail_of, take_over_and_write, try_connect, try_exec, wait_equal,
+    DevCluster, Options, PausePoint, RawClient, assert_catches, connect, contains, ensure, eventually,
+    info_field, read_journal_bytes, tail_of, take_over_and_write, try_connect, try_exec, wait_equal,
 };
 use rustix::process::Signal;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(10);
 /// Longer than a restart, a takeover and a full sync together.
-const AGAIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// A release deadline longer than any of these tests, so that the proxy never gives up on a held reply.
-const PATIENT: &str = "--release-deadline-ms=120000";
+const LONG_DEADLINE: &str = "--release-deadline-ms=120000";
 
-async fn cluster_with(pause: &Marker, args: &[&str]) -> DevCluster {
+async fn cluster_with(pause: &PausePoint, args: &[&str]) -> DevCluster {
     let options = Options {
         bugs: pause.planted(),
         args: args.iter().map(|arg| ("proxy", (*arg).to_owned())).collect(),
@@ -23,8 +23,8 @@ async fn cluster_with(pause: &Marker, args: &[&str]) -> DevCluster {
 }
 
 /// Returns a connected client that has pushed the element `begun` to the list.
-async fn client_of(cluster: &DevCluster) -> Raw {
-    let mut client = Raw::connect(cluster.port("proxy-1")).await;
+async fn client_of(cluster: &DevCluster) -> RawClient {
+    let mut client = RawClient::connect(cluster.port("proxy-1")).await;
     client.send(&[b"RPUSH", b"list", b"begun"]).await;
     client.expect(":1\r\n", SOON).await;
     client
@@ -32,9 +32,9 @@ async fn client_of(cluster: &DevCluster) -> Raw {
 
 async fn list_of(port: u16) -> Vec<String> {
     let mut server = connect(port).await;
-    let mut ask = redis::cmd("LRANGE");
-    ask.arg(&["list", "0", "-1"]);
-    ask.query_async(&mut server).await.expect("LRANGE")
+    let mut query = redis::cmd("LRANGE");
+    query.arg(&["list", "0", "-1"]);
+    query.query_async(&mut server).await.expect("LRANGE")
 }
 
 /// Waits until the server at `port` has `pushed` at the end of the list.
@@ -52,7 +52,7 @@ async fn until_pushed(port: u16, pushed: &str) {
 /// Waits until a client of the proxy is served.
 async fn until_served(cluster: &DevCluster) {
     let port = cluster.port("proxy-1");
-    eventually("service", AGAIN, || async {
+    eventually("service", RECOVERY_TIMEOUT, || async {
         let mut conn = try_connect(port).await?;
         try_exec(&mut conn, ("SET", "again", "1")).await
     })
@@ -63,7 +63,7 @@ async fn until_served(cluster: &DevCluster) {
 async fn assert_list(cluster: &DevCluster, wanted: &[&str]) {
     let (master, replica) = (cluster.port("master-1"), cluster.port("replica-1"));
     wait_equal(&mut connect(master).await, &mut connect(replica).await).await;
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     wait_equal(&mut connect(master).await, &mut fresh.connect().await).await;
     for port in [master, replica, fresh.port] {
         assert_eq!(list_of(port).await, wanted);
@@ -71,16 +71,16 @@ async fn assert_list(cluster: &DevCluster, wanted: &[&str]) {
 }
 
 #[tokio::test]
-async fn h02_an_append_whose_answers_are_lost_is_there_once_and_acknowledged_once() {
-    let lost = Marker::new("answers_are_lost");
-    let mut cluster = cluster_with(&lost, &[PATIENT]).await;
+async fn h02_an_append_with_lost_responses_is_stored_and_acknowledged_once() {
+    let lost = PausePoint::new("answers_are_lost");
+    let mut cluster = cluster_with(&lost, &[LONG_DEADLINE]).await;
     let mut client = client_of(&cluster).await;
     lost.hold();
     client.send(&[b"RPUSH", b"list", b"once"]).await;
     // The append is committed. The writer can't know that, so it keeps retrying.
     until_pushed(cluster.port("replica-1"), "once").await;
     client
-        .stays_silent(Duration::from_secs(2), "a write whose append was not answered")
+        .assert_silent(Duration::from_secs(2), "a write whose append was not answered")
         .await;
     let tail = tail_of(&cluster.journal(), SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
@@ -89,8 +89,8 @@ async fn h02_an_append_whose_answers_are_lost_is_there_once_and_acknowledged_onc
         tail.get() <= written.parse().expect("an offset"),
         "the journal ends at {tail}, and its server has written {written} bytes"
     );
-    lost.let_go();
-    client.expect(":2\r\n", AGAIN).await;
+    lost.release();
+    client.expect(":2\r\n", RECOVERY_TIMEOUT).await;
     client.send(&[b"RPUSH", b"list", b"after"]).await;
     client.expect(":3\r\n", SOON).await;
     assert_list(&cluster, &["begun", "once", "after"]).await;
@@ -100,35 +100,35 @@ async fn h02_an_append_whose_answers_are_lost_is_there_once_and_acknowledged_onc
 #[test]
 fn catches_a_retry_that_is_admitted_again() {
     assert_catches(
-        "h02_an_append_whose_answers_are_lost_is_there_once_and_acknowledged_once",
+        "h02_an_append_with_lost_responses_is_stored_and_acknowledged_once",
         "h01_admit_at_proposal",
     );
 }
 
 #[tokio::test]
-async fn h02_what_a_proxy_killed_between_append_and_answer_wrote_is_there_once() {
-    let lost = Marker::new("answers_are_lost");
-    let mut cluster = cluster_with(&lost, &[PATIENT]).await;
+async fn h02_an_append_is_stored_once_if_the_proxy_dies_before_the_response() {
+    let lost = PausePoint::new("answers_are_lost");
+    let mut cluster = cluster_with(&lost, &[LONG_DEADLINE]).await;
     let mut client = client_of(&cluster).await;
     let full_syncs = cluster.full_syncs();
     lost.hold();
     client.send(&[b"RPUSH", b"list", b"once"]).await;
     until_pushed(cluster.port("replica-1"), "once").await;
     client
-        .stays_silent(
+        .assert_silent(
             Duration::from_millis(300),
             "a write whose append was not answered",
         )
         .await;
     let killed = cluster.kill("proxy-1");
     client
-        .closes_without_a_byte(SOON, "a write whose proxy was killed")
+        .assert_closed_without_data(SOON, "a write whose proxy was killed")
         .await;
-    lost.let_go();
-    cluster.restarted("proxy-1", killed).await;
+    lost.release();
+    cluster.wait_for_restart("proxy-1", killed).await;
     until_served(&cluster).await;
     assert_eq!(cluster.full_syncs(), full_syncs, "a live master was fed anew");
-    let mut client = Raw::connect(cluster.port("proxy-1")).await;
+    let mut client = RawClient::connect(cluster.port("proxy-1")).await;
     client.send(&[b"RPUSH", b"list", b"after"]).await;
     client.expect(":3\r\n", SOON).await;
     assert_list(&cluster, &["begun", "once", "after"]).await;
@@ -136,14 +136,14 @@ async fn h02_what_a_proxy_killed_between_append_and_answer_wrote_is_there_once()
 }
 
 #[tokio::test]
-async fn h02_what_stands_now_where_a_write_was_to_be_does_not_acknowledge_it() {
-    let renewal = Marker::new("pause_before_renewal");
-    let mut cluster = cluster_with(&renewal, &[PATIENT, "--lease-ms=6000"]).await;
+async fn h02_other_bytes_at_the_same_offset_do_not_acknowledge_a_write() {
+    let renewal = PausePoint::new("pause_before_renewal");
+    let mut cluster = cluster_with(&renewal, &[LONG_DEADLINE, "--lease-ms=6000"]).await;
     let mut client = client_of(&cluster).await;
     // Pause the lease renewals. Then only its append can tell the proxy that a higher epoch has fenced it.
     renewal.hold();
     tokio::time::sleep(Duration::from_millis(500)).await;
-    let nodes = cluster.of_kind("journal");
+    let nodes = cluster.components_of_kind("journal");
     for node in &nodes {
         cluster.signal(&node.name, Signal::STOP);
     }
@@ -151,35 +151,35 @@ async fn h02_what_stands_now_where_a_write_was_to_be_does_not_acknowledge_it() {
     until_pushed(cluster.port("master-1"), "lost").await;
     // The barrier completes while the lease is valid, so only the missing commit keeps the reply back.
     client
-        .stays_silent(Duration::from_millis(500), "a write that no node has")
+        .assert_silent(Duration::from_millis(500), "a write that no node has")
         .await;
     cluster.signal("proxy-1", Signal::STOP);
     // The append waits in the leader's socket, and is lost when the leader is killed.
     for node in &nodes {
         let killed = cluster.kill(&node.name);
-        cluster.restarted(&node.name, killed).await;
+        cluster.wait_for_restart(&node.name, killed).await;
     }
     let journal = cluster.journal();
     take_over_and_write(&journal, b"other", &[b'x'; 1000]).await;
     assert!(
-        !contains(&served(&journal).await, b"lost"),
+        !contains(&read_journal_bytes(&journal).await, b"lost"),
         "it was admitted: this proves nothing"
     );
 
     cluster.signal("proxy-1", Signal::CONT);
     client
-        .closes_without_a_byte(AGAIN, "a write that is in no journal")
+        .assert_closed_without_data(RECOVERY_TIMEOUT, "a write that is in no journal")
         .await;
-    renewal.let_go();
+    renewal.release();
     until_served(&cluster).await;
     assert_list(&cluster, &["begun"]).await;
     cluster.down().await;
 }
 
 #[test]
-fn catches_a_retry_that_is_known_by_its_offset() {
+fn catches_a_retry_that_is_recognized_by_its_offset_alone() {
     assert_catches(
-        "h02_what_stands_now_where_a_write_was_to_be_does_not_acknowledge_it",
+        "h02_other_bytes_at_the_same_offset_do_not_acknowledge_a_write",
         "h02_retry_by_offset",
     );
 }

@@ -2,8 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, assert_equal, connect, eventually, exec, flip, served,
-    succeeded, wait_equal, wait_for_log_with_all, wait_until_confirmed,
+    DevCluster, Options, TokenWriters, assert_catches, assert_equal, connect, eventually, exec, flip_bit,
+    read_journal_bytes, succeeded, wait_equal, wait_for_log_with_all, wait_until_confirmed,
 };
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ async fn write_values(proxy: &mut MultiplexedConnection) {
 /// Finds value `n` on the disk of `node`. Returns the file and a position in the middle of the value.
 fn place_of(cluster: &DevCluster, node: &str, n: usize) -> (PathBuf, u64) {
     // The first bytes are unique, so they are enough for the search.
-    let (path, at) = redoubt_tests::place_of(cluster, node, &value(n)[..64]);
+    let (path, at) = redoubt_tests::find_on_node(cluster, node, &value(n)[..64]);
     (path, at + 5000)
 }
 
@@ -44,16 +44,16 @@ async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
     let mut master = connect(cluster.port("master-1")).await;
     let mut replica = connect(cluster.port("replica-1")).await;
     wait_equal(&mut master, &mut replica).await;
-    let before = served(&cluster.journal()).await;
+    let before = read_journal_bytes(&cluster.journal()).await;
     // Corrupt a different record on each node, so that every reader must switch nodes.
     for (node, n) in [("journal-1", 20), ("journal-2", 50), ("journal-3", 80)] {
         let (path, at) = place_of(&cluster, node, n);
-        flip(&path, at);
+        flip_bit(&path, at);
     }
 
-    let after = served(&cluster.journal()).await;
+    let after = read_journal_bytes(&cluster.journal()).await;
     assert!(after.starts_with(&before), "the journal serves something else");
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     assert_equal(&mut master, &mut fresh.connect().await).await;
     // A replica that lost its data receives the journal from the beginning, so its replay also reaches the corrupt records.
     cluster.dev("stop", "replica-1").await;
@@ -67,9 +67,11 @@ async fn h07_a_record_that_rots_on_one_disk_is_read_from_another() {
     })
     .await;
     wait_equal(&mut master, &mut replica).await;
-    let met = |node: &str| cluster.log(node).contains("can't be read any more");
+    let has_logged_damage = |node: &str| cluster.log(node).contains("can't be read any more");
     assert!(
-        ["journal-1", "journal-2", "journal-3"].into_iter().any(met),
+        ["journal-1", "journal-2", "journal-3"]
+            .into_iter()
+            .any(has_logged_damage),
         "nobody read what rotted"
     );
     cluster.down().await;
@@ -84,7 +86,7 @@ fn catches_reads_that_are_not_verified() {
 }
 
 /// Waits until a quorum confirms the node's tail.
-async fn confirmed(cluster: &DevCluster, address: &str) {
+async fn wait_until_node_confirms(cluster: &DevCluster, address: &str) {
     wait_until_confirmed(&cluster.journal(), address, Duration::from_secs(20)).await;
 }
 
@@ -93,10 +95,10 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut proxy = connect(cluster.port("proxy-1")).await;
     write_values(&mut proxy).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h07");
-    tokens.progress(50, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h07");
+    tokens.wait_for_progress(50, SOON).await;
     let leader = cluster.leader().await;
-    let mut nodes = cluster.of_kind("journal");
+    let mut nodes = cluster.components_of_kind("journal");
     nodes.sort_by_key(|n| n.name != leader);
     for node in &nodes {
         cluster.dev("stop", &node.name).await;
@@ -106,7 +108,7 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
     let mut rotten = Vec::new();
     for (node, n) in nodes[1..].iter().zip([30, 60]) {
         let (path, at) = place_of(&cluster, &node.name, n);
-        flip(&path, at);
+        flip_bit(&path, at);
         let mut byte = [0];
         std::fs::File::open(&path)
             .unwrap()
@@ -118,15 +120,15 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
             .await;
     }
     for node in &nodes[1..] {
-        confirmed(&cluster, &node.address).await;
+        wait_until_node_confirms(&cluster, &node.address).await;
         let log = cluster.log(&node.name);
-        for told in [
+        for message in [
             "is damaged at byte",
             "no torn write",
             "takes no part",
             "repaired what rotted on this disk",
         ] {
-            assert!(log.contains(told), "{told:?} is missing in {log}");
+            assert!(log.contains(message), "{message:?} is missing in {log}");
         }
     }
     for (path, at, byte) in rotten {
@@ -138,11 +140,11 @@ async fn h07_nodes_that_rotted_in_different_places_heal_each_other_without_a_lea
         assert_eq!(now, byte, "a byte of a segment was written twice");
         assert!(path.with_file_name("patch-0000000001").exists());
     }
-    tokens.progress(50, Duration::from_secs(20)).await;
+    tokens.wait_for_progress(50, Duration::from_secs(20)).await;
     cluster.dev("start", &nodes[0].name).await;
-    confirmed(&cluster, &nodes[0].address).await;
+    wait_until_node_confirms(&cluster, &nodes[0].address).await;
     // The journal serves the repaired records like all others.
-    let all = served(&cluster.journal()).await;
+    let all = read_journal_bytes(&cluster.journal()).await;
     for n in [30, 60] {
         let value = value(n);
         assert!(
@@ -164,10 +166,10 @@ fn catches_rot_that_is_cut_off_as_if_it_were_torn() {
 }
 
 #[tokio::test]
-async fn verify_tells_whole_from_damaged_from_unchecked() {
+async fn verify_distinguishes_intact_damaged_and_unchecked_directories() {
     let mut cluster = DevCluster::start(Options::default()).await;
     write_values(&mut connect(cluster.port("proxy-1")).await).await;
-    let node = cluster.of_kind("journal").remove(0);
+    let node = cluster.components_of_kind("journal").remove(0);
     let data = cluster.dir.join(&node.name).join("data");
     let path = data.to_string_lossy().into_owned();
     let verify = async |path: &str| cluster.redoubt(&["verify", path]).await;
@@ -188,14 +190,14 @@ async fn verify_tells_whole_from_damaged_from_unchecked() {
     assert!(code == 0 && out.contains("whole"), "{code} {out}{err}");
     assert!(out.contains("journal up to offset"), "{out}");
     let (code, out, _) = cluster.redoubt(&["verify", &path, "--output", "json"]).await;
-    let told: serde_json::Value = serde_json::from_str(&out).expect("JSON");
-    assert_eq!((code, &told["whole"]), (0, &serde_json::Value::Bool(true)));
-    assert!(told["tail"].as_u64().expect("a tail") <= tail.get(), "{out}");
+    let report: serde_json::Value = serde_json::from_str(&out).expect("JSON");
+    assert_eq!((code, &report["whole"]), (0, &serde_json::Value::Bool(true)));
+    assert!(report["tail"].as_u64().expect("a tail") <= tail.get(), "{out}");
 
     let (editlog, at) = place_of(&cluster, &node.name, 30);
-    flip(&editlog, at);
+    flip_bit(&editlog, at);
     let vote = data.join("vote");
-    flip(&vote, 100);
+    flip_bit(&vote, 100);
     let rotten = std::fs::read(&editlog).unwrap();
     let (code, out, err) = verify(&path).await;
     assert!(code == 1 && err.contains("damaged in 2 places"), "{code} {err}");
@@ -209,7 +211,7 @@ async fn verify_tells_whole_from_damaged_from_unchecked() {
     );
     // The next start repairs both files.
     cluster.dev("start", &node.name).await;
-    confirmed(&cluster, &node.address).await;
+    wait_until_node_confirms(&cluster, &node.address).await;
     cluster.dev("stop", &node.name).await;
     succeeded(verify(&path).await);
     cluster.down().await;
@@ -220,15 +222,15 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
     let options = Options::default().arg("journal", "--scrub-every=1");
     let mut cluster = DevCluster::start(options).await;
     write_values(&mut connect(cluster.port("proxy-1")).await).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "h07");
-    tokens.progress(50, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "h07");
+    tokens.wait_for_progress(50, SOON).await;
     // Corrupt the leader and a follower at the same time, in different places.
     let leader = cluster.leader().await;
-    let mut nodes = cluster.of_kind("journal");
+    let mut nodes = cluster.components_of_kind("journal");
     nodes.sort_by_key(|n| n.name != leader);
     for (node, n) in nodes.iter().zip([30, 60]) {
         let (path, at) = place_of(&cluster, &node.name, n);
-        flip(&path, at);
+        flip_bit(&path, at);
     }
     for node in &nodes[..2] {
         wait_for_log_with_all(
@@ -237,7 +239,7 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
             || cluster.log(&node.name),
         )
         .await;
-        confirmed(&cluster, &node.address).await;
+        wait_until_node_confirms(&cluster, &node.address).await;
         assert_eq!(
             cluster.component(&node.name).pid,
             node.pid,
@@ -245,7 +247,7 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
         );
     }
     assert!(cluster.log(&leader).contains("hands the leadership over"));
-    tokens.progress(50, Duration::from_secs(20)).await;
+    tokens.wait_for_progress(50, Duration::from_secs(20)).await;
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
     for node in &nodes[..2] {
@@ -257,36 +259,40 @@ async fn h07_rot_is_found_and_repaired_while_the_cluster_serves() {
 }
 
 #[tokio::test]
-async fn verify_of_a_running_cluster_has_every_node_read_all_it_holds() {
+async fn verify_makes_every_running_node_read_all_its_data() {
     let mut cluster = DevCluster::start(Options::default()).await;
     write_values(&mut connect(cluster.port("proxy-1")).await).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 2, "verify");
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 2, "verify");
     let endpoints = cluster.endpoints().join(",");
     let verify = async || {
         let args = ["verify", "--endpoints", &endpoints, "--output", "json"];
         let (code, out, err) = cluster.redoubt(&args).await;
-        let told: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
-        (code, told, err)
+        let report: serde_json::Value = serde_json::from_str(&out).unwrap_or_default();
+        (code, report, err)
     };
-    let (code, told, err) = verify().await;
-    assert_eq!((code, told["whole"].as_bool()), (0, Some(true)), "{told} {err}");
-    for node in told["nodes"].as_array().unwrap() {
-        assert_eq!(node["chain"], told["chain"], "{told}");
+    let (code, report, err) = verify().await;
+    assert_eq!(
+        (code, report["whole"].as_bool()),
+        (0, Some(true)),
+        "{report} {err}"
+    );
+    for node in report["nodes"].as_array().unwrap() {
+        assert_eq!(node["chain"], report["chain"], "{report}");
         assert!(
             node["bytes"].as_u64() > Some(VALUES as u64 * (10 << 10)),
-            "{told}"
+            "{report}"
         );
     }
 
     // `verify` reports the corruption, the node repairs it, and `verify` then passes again.
-    let node = cluster.of_kind("journal").remove(0);
+    let node = cluster.components_of_kind("journal").remove(0);
     let (path, at) = place_of(&cluster, &node.name, 30);
-    flip(&path, at);
-    let (code, told, err) = verify().await;
-    assert_eq!(code, 1, "{told} {err}");
+    flip_bit(&path, at);
+    let (code, report, err) = verify().await;
+    assert_eq!(code, 1, "{report} {err}");
     assert!(err.contains(&node.address), "{err}");
-    let damage = told["nodes"][0]["damage"].to_string();
-    assert!(damage.contains("editlog-"), "{told}");
+    let damage = report["nodes"][0]["damage"].to_string();
+    assert!(damage.contains("editlog-"), "{report}");
     eventually("a whole cluster", Duration::from_secs(30), || async {
         match verify().await {
             (0, ..) => Ok(()),
@@ -307,8 +313,8 @@ async fn verify_of_a_running_cluster_has_every_node_read_all_it_holds() {
 
     // A stopped node can't be checked.
     cluster.dev("stop", &node.name).await;
-    let (code, told, err) = verify().await;
-    assert_eq!(code, 2, "{told} {err}");
+    let (code, report, err) = verify().await;
+    assert_eq!(code, 2, "{report} {err}");
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
     cluster.down().await;

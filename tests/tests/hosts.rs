@@ -9,9 +9,10 @@ mod page;
 mod programs;
 
 use net::{CELLS, Host, NODES, all};
-use programs::{Name, Programs, SERVER, are_well, endpoints};
+use programs::{ProgramId, Programs, SERVER_PORT, endpoints, wait_until_healthy};
 use redoubt_tests::{
-    Dice, Did, Operation, Server, env_number, eventually, is_linearizable, query, redoubt, succeeded,
+    Operation, Random, RegisterAction, Server, env_number, eventually, is_linearizable, query, redoubt,
+    succeeded,
 };
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -26,28 +27,28 @@ const SOON: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 6;
 const REGISTERS: u64 = 3;
 /// How long a host stays slow or partitioned.
-const LASTING: Duration = Duration::from_secs(3);
+const FAULT_DURATION: Duration = Duration::from_secs(3);
 /// How long a client waits for a reply before it tries the other cell.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A fault of a host, or of a program on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Fault {
     KillHost(Host),
-    KillProgram(Name),
-    Pause(Name, Duration),
+    KillProgram(ProgramId),
+    Pause(ProgramId, Duration),
     CutOff(Host),
     /// Packets from the host do not reach the listed hosts.
-    Unheard(Host, Vec<Host>),
+    DropOutgoing(Host, Vec<Host>),
     /// Packets from the listed hosts do not reach the host.
-    Deaf(Host, Vec<Host>),
+    DropIncoming(Host, Vec<Host>),
     /// Packets are lost in both directions.
-    Parted(Host, Vec<Host>),
+    DropBothWays(Host, Vec<Host>),
     Slow(Host),
 }
 
 impl Fault {
-    fn draw(dice: &mut Dice, programs: &Programs) -> Fault {
+    fn random(dice: &mut Random, programs: &Programs) -> Fault {
         let host = dice.pick(&all().collect::<Vec<_>>());
         let cell = dice.pick(&CELLS);
         let other = if cell == CELLS[0] { CELLS[1] } else { CELLS[0] };
@@ -57,57 +58,57 @@ impl Fault {
         } else {
             6_000
         };
-        let (one, others) = match dice.roll(3) {
+        let (target, others) = match dice.below(3) {
             0 => (cell, NODES.to_vec()),
             1 => (cell, vec![other]),
             _ => (host, all().filter(|other| *other != host).collect()),
         };
-        match dice.roll(10) {
+        match dice.below(10) {
             0 | 1 => Fault::KillHost(host),
             2 => Fault::KillProgram(program),
-            3 | 4 => Fault::Pause(program, Duration::from_millis(300 + dice.roll(longest))),
+            3 | 4 => Fault::Pause(program, Duration::from_millis(300 + dice.below(longest))),
             5 => Fault::CutOff(host),
-            6 => Fault::Unheard(one, others),
-            7 => Fault::Deaf(one, others),
-            8 => Fault::Parted(one, others),
+            6 => Fault::DropOutgoing(target, others),
+            7 => Fault::DropIncoming(target, others),
+            8 => Fault::DropBothWays(target, others),
             _ => Fault::Slow(host),
         }
     }
 
     /// Injects the fault. Returns how long it must last.
-    fn strike(&self, programs: &Programs) -> Duration {
+    fn inject(&self, programs: &Programs) -> Duration {
         match self {
             Fault::KillHost(host) => {
                 let names = programs.names().into_iter().filter(|name| name.host == host.name);
                 names.for_each(|name| programs.signal(&name, Signal::KILL));
             }
             Fault::KillProgram(name) => programs.signal(name, Signal::KILL),
-            Fault::Pause(name, lasting) => {
+            Fault::Pause(name, duration) => {
                 programs.signal(name, Signal::STOP);
-                return *lasting;
+                return *duration;
             }
             Fault::CutOff(host) => host.cut_off(),
-            Fault::Unheard(host, others) => others.iter().for_each(|other| host.is_not_heard_by(*other)),
-            Fault::Deaf(host, others) => others.iter().for_each(|other| other.is_not_heard_by(*host)),
-            Fault::Parted(host, others) => {
-                Fault::Unheard(*host, others.clone()).strike(programs);
-                Fault::Deaf(*host, others.clone()).strike(programs);
+            Fault::DropOutgoing(host, others) => others.iter().for_each(|other| host.drop_packets_to(*other)),
+            Fault::DropIncoming(host, others) => others.iter().for_each(|other| other.drop_packets_to(*host)),
+            Fault::DropBothWays(host, others) => {
+                Fault::DropOutgoing(*host, others.clone()).inject(programs);
+                Fault::DropIncoming(*host, others.clone()).inject(programs);
             }
             Fault::Slow(host) => {
                 // Not every kernel can delay packets. In that case, slow down the host's programs instead.
                 if host.slow_down().is_err() {
-                    programs.stutter(host.name, LASTING);
+                    programs.stutter(host.name, FAULT_DURATION);
                 }
             }
         }
-        LASTING
+        FAULT_DURATION
     }
 
     fn heal(&self, programs: &Programs) {
         match self {
             Fault::Pause(name, _) => programs.signal(name, Signal::CONT),
-            Fault::CutOff(host) | Fault::Unheard(host, _) | Fault::Slow(host) => host.heal(),
-            Fault::Deaf(..) | Fault::Parted(..) => all().for_each(Host::heal),
+            Fault::CutOff(host) | Fault::DropOutgoing(host, _) | Fault::Slow(host) => host.heal(),
+            Fault::DropIncoming(..) | Fault::DropBothWays(..) => all().for_each(Host::heal),
             Fault::KillHost(_) | Fault::KillProgram(_) => {}
         }
     }
@@ -121,36 +122,36 @@ struct Client {
 
 impl Client {
     /// Sends a command. Returns the reply's first line, or the content of a bulk string.
-    fn ask(&mut self, command: &str) -> std::io::Result<String> {
+    fn call(&mut self, command: &str) -> std::io::Result<String> {
         if self.conn.is_none() {
             let at = format!("{}:6379", CELLS[self.cell % 2].address());
             let conn = TcpStream::connect_timeout(&at.parse().unwrap(), Duration::from_secs(1))?;
             conn.set_nodelay(true)?;
-            conn.set_read_timeout(Some(PATIENCE))?;
+            conn.set_read_timeout(Some(REPLY_TIMEOUT))?;
             self.conn = Some(conn);
         }
-        let asked = self.exchange(command);
-        if asked.is_err() {
+        let result = self.exchange(command);
+        if result.is_err() {
             self.conn = None;
             self.cell += 1;
         }
-        asked
+        result
     }
 
     fn exchange(&mut self, command: &str) -> std::io::Result<String> {
         let conn = self.conn.as_mut().ok_or(std::io::ErrorKind::NotConnected)?;
         conn.write_all(format!("{command}\r\n").as_bytes())?;
-        let first = line(conn)?;
+        let first = read_line(conn)?;
         match first.strip_prefix('$') {
             Some("-1") => Ok(String::new()),
-            Some(_) => line(conn),
+            Some(_) => read_line(conn),
             None if first.starts_with('-') => Err(std::io::Error::other(first)),
             None => Ok(first),
         }
     }
 }
 
-fn line(conn: &mut TcpStream) -> std::io::Result<String> {
+fn read_line(conn: &mut TcpStream) -> std::io::Result<String> {
     let (mut text, mut byte) = (Vec::new(), [0]);
     while !text.ends_with(b"\r\n") {
         conn.read_exact(&mut byte)?;
@@ -184,19 +185,19 @@ impl Histories {
     /// Runs and records one operation of `client`. Returns whether it got a reply.
     fn operate(&self, client: &mut Client, register: &str, writes: bool) -> bool {
         let called = self.now();
-        let (did, answered) = if writes {
+        let (action, answered) = if writes {
             let value = self.values.fetch_add(1, Ordering::SeqCst);
-            let answer = client.ask(&format!("SET {register} {value}"));
-            (Some(Did::Write(value)), answer.is_ok())
+            let reply = client.call(&format!("SET {register} {value}"));
+            (Some(RegisterAction::Write(value)), reply.is_ok())
         } else {
-            let answer = client.ask(&format!("GET {register}"));
-            let read = answer.as_ref().ok().map(|text| text.parse().unwrap_or(0));
-            (read.map(Did::Read), answer.is_ok())
+            let reply = client.call(&format!("GET {register}"));
+            let read = reply.as_ref().ok().map(|text| text.parse().unwrap_or(0));
+            (read.map(RegisterAction::Read), reply.is_ok())
         };
-        if let Some(did) = did {
+        if let Some(action) = action {
             let operation = Operation {
-                did,
-                called,
+                action,
+                called_at: called,
                 returned: answered.then(|| self.now()),
             };
             self.all
@@ -243,15 +244,15 @@ impl Clients {
         let threads = (0..CLIENTS).map(|number| {
             let (stop, histories) = (stop.clone(), histories.clone());
             std::thread::spawn(move || {
-                let mut dice = Dice::new(seed, round * 100 + number);
+                let mut dice = Random::new(seed, round * 100 + number);
                 let mut client = Client {
                     conn: None,
                     cell: number as usize,
                 };
                 while !stop.load(Ordering::SeqCst) {
-                    let register = format!("r{round}:{}", dice.roll(REGISTERS));
-                    histories.operate(&mut client, &register, dice.roll(2) == 0);
-                    std::thread::sleep(Duration::from_millis(1 + dice.roll(6)));
+                    let register = format!("r{round}:{}", dice.below(REGISTERS));
+                    histories.operate(&mut client, &register, dice.below(2) == 0);
+                    std::thread::sleep(Duration::from_millis(1 + dice.below(6)));
                 }
             })
         });
@@ -281,7 +282,7 @@ async fn assert_equal_to_the_journal() {
         succeeded(redoubt(&rebuild).await);
         let journal = digest(&fresh.address()).await;
         for cell in CELLS {
-            let held = digest(&format!("{}:{SERVER}", cell.address())).await;
+            let held = digest(&format!("{}:{SERVER_PORT}", cell.address())).await;
             if held != journal {
                 return Err(format!(
                     "{}: {held}, and the journal comes to {journal}",
@@ -295,7 +296,7 @@ async fn assert_equal_to_the_journal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
+async fn host_faults_cause_no_lost_write_and_no_stale_read() {
     if !redoubt_tests::in_private_network() {
         return;
     }
@@ -305,28 +306,28 @@ async fn whatever_happens_to_hosts_nothing_is_lost_and_nobody_sees_the_past() {
     println!("HOSTS_SEED={seed} HOSTS_ROUNDS={rounds}");
     net::build();
     let mut programs = Programs::start().await;
-    are_well().await;
-    let (mut dice, histories) = (Dice::new(seed, 0), Histories::new());
+    wait_until_healthy().await;
+    let (mut dice, histories) = (Random::new(seed, 0), Histories::new());
     for round in 0..rounds {
         let clients = Clients::start(&histories, round, seed);
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let two = dice.roll(4) == 0;
-        let mut faults: Vec<Fault> = (0..1 + u64::from(two))
-            .map(|_| Fault::draw(&mut dice, &programs))
+        let has_two_faults = dice.below(4) == 0;
+        let mut faults: Vec<Fault> = (0..1 + u64::from(has_two_faults))
+            .map(|_| Fault::random(&mut dice, &programs))
             .collect();
         faults.dedup();
         println!("round {round}: {faults:?}");
-        let lasting = faults
+        let duration = faults
             .iter()
-            .map(|fault| fault.strike(&programs))
+            .map(|fault| fault.inject(&programs))
             .max()
             .unwrap_or_default();
-        tokio::time::sleep(lasting).await;
+        tokio::time::sleep(duration).await;
         faults.iter().for_each(|fault| fault.heal(&programs));
-        programs.revive();
-        let well = tokio::time::timeout(2 * SOON, are_well()).await;
+        programs.restart_exited();
+        let recovered = tokio::time::timeout(2 * SOON, wait_until_healthy()).await;
         assert!(
-            well.is_ok(),
+            recovered.is_ok(),
             "HOSTS_SEED={seed}: nobody serves again after {faults:?}\n{}",
             programs.logs()
         );

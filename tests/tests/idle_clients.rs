@@ -1,8 +1,9 @@
 //! Tests H30 with real processes: when another cell may have taken over, the proxy closes the clients that only wait for data.
 
-use crate::caches::caching;
+use crate::caches::caching_client;
 use redoubt_tests::{
-    DevCluster, Marker, Options, Raw, config_set, connect, eventually, info_field, take_over_and_write,
+    DevCluster, Options, PausePoint, RawClient, config_set, connect, eventually, info_field,
+    take_over_and_write,
 };
 use rustix::process::Signal;
 use std::time::Duration;
@@ -10,12 +11,15 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(10);
 
 /// Returns a caching client, a subscriber, a blocked client and an ordinary client.
-async fn clients(cluster: &DevCluster) -> [Raw; 4] {
+async fn clients(cluster: &DevCluster) -> [RawClient; 4] {
     let (port, mut master) = (cluster.port("proxy-1"), connect(cluster.port("master-1")).await);
     // Turn off the master's pings, because appending a PING to the journal would renew the lease.
     config_set(&mut master, "repl-ping-replica-period", "3600").await;
-    let (mut subscriber, mut blocked, mut ordinary) =
-        tokio::join!(Raw::connect(port), Raw::connect(port), Raw::connect(port));
+    let (mut subscriber, mut blocked, mut ordinary) = tokio::join!(
+        RawClient::connect(port),
+        RawClient::connect(port),
+        RawClient::connect(port)
+    );
     subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
     subscriber
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
@@ -27,24 +31,24 @@ async fn clients(cluster: &DevCluster) -> [Raw; 4] {
         (count == "1").then_some(()).ok_or(count)
     })
     .await;
-    [caching(port, "k").await, subscriber, blocked, ordinary]
+    [caching_client(port, "k").await, subscriber, blocked, ordinary]
 }
 
 #[tokio::test]
-async fn h30_a_cell_that_is_cut_from_the_nodes_closes_caching_clients_subscribers_and_blocked_clients() {
+async fn h30_a_cell_without_nodes_closes_caching_subscribed_and_blocked_clients() {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
     let [mut cache, mut subscriber, mut blocked, mut ordinary] = clients(&cluster).await;
-    let nodes = cluster.of_kind("journal");
+    let nodes = cluster.components_of_kind("journal");
     for node in &nodes {
         cluster.signal(&node.name, Signal::STOP);
     }
-    cache.closes_without_a_byte(SOON, "a caching client").await;
-    subscriber.closes_without_a_byte(SOON, "a subscriber").await;
-    blocked.closes_without_a_byte(SOON, "a blocked client").await;
+    cache.assert_closed_without_data(SOON, "a caching client").await;
+    subscriber.assert_closed_without_data(SOON, "a subscriber").await;
+    blocked.assert_closed_without_data(SOON, "a blocked client").await;
 
-    let mut late = Raw::connect(cluster.port("proxy-1")).await;
+    let mut late = RawClient::connect(cluster.port("proxy-1")).await;
     late.send(&[b"CLIENT", b"TRACKING", b"ON"]).await;
-    late.stays_silent(Duration::from_secs(1), "it has cached nothing, so it waits")
+    late.assert_silent(Duration::from_secs(1), "it has cached nothing, so it waits")
         .await;
     for node in &nodes {
         cluster.signal(&node.name, Signal::CONT);
@@ -55,7 +59,7 @@ async fn h30_a_cell_that_is_cut_from_the_nodes_closes_caching_clients_subscriber
 
 #[tokio::test]
 async fn h30_a_lapse_closes_only_caching_clients_while_the_nodes_name_this_epoch() {
-    let renewals = Marker::new("pause_before_renewal");
+    let renewals = PausePoint::new("pause_before_renewal");
     let options = Options::default()
         .replicas(0)
         .bugs(renewals.planted())
@@ -63,12 +67,12 @@ async fn h30_a_lapse_closes_only_caching_clients_while_the_nodes_name_this_epoch
     let cluster = DevCluster::start(options).await;
     let [mut cache, mut subscriber, mut blocked, _] = clients(&cluster).await;
     renewals.hold();
-    cache.closes_without_a_byte(SOON, "a caching client").await;
-    let a_while = Duration::from_millis(200);
-    subscriber.stays_silent(a_while, "nobody has taken over").await;
-    blocked.stays_silent(a_while, "nobody has taken over").await;
+    cache.assert_closed_without_data(SOON, "a caching client").await;
+    let silence = Duration::from_millis(200);
+    subscriber.assert_silent(silence, "nobody has taken over").await;
+    blocked.assert_silent(silence, "nobody has taken over").await;
 
     take_over_and_write(&cluster.journal(), b"k", b"new").await;
-    subscriber.closes_without_a_byte(SOON, "a subscriber").await;
-    blocked.closes_without_a_byte(SOON, "a blocked client").await;
+    subscriber.assert_closed_without_data(SOON, "a subscriber").await;
+    blocked.assert_closed_without_data(SOON, "a blocked client").await;
 }

@@ -1,8 +1,8 @@
 //! Journal nodes die under load. No acknowledged write is lost, and a client is not disconnected unless it waits past the release deadline.
 
 use redoubt_tests::{
-    DevCluster, Options, Raw, Tokens, Watched, assert_catches, config_set, ensure, eventually,
-    wait_until_confirmed,
+    DevCluster, Options, ProcessWatch, RawClient, TokenWriters, assert_catches, config_set, ensure,
+    eventually, wait_until_confirmed,
 };
 use redoubt_types::limits::{BACKLOG_BYTES, UNCOMMITTED_BYTES_MAX};
 use std::time::{Duration, Instant};
@@ -21,18 +21,18 @@ fn never_restarts() -> Options {
 async fn a_follower_dies_and_no_connection_closes() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let leader = cluster.leader().await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "follower");
-    tokens.progress(500, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "follower");
+    tokens.wait_for_progress(500, SOON).await;
     let follower = cluster
-        .of_kind("journal")
+        .components_of_kind("journal")
         .into_iter()
         .find(|c| c.name != leader)
         .unwrap()
         .name;
     let killed = cluster.kill(&follower);
-    tokens.progress(500, SOON).await;
-    cluster.restarted(&follower, killed).await;
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
+    cluster.wait_for_restart(&follower, killed).await;
+    tokens.wait_for_progress(500, SOON).await;
     assert_eq!(tokens.broken(), 0, "a client noticed");
     let outcome = tokens.stop().await;
     println!(
@@ -47,19 +47,19 @@ async fn a_follower_dies_and_no_connection_closes() {
 #[tokio::test]
 async fn the_leader_dies_and_no_connection_closes() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "leader");
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "leader");
     for _ in 0..2 {
-        tokens.progress(500, SOON).await;
+        tokens.wait_for_progress(500, SOON).await;
         let leader = cluster.leader().await;
         let at = Instant::now();
         let killed = cluster.kill(&leader);
-        tokens.progress(500, SOON).await;
+        tokens.wait_for_progress(500, SOON).await;
         println!(
             "leader killed: 500 further writes acknowledged after {:?}",
             at.elapsed()
         );
         assert!(at.elapsed() < DEADLINE, "no new leader within the deadline");
-        cluster.restarted(&leader, killed).await;
+        cluster.wait_for_restart(&leader, killed).await;
     }
     assert_eq!(tokens.broken(), 0, "a client noticed");
     let outcome = tokens.stop().await;
@@ -73,10 +73,10 @@ async fn the_leader_dies_and_no_connection_closes() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_deadline_is_answered() {
+async fn writes_wait_for_a_quorum_and_are_acknowledged_when_it_returns() {
     let mut cluster = DevCluster::start(never_restarts()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "quorum");
-    tokens.progress(500, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "quorum");
+    tokens.wait_for_progress(500, SOON).await;
     cluster.kill("journal-1");
     cluster.kill("journal-2");
     // Writes that were already on their way to a majority may still be acknowledged. A later write must not be acknowledged.
@@ -85,7 +85,7 @@ async fn without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_d
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(tokens.acked(), acked, "acknowledged without a quorum");
     cluster.dev("start", "journal-1").await;
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     assert_eq!(
         tokens.broken(),
         0,
@@ -98,21 +98,25 @@ async fn without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_d
 }
 
 /// Connects and sends a write, without waiting for the reply.
-async fn asking(port: u16, key: &str) -> Raw {
-    let mut client = Raw::connect(port).await;
+async fn start_write(port: u16, key: &str) -> RawClient {
+    let mut client = RawClient::connect(port).await;
     assert!(client.send(&[b"SET", key.as_bytes(), b"1"]).await);
     client
 }
 
-/// Starts clients that write large values as fast as possible, and reconnect after `patience`.
-fn impatient_clients(port: u16, clients: usize, patience: Duration) -> Vec<tokio::task::JoinHandle<()>> {
+/// Starts clients that write large values as fast as possible, and reconnect after `reconnect_after`.
+fn impatient_clients(
+    port: u16,
+    clients: usize,
+    reconnect_after: Duration,
+) -> Vec<tokio::task::JoinHandle<()>> {
     let client = |n: usize| async move {
         let (key, value) = (format!("flood:{n}"), vec![b'x'; 100 << 10]);
         loop {
-            let mut client = Raw::connect(port).await;
+            let mut client = RawClient::connect(port).await;
             let writing = async { while client.send(&[b"SET", key.as_bytes(), &value]).await {} };
             // These clients ignore their replies.
-            let _ = tokio::time::timeout(patience, writing).await;
+            let _ = tokio::time::timeout(reconnect_after, writing).await;
         }
     };
     (0..clients).map(|n| tokio::spawn(client(n))).collect()
@@ -121,7 +125,7 @@ fn impatient_clients(port: u16, clients: usize, patience: Duration) -> Vec<tokio
 #[test]
 fn catches_acknowledgements_without_a_quorum() {
     assert_catches(
-        "without_a_quorum_nothing_is_acknowledged_and_who_waited_less_than_the_deadline_is_answered",
+        "writes_wait_for_a_quorum_and_are_acknowledged_when_it_returns",
         "hold_no_hold",
     );
 }
@@ -130,38 +134,38 @@ fn catches_acknowledgements_without_a_quorum() {
 async fn an_outage_of_more_than_a_minute_under_load_loses_nothing_and_ends_by_itself() {
     let mut cluster = DevCluster::start(never_restarts()).await;
     let port = cluster.port("proxy-1");
-    let tokens = Tokens::start(port, WRITERS, "minute");
-    tokens.progress(500, SOON).await;
-    let watched = Watched::new(&cluster);
+    let tokens = TokenWriters::start(port, WRITERS, "minute");
+    tokens.wait_for_progress(500, SOON).await;
+    let watched = ProcessWatch::new(&cluster);
     let outage = Instant::now();
     cluster.kill("journal-1");
     cluster.kill("journal-2");
     tokio::time::sleep(Duration::from_millis(500)).await;
     let acked = tokens.acked();
-    let mut early = asking(port, "early").await;
-    let asked = Instant::now();
+    let mut early = start_write(port, "early").await;
+    let sent_at = Instant::now();
     early
-        .closes_without_a_byte(
+        .assert_closed_without_data(
             DEADLINE + Duration::from_secs(5),
             "a write older than the deadline",
         )
         .await;
     assert!(
-        asked.elapsed() > DEADLINE - Duration::from_secs(1),
+        sent_at.elapsed() > DEADLINE - Duration::from_secs(1),
         "closed after {:?}",
-        asked.elapsed()
+        sent_at.elapsed()
     );
     let flood = impatient_clients(port, 20, Duration::from_secs(2));
     tokio::time::sleep(Duration::from_secs(60).saturating_sub(outage.elapsed())).await;
     flood.iter().for_each(tokio::task::JoinHandle::abort);
-    let mut late = asking(port, "late").await;
+    let mut late = start_write(port, "late").await;
     tokio::time::sleep(Duration::from_secs(62).saturating_sub(outage.elapsed())).await;
     assert_eq!(tokens.acked(), acked, "acknowledged without a quorum");
 
     cluster.dev("start", "journal-2").await;
     late.expect("+OK\r\n", DEADLINE).await;
-    tokens.progress(500, SOON).await;
-    let mut new = asking(port, "new").await;
+    tokens.wait_for_progress(500, SOON).await;
+    let mut new = start_write(port, "new").await;
     new.expect("+OK\r\n", SOON).await;
     println!(
         "an outage of {:?}; at most, grew: {}",
@@ -190,8 +194,8 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     })
     .await;
     let port = cluster.port("proxy-1");
-    let tokens = Tokens::start(port, WRITERS, "overrun");
-    tokens.progress(100, SOON).await;
+    let tokens = TokenWriters::start(port, WRITERS, "overrun");
+    tokens.wait_for_progress(100, SOON).await;
     let kept = (BACKLOG_BYTES / 8).to_string();
     let mut master = redoubt_tests::connect(cluster.port("master-1")).await;
     config_set(&mut master, "repl-backlog-size", &kept).await;
@@ -204,10 +208,10 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
     let flood = impatient_clients(port, 100, Duration::from_secs(1));
     tokio::time::sleep(Duration::from_secs(10)).await;
     flood.iter().for_each(tokio::task::JoinHandle::abort);
-    let mut late = asking(port, "late").await;
+    let mut late = start_write(port, "late").await;
     cluster.dev("start", "journal-1").await;
     late.expect("+OK\r\n", 3 * SOON).await;
-    tokens.progress(100, 2 * SOON).await;
+    tokens.wait_for_progress(100, 2 * SOON).await;
     assert_eq!(tokens.broken(), 0, "a client noticed");
     let log = cluster.log("proxy-1");
     assert!(!log.contains("the capture link is cut"), "{log}");
@@ -219,7 +223,7 @@ async fn clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture() 
 }
 
 #[test]
-fn catches_a_pressure_that_knows_only_what_is_captured() {
+fn catches_backpressure_that_counts_only_captured_bytes() {
     assert_catches(
         "clients_that_come_and_go_during_an_outage_do_not_overrun_the_capture",
         "capture_alone_presses",
@@ -229,18 +233,18 @@ fn catches_a_pressure_that_knows_only_what_is_captured() {
 #[tokio::test]
 async fn a_rolling_restart_costs_no_full_sync() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "rolling");
-    tokens.progress(300, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "rolling");
+    tokens.wait_for_progress(300, SOON).await;
     let full_syncs = cluster.full_syncs();
     for name in ["journal-1", "journal-2", "journal-3"] {
         cluster.dev("stop", name).await;
-        tokens.progress(100, SOON).await;
+        tokens.wait_for_progress(100, SOON).await;
         cluster.dev("start", name).await;
         let address = cluster.component(name).address;
         let journal = cluster.journal();
         wait_until_confirmed(&journal, &address, SOON).await;
     }
-    tokens.progress(300, SOON).await;
+    tokens.wait_for_progress(300, SOON).await;
     assert_eq!(tokens.broken(), 0, "a client noticed");
     let outcome = tokens.stop().await;
     assert_eq!(cluster.full_syncs(), full_syncs, "a replica was synced anew");
@@ -252,7 +256,11 @@ async fn a_rolling_restart_costs_no_full_sync() {
 async fn a_follower_that_was_away_under_heavy_load_catches_up_and_counts_again() {
     let mut cluster = DevCluster::start(never_restarts()).await;
     let leader = cluster.leader().await;
-    let nodes: Vec<String> = cluster.of_kind("journal").into_iter().map(|c| c.name).collect();
+    let nodes: Vec<String> = cluster
+        .components_of_kind("journal")
+        .into_iter()
+        .map(|c| c.name)
+        .collect();
     let mut followers = nodes.into_iter().filter(|n| *n != leader);
     let (first, second) = (followers.next().unwrap(), followers.next().unwrap());
     let port = cluster.port("proxy-1").to_string();
@@ -279,18 +287,18 @@ async fn a_follower_that_was_away_under_heavy_load_catches_up_and_counts_again()
             .describe_node(&address, true)
             .await
             .map_err(|e| e.to_string())?;
-        let there = node.position.tail;
+        let node_tail = node.position.tail;
         ensure(
-            node.confirmed && there >= tail,
-            format!("{there}, confirmed: {}", node.confirmed),
+            node.confirmed && node_tail >= tail,
+            format!("{node_tail}, confirmed: {}", node.confirmed),
         )
     })
     .await;
     println!("{tail} bytes: caught up {:?} after the load ended", at.elapsed());
-    let tokens = Tokens::start(cluster.port("proxy-1"), WRITERS, "counts");
-    tokens.progress(100, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), WRITERS, "counts");
+    tokens.wait_for_progress(100, SOON).await;
     cluster.kill(&second);
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     let outcome = tokens.stop().await;
     assert_eq!(outcome.broken, 0, "a client noticed");
     cluster.assert_nothing_lost(&outcome).await;

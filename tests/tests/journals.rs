@@ -13,7 +13,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 /// Node flags that keep the files of `default` as small as those of a named journal.
-const SMALL: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
+const SMALL_FILES: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 
 fn names(numbers: std::ops::Range<u64>) -> Vec<String> {
     numbers.map(|n| format!("shop-{n}")).collect()

@@ -20,12 +20,12 @@ async fn overwrite(cell: &Cell) {
 }
 
 /// Waits until the journal is at its quota although its base covers every whole transaction.
-async fn is_stuck(nodes: &NodeSet) {
+async fn wait_until_stuck(nodes: &NodeSet) {
     let journal = nodes.client("large");
     eventually("a full journal with nothing to compact", SOON, || async {
         // The leader applies the quota to its own files. A follower's files can be a little smaller.
         let (leader, _) = *nodes.leaders().await?.get("large").ok_or("no leader")?;
-        let listed = nodes.listed(leader, "large").await?;
+        let listed = nodes.listed_journal(leader, "large").await?;
         let copy = listed.copy.ok_or("the copy is closed")?;
         let now = journal.describe(SOON).await.map_err(|error| error.to_string())?;
         let is_covered = now.base.is_some_and(|base| base.at() == now.position.tail);
@@ -41,7 +41,7 @@ async fn a_journal_that_large_values_have_filled_resumes_and_keeps_trimming() {
     nodes.create(&["large"]).await;
     nodes.set_quota("large", Some(QUOTA), None).await;
     let cell = Cell::start(&nodes, "large").await;
-    let _replica = cell.replica().await;
+    let _replica = cell.start_replica().await;
     let writes = async {
         loop {
             overwrite(&cell).await;
@@ -49,7 +49,7 @@ async fn a_journal_that_large_values_have_filled_resumes_and_keeps_trimming() {
     };
     tokio::select! {
         biased;
-        () = is_stuck(&nodes) => {}
+        () = wait_until_stuck(&nodes) => {}
         () = writes => {}
     }
 

@@ -1,32 +1,40 @@
 //! One client's large value or transaction blocks no other client. The risk is that a server by default disconnects a replica that is more
 //! than 256 MB behind, and the proxy captures the stream as a replica.
 
-use redoubt_tests::{DevCluster, Options, Raw, Tokens, assert_catches, connect, info_field, wait_equal};
+use redoubt_tests::{
+    DevCluster, Options, RawClient, TokenWriters, assert_catches, connect, info_field, wait_equal,
+};
 use std::time::{Duration, Instant};
 
 /// The variable that sets the value's size in MB, up to the server's limit of 512. The transaction is twice as large.
 const VALUE_MB: &str = "REDOUBT_LARGE_MB";
 const MB: usize = 1 << 20;
 /// The timeout for steps whose duration grows with the size.
-const LONG: Duration = Duration::from_secs(600);
+const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 /// The proxy's memory limit in bytes, which is far less than the data that passes through it.
-const PROXY_MAX: usize = 256 * MB;
+const PROXY_BYTES_MAX: usize = 256 * MB;
 
 /// Returns a process's peak memory in bytes.
-fn most(pid: u32) -> usize {
+fn peak_memory_bytes(pid: u32) -> usize {
     redoubt_tests::memory(pid, "VmHWM") as usize
 }
 
 #[tokio::test]
-async fn a_value_and_a_transaction_larger_than_a_replicas_buffer_stop_nobody() {
+async fn writes_larger_than_a_replicas_buffer_block_no_other_client() {
     let mb = std::env::var(VALUE_MB).map_or(150, |mb| mb.parse().unwrap());
     let mut cluster = DevCluster::start(Options::default()).await;
     let port = cluster.port("proxy-1");
     let proxy = cluster.component("proxy-1").pid.unwrap();
-    let tokens = Tokens::start(port, 4, "others");
-    tokens.progress(100, Duration::from_secs(10)).await;
-    let before = cluster.journal().describe(LONG).await.unwrap().writer.epoch;
-    let mut large = Raw::connect(port).await;
+    let tokens = TokenWriters::start(port, 4, "others");
+    tokens.wait_for_progress(100, Duration::from_secs(10)).await;
+    let before = cluster
+        .journal()
+        .describe(LONG_TIMEOUT)
+        .await
+        .unwrap()
+        .writer
+        .epoch;
+    let mut large = RawClient::connect(port).await;
 
     let (began, acked) = (Instant::now(), tokens.acked());
     let head = format!("*3\r\n$3\r\nSET\r\n$5\r\nlarge\r\n${}\r\n", mb * MB);
@@ -38,7 +46,7 @@ async fn a_value_and_a_transaction_larger_than_a_replicas_buffer_stop_nobody() {
     let meanwhile = tokens.acked() - acked;
     assert!(meanwhile > 0, "nobody else was served while the value came");
     assert!(large.send_bytes(b"\r\n").await);
-    large.expect("+OK\r\n", LONG).await;
+    large.expect("+OK\r\n", LONG_TIMEOUT).await;
     println!(
         "a value of {mb} MB: {:?}, others wrote {meanwhile} times meanwhile",
         began.elapsed()
@@ -50,18 +58,27 @@ async fn a_value_and_a_transaction_larger_than_a_replicas_buffer_stop_nobody() {
     large
         .send(&[b"EVAL", script.as_bytes(), b"0", parts.as_bytes(), &piece])
         .await;
-    large.expect("$3\r\nall\r\n", LONG).await;
+    large.expect("$3\r\nall\r\n", LONG_TIMEOUT).await;
     println!("a transaction of {parts} MB: {:?}", began.elapsed());
-    tokens.progress(100, Duration::from_secs(60)).await;
+    tokens.wait_for_progress(100, Duration::from_secs(60)).await;
 
     let outcome = tokens.stop().await;
     println!("the longest that others waited: {:?}", outcome.outage);
     assert_eq!(outcome.broken, 0, "somebody was disconnected");
-    let after = cluster.journal().describe(LONG).await.unwrap().writer.epoch;
+    let after = cluster
+        .journal()
+        .describe(LONG_TIMEOUT)
+        .await
+        .unwrap()
+        .writer
+        .epoch;
     assert_eq!(after, before, "the session ended");
-    let most = most(proxy);
-    println!("the proxy had {} MB at most", most / MB);
-    assert!(most < PROXY_MAX, "the proxy kept {most} bytes");
+    let peak_memory_bytes = peak_memory_bytes(proxy);
+    println!("the proxy had {} MB at most", peak_memory_bytes / MB);
+    assert!(
+        peak_memory_bytes < PROXY_BYTES_MAX,
+        "the proxy kept {peak_memory_bytes} bytes"
+    );
     let mut master = connect(cluster.port("master-1")).await;
     let mut replica = connect(cluster.port("replica-1")).await;
     let offset: u64 = info_field(&mut master, "replication", "master_repl_offset")
@@ -77,7 +94,7 @@ async fn a_value_and_a_transaction_larger_than_a_replicas_buffer_stop_nobody() {
 #[test]
 fn catches_a_replicas_buffer_that_is_limited() {
     assert_catches(
-        "a_value_and_a_transaction_larger_than_a_replicas_buffer_stop_nobody",
+        "writes_larger_than_a_replicas_buffer_block_no_other_client",
         "replicas_output_is_limited",
     );
 }

@@ -2,7 +2,7 @@
 
 mod node;
 
-use crate::services::{LOCAL, SERVICES, SOON, Service, ask, certs, connect_from, logs};
+use crate::services::{LOCAL, SERVICES, SOON, Service, ask, certs, connect_from, wait_for_program_log};
 use futures_util::future::join_all;
 use redoubt_env::net::Net;
 use redoubt_env::{Env, raise_open_files};
@@ -11,7 +11,7 @@ use redoubt_tests::{DevCluster, Options, certificate, eventually, free_address};
 use tokio::net::TcpStream;
 
 /// The host that exceeds the limits.
-const GREEDY: &str = "127.0.0.2";
+const GREEDY_HOST: &str = "127.0.0.2";
 const PING: &str = "PING\r\n";
 const GET: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
 const FULL: &str = "-ERR max number of clients reached\r\n";
@@ -32,7 +32,7 @@ async fn reply(host: &str, address: &str, request: &str) -> String {
 /// Connects in bursts until a reply contains `wanted`.
 async fn until_reply(address: &str, request: &str, wanted: &str) {
     eventually(wanted, SOON, || async {
-        let replies = join_all((0..8).map(|_| reply(GREEDY, address, request))).await;
+        let replies = join_all((0..8).map(|_| reply(GREEDY_HOST, address, request))).await;
         let found = replies.iter().any(|reply| reply.contains(wanted));
         found.then_some(()).ok_or(format!("{replies:?}"))
     })
@@ -43,16 +43,16 @@ async fn until_reply(address: &str, request: &str, wanted: &str) {
 async fn fill(address: &str, count: usize, request: &str) -> Vec<TcpStream> {
     let mut held = Vec::new();
     for index in 0..count {
-        held.extend(open(GREEDY, address, 1).await);
+        held.extend(open(GREEDY_HOST, address, 1).await);
         let served = ask(&mut held[index], request).await;
         assert!(served != FULL && !served.is_empty(), "{index}: {served}");
     }
-    assert_eq!(reply(GREEDY, address, request).await, FULL);
+    assert_eq!(reply(GREEDY_HOST, address, request).await, FULL);
     held
 }
 
 #[tokio::test]
-async fn the_reserve_is_bounded_and_always_has_room_for_this_machine() {
+async fn the_reserve_is_bounded_and_always_admits_local_connections() {
     let limiter = Limiter::new(
         &Env::real(),
         PortLimits {
@@ -73,9 +73,9 @@ async fn the_reserve_is_bounded_and_always_has_room_for_this_machine() {
 async fn metrics_ports_limit_connections_sizes_and_rates() {
     for name in SERVICES {
         let service = Service::start(name, "").await;
-        let held = open(GREEDY, &service.metrics, 128).await;
+        let held = open(GREEDY_HOST, &service.metrics, 128).await;
         for _ in 0..20 {
-            let refusal = reply(GREEDY, &service.metrics, GET).await;
+            let refusal = reply(GREEDY_HOST, &service.metrics, GET).await;
             assert!(
                 refusal.starts_with("HTTP/1.1 503") && refusal.contains("are open already"),
                 "{refusal}"
@@ -106,22 +106,22 @@ async fn metrics_ports_limit_connections_sizes_and_rates() {
 }
 
 #[tokio::test]
-async fn a_replays_ports_fill_separately_and_keep_room_for_its_own_server() {
+async fn a_replays_ports_fill_separately_and_still_admit_its_own_server() {
     let (dir, tls) = (tempfile::tempdir().unwrap(), free_address());
     certs(dir.path(), "--cell 127.0.0.1").await;
-    let own = dir.path().join("cell-127.0.0.1").display().to_string();
+    let certificate_dir = dir.path().join("cell-127.0.0.1").display().to_string();
     let flags = format!(
-        "--tls-listen {tls} --tls-cert {own}/cert.pem --tls-key {own}/key.pem --tls-client-ca {own}/ca.pem"
+        "--tls-listen {tls} --tls-cert {certificate_dir}/cert.pem --tls-key {certificate_dir}/key.pem --tls-client-ca {certificate_dir}/ca.pem"
     );
     let replay = Service::start("redoubt-replay", &flags).await;
     let _plain = fill(&replay.listen, 256, PING).await;
-    logs(&replay.program, "closed: 256 connections are open already").await;
+    wait_for_program_log(&replay.program, "closed: 256 connections are open already").await;
     assert_eq!(reply(LOCAL, &replay.listen, PING).await, "+PONG\r\n");
     let refusal = reply(LOCAL, &replay.listen, &"x".repeat(17 * 1024)).await;
     assert!(refusal.contains("more than 16384 bytes"), "{refusal}");
 
     let _strangers = open(LOCAL, &tls, LOBBY_MAX + 1).await;
-    logs(&replay.program, "waiting to be admitted").await;
+    wait_for_program_log(&replay.program, "waiting to be admitted").await;
     let net = certificate(dir.path(), "cell-127.0.0.1")
         .net(&Env::real())
         .unwrap()
@@ -139,9 +139,9 @@ async fn a_proxys_ports_limit_connections_and_sizes() {
     let (sentinel, stale) = (free_address(), free_address());
     let flags = format!("--sentinel {sentinel} --stale-reads {stale} --clients-max 3 --threads 1");
     let proxy = Service::start("redoubt-proxy", &flags).await;
-    let _clients = open(GREEDY, &proxy.listen, 3).await;
-    assert_eq!(reply(GREEDY, &proxy.listen, "").await, FULL);
-    logs(&proxy.program, "3 are connected (--clients-max)").await;
+    let _clients = open(GREEDY_HOST, &proxy.listen, 3).await;
+    assert_eq!(reply(GREEDY_HOST, &proxy.listen, "").await, FULL);
+    wait_for_program_log(&proxy.program, "3 are connected (--clients-max)").await;
 
     let held = fill(&sentinel, 4096, PING).await;
     assert_eq!(reply("127.0.0.3", &sentinel, PING).await, "+PONG\r\n");
@@ -171,7 +171,7 @@ async fn a_proxys_ports_limit_connections_and_sizes() {
 }
 
 #[tokio::test]
-async fn the_rate_limit_refuses_only_new_connections_of_the_one_host() {
+async fn the_rate_limit_refuses_only_new_connections_of_the_offending_host() {
     let (sentinel, stale) = (free_address(), free_address());
     let flags = [
         format!("--sentinel={sentinel}"),
@@ -192,7 +192,7 @@ async fn the_rate_limit_refuses_only_new_connections_of_the_one_host() {
         &stale,
         &replay.listen,
     ] {
-        let mut earlier = connect_from(GREEDY, address).await;
+        let mut earlier = connect_from(GREEDY_HOST, address).await;
         until_reply(address, PING, "-ERR more than 5 new connections per second").await;
         assert_eq!(reply("127.0.0.3", address, PING).await, "+PONG\r\n");
         for _ in 0..10 {

@@ -19,17 +19,17 @@ macro_rules! scripts {
         const SCRIPTED: &[&str] = &[$($page),*];
         $(#[test]
         fn $test() {
-            script::follow(&Page::read($page));
+            script::run_script(&Page::read($page));
         })*
     };
 }
 
 scripts! {
     the_tour_of_the_readme_works: "README.md",
-    a_running_server_is_adopted_and_given_back: "docs/adoption.md",
+    a_running_server_is_adopted_and_released: "docs/adoption.md",
     an_archive_is_read_without_nodes: "docs/archive.md",
     a_journal_is_compacted_and_exported: "docs/bases.md",
-    a_target_is_fed_and_let_go: "docs/client-mode.md",
+    a_target_is_fed_and_detached: "docs/client-mode.md",
     json_output_has_the_listed_fields: "docs/command-line.md",
     programs_run_from_a_configuration_file: "docs/configuration.md",
     a_named_journal_is_created_used_and_deleted: "docs/journals.md",

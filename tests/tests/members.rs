@@ -1,7 +1,7 @@
 //! One command replaces a node that lost its disk, while clients are served.
 
 use redoubt_tests::{
-    DevCluster, Options, Tokens, connect, ensure, eventually, succeeded, words_of, write_all_types,
+    DevCluster, Options, TokenWriters, connect, ensure, eventually, succeeded, words_of, write_all_types,
 };
 use std::time::Duration;
 
@@ -16,12 +16,12 @@ fn options() -> Options {
 }
 
 #[tokio::test]
-async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learnt_all() {
+async fn h06_a_wiped_node_rejoins_under_a_new_id_after_catching_up() {
     let mut cluster = DevCluster::start(options()).await;
     let port = cluster.port("proxy-1");
     write_all_types(&mut connect(port).await).await;
-    let tokens = Tokens::start(port, 4, "members");
-    tokens.progress(500, SOON).await;
+    let tokens = TokenWriters::start(port, 4, "members");
+    tokens.wait_for_progress(500, SOON).await;
     let endpoints = cluster.endpoints().join(",");
     let (code, out, err) = cluster.redoubt(&["compact", "--endpoints", &endpoints]).await;
     assert_eq!(code, 0, "{out}{err}");
@@ -33,7 +33,7 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
     // Replace a follower, and then the leader.
     let leader = cluster.leader().await;
     let follower = cluster
-        .of_kind("journal")
+        .components_of_kind("journal")
         .into_iter()
         .map(|c| c.name)
         .find(|n| *n != leader)
@@ -49,7 +49,7 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
         .await;
         assert_ne!(before.node, after.node, "another incarnation");
         assert_eq!(after.cluster, None, "which is of no cluster");
-        tokens.progress(100, SOON).await;
+        tokens.wait_for_progress(100, SOON).await;
         let replace = ["member", "replace", "--endpoints", &endpoints, name, &address];
         let (code, out, err) = cluster.redoubt(&replace).await;
         assert_eq!(code, 0, "{out}{err}");
@@ -69,13 +69,13 @@ async fn h06_a_wiped_node_takes_its_own_place_only_as_another_one_that_has_learn
         }
     }
     // The two new nodes form a majority.
-    let third = cluster.of_kind("journal").into_iter().map(|c| c.name);
+    let third = cluster.components_of_kind("journal").into_iter().map(|c| c.name);
     let third = third
         .into_iter()
         .find(|n| *n != leader && *n != follower)
         .unwrap();
     cluster.dev("stop", &third).await;
-    tokens.progress(200, Duration::from_secs(60)).await;
+    tokens.wait_for_progress(200, Duration::from_secs(60)).await;
     cluster.dev("start", &third).await;
     let address = cluster.component(&third).address;
     let journal = cluster.journal();

@@ -7,7 +7,8 @@ use redoubt_client::{AppendStart, Client, MemberStanding};
 use redoubt_env::Env;
 use redoubt_resp::stream::encode_command;
 use redoubt_tests::{
-    Program, client_config, contains, eventually, flip, free_address, place_in, redoubt, served, words_of,
+    Program, client_config, contains, eventually, find_in_dir, flip_bit, free_address, read_journal_bytes,
+    redoubt, words_of,
 };
 use redoubt_types::{HolderId, WallTime};
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use tokio::task::JoinHandle;
 
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 /// The flag that makes a node scrub its data continuously.
-const SCRUBS: [&str; 1] = ["--scrub-every=1"];
+const SCRUB_FLAGS: [&str; 1] = ["--scrub-every=1"];
 
 pub(crate) fn client_of(endpoints: &[String]) -> Client {
     Client::new(Env::real(), client_config(endpoints.to_vec(), "default"))
@@ -62,14 +63,14 @@ impl Nodes {
         address
     }
 
-    pub(crate) fn start(&mut self, name: &str, address: &str, more: &[&str]) {
+    pub(crate) fn start(&mut self, name: &str, address: &str, extra_args: &[&str]) {
         let data = self.data(name).to_string_lossy().into_owned();
         let log = self.dir.path().join(format!("{name}.log"));
         let args = format!(
             "--name {name} --listen {address} --dir {data} --segment-bytes=65536 --cache-bytes=65536"
         );
         let args = words_of(&args);
-        let program = Program::start("redoubt-journal", &[&args, more].concat(), &log);
+        let program = Program::start("redoubt-journal", &[&args, extra_args].concat(), &log);
         self.running
             .insert(name.to_owned(), (program, address.to_owned()));
     }
@@ -82,13 +83,13 @@ impl Nodes {
     }
 
     /// Waits until a line of a node's log contains all `words`. Restarts the node if it exits, as a supervisor would.
-    async fn until_it_says(&mut self, name: &str, words: &[&str]) {
+    async fn wait_for_log_line(&mut self, name: &str, words: &[&str]) {
         let until = tokio::time::Instant::now() + SOON;
-        let says = |log: &str| {
+        let has_line = |log: &str| {
             log.lines()
                 .any(|line| words.iter().all(|word| line.contains(word)))
         };
-        while !says(&self.log(name)) {
+        while !has_line(&self.log(name)) {
             assert!(
                 tokio::time::Instant::now() < until,
                 "{words:?} is missing: {}",
@@ -96,7 +97,7 @@ impl Nodes {
             );
             if self.running.get_mut(name).unwrap().0.has_ended() {
                 let address = self.kill(name).await;
-                self.start(name, &address, &SCRUBS);
+                self.start(name, &address, &SCRUB_FLAGS);
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -137,32 +138,32 @@ impl Nodes {
     }
 
     /// Returns the members as the leader sees them.
-    async fn standings(&self) -> Result<Vec<MemberStanding>, String> {
-        let asked = client_of(&self.endpoints()).status().await.into_iter();
-        let standings = asked.filter_map(|(_, status)| Some(status.ok()?.standings));
-        standings
+    async fn member_states(&self) -> Result<Vec<MemberStanding>, String> {
+        let statuses = client_of(&self.endpoints()).status().await.into_iter();
+        let member_states = statuses.filter_map(|(_, status)| Some(status.ok()?.standings));
+        member_states
             .max_by_key(Vec::len)
             .filter(|s| !s.is_empty())
             .ok_or("no leader".to_owned())
     }
 
     /// Waits until the voters are exactly `names`, at their current addresses, and have caught up with the leader.
-    pub(crate) async fn are(&self, names: &[&str]) {
+    pub(crate) async fn wait_for_voters(&self, names: &[&str]) {
         eventually(&format!("the voters {names:?}"), SOON, || async {
-            let standings = self.standings().await?;
-            let mut voters: Vec<&str> = standings
+            let member_states = self.member_states().await?;
+            let mut voters: Vec<&str> = member_states
                 .iter()
                 .filter(|s| s.votes)
                 .map(|s| s.member.name.as_str())
                 .collect();
             voters.sort_unstable();
-            let there = |s: &MemberStanding| {
+            let is_up_to_date = |s: &MemberStanding| {
                 let address = self.running.get(&s.member.name).map(|(_, address)| address);
                 address == Some(&s.member.address) && s.lacks.is_some_and(|lacks| lacks < 100)
             };
-            match voters == names && standings.iter().all(there) {
+            match voters == names && member_states.iter().all(is_up_to_date) {
                 true => Ok(()),
-                false => Err(format!("{standings:?}")),
+                false => Err(format!("{member_states:?}")),
             }
         })
         .await;
@@ -191,7 +192,7 @@ impl Nodes {
     }
 
     /// Runs `redoubt member …`, which must be refused. Returns the error message.
-    async fn refused(&self, args: &[&str]) -> String {
+    async fn member_refused(&self, args: &[&str]) -> String {
         let endpoints = self.endpoints().join(",");
         let args = [&["member", args[0], "--endpoints", &endpoints], &args[1..]].concat();
         let (code, out, err) = redoubt(&args).await;
@@ -200,7 +201,7 @@ impl Nodes {
     }
 
     /// Starts `redoubt member …`, and kills it if it still runs after `after`.
-    async fn cut(&self, args: &[&str], after: Duration) {
+    async fn interrupt_member_command(&self, args: &[&str], after: Duration) {
         let endpoints = self.endpoints().join(",");
         let args = [&["member", args[0], "--endpoints", &endpoints], &args[1..]].concat();
         let command = Program::start("redoubt", &args, &self.dir.path().join("redoubt.log"));
@@ -231,17 +232,17 @@ impl Writer {
             start: grant.position.tail,
             chain: grant.position.tail_chain,
         });
-        let (stops, remembers) = (stop.clone(), acked.clone());
+        let (stop_flag, acked_values) = (stop.clone(), acked.clone());
         let task = tokio::spawn(async move {
             for n in 0.. {
-                if stops.load(Ordering::SeqCst) {
+                if stop_flag.load(Ordering::SeqCst) {
                     return;
                 }
                 let mut bytes = BytesMut::new();
                 encode_command(&[b"SET", b"k", text(n).as_bytes()], &mut bytes);
                 appender.push(bytes.freeze(), WallTime::from_ms(n + 1));
                 appender.next().await.expect("the only writer is never refused");
-                remembers.lock().unwrap().push(n);
+                acked_values.lock().unwrap().push(n);
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         });
@@ -271,13 +272,13 @@ impl Writer {
     }
 
     /// Like [`Writer::stop`], but does not wait for a response, so it works when no node answers.
-    pub(crate) fn cut(self) -> Vec<u64> {
+    pub(crate) fn abort(self) -> Vec<u64> {
         self.task.abort();
         self.acked.lock().unwrap().clone()
     }
 
     /// Stops the writer, and asserts that each of `endpoints` holds all acknowledged values.
-    async fn nothing_is_lost(self, endpoints: &[String]) {
+    async fn assert_nothing_lost(self, endpoints: &[String]) {
         let acked = self.stop().await;
         for endpoint in endpoints {
             assert_holds(endpoint, &acked).await;
@@ -287,7 +288,7 @@ impl Writer {
 
 /// Asserts that the node holds all acknowledged values, in order.
 pub(crate) async fn assert_holds(endpoint: &String, acked: &[u64]) {
-    let served = served(&client_of(std::slice::from_ref(endpoint))).await;
+    let served = read_journal_bytes(&client_of(std::slice::from_ref(endpoint))).await;
     let mut at = 0;
     for n in acked {
         let text = text(*n);
@@ -303,7 +304,7 @@ fn text(n: u64) -> String {
 }
 
 #[tokio::test]
-async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
+async fn a_cluster_grows_and_shrinks_while_processes_are_killed() {
     let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
     // The writer knows only the first three nodes, like a proxy that started earlier.
     let writer = Writer::start(&nodes.endpoints()).await;
@@ -312,7 +313,9 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
         let address = nodes.start_new(new).await;
         // Kill the command, the leader and the new node during the change.
         for (i, after) in [50, 150, 400, 700].into_iter().enumerate() {
-            nodes.cut(&["add", &address], Duration::from_millis(after)).await;
+            nodes
+                .interrupt_member_command(&["add", &address], Duration::from_millis(after))
+                .await;
             match i {
                 1 => {
                     let leader = nodes.leader().await;
@@ -328,11 +331,13 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
         }
         writer.progress().await;
     }
-    nodes.are(&["n1", "n2", "n3", "n4", "n5"]).await;
+    nodes.wait_for_voters(&["n1", "n2", "n3", "n4", "n5"]).await;
     // The writer must find a leader that is not among its endpoints.
     for _ in 0..2 {
         let leader = nodes.leader().await;
-        nodes.cut(&["remove", &leader], Duration::from_millis(300)).await;
+        nodes
+            .interrupt_member_command(&["remove", &leader], Duration::from_millis(300))
+            .await;
         let out = nodes.member(&["remove", &leader]).await;
         assert!(out.contains("is no member any more"), "{out}");
         assert_eq!(nodes.member(&["remove", &leader]).await, out, "again, it is done");
@@ -341,7 +346,7 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
     }
     let left: Vec<String> = nodes.running.keys().cloned().collect();
     nodes
-        .are(&left.iter().map(String::as_str).collect::<Vec<_>>())
+        .wait_for_voters(&left.iter().map(String::as_str).collect::<Vec<_>>())
         .await;
 
     // With one of the three nodes dead, removing a running node would leave no majority.
@@ -349,24 +354,24 @@ async fn a_cluster_grows_and_shrinks_whatever_is_killed_meanwhile() {
     let mut others = left.iter().filter(|name| **name != leader);
     let (dies, stays) = (others.next().unwrap(), others.next().unwrap());
     let address = nodes.kill(dies).await;
-    let why = nodes.refused(&["remove", stays]).await;
+    let error = nodes.member_refused(&["remove", stays]).await;
     assert!(
-        why.contains("it would cost the quorum") && why.contains(dies),
-        "{why}"
+        error.contains("it would cost the quorum") && error.contains(dies),
+        "{error}"
     );
-    let why = nodes.refused(&["remove", "nobody"]).await;
+    let error = nodes.member_refused(&["remove", "nobody"]).await;
     assert!(
-        why.contains("no member is called nobody") && why.contains(stays),
-        "{why}"
+        error.contains("no member is called nobody") && error.contains(stays),
+        "{error}"
     );
     nodes.start(dies, &address, &[]);
     writer.progress().await;
     let endpoints = nodes.endpoints();
-    writer.nothing_is_lost(&endpoints).await;
+    writer.assert_nothing_lost(&endpoints).await;
 }
 
 #[tokio::test]
-async fn a_node_that_listens_elsewhere_is_found_there() {
+async fn a_node_that_moves_is_found_at_its_new_address() {
     let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
     let first = nodes.endpoints();
     let writer = Writer::start(&first).await;
@@ -375,53 +380,53 @@ async fn a_node_that_listens_elsewhere_is_found_there() {
     for name in ["n1", "n2"] {
         nodes.kill(name).await;
         nodes.start(name, &free_address(), &[]);
-        nodes.are(&["n1", "n2", "n3"]).await;
+        nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
         writer.progress().await;
     }
     let endpoints = nodes.endpoints();
-    writer.nothing_is_lost(&endpoints).await;
+    writer.assert_nothing_lost(&endpoints).await;
     // Move all nodes at once. They find each other only if `--peers` names one new address.
     for name in ["n1", "n2", "n3"] {
         nodes.kill(name).await;
     }
-    let meeting = free_address();
-    nodes.start("n1", &meeting, &[]);
-    nodes.start("n2", &free_address(), &["--peers", &meeting]);
-    nodes.start("n3", &free_address(), &["--peers", &meeting]);
-    nodes.are(&["n1", "n2", "n3"]).await;
+    let peer_address = free_address();
+    nodes.start("n1", &peer_address, &[]);
+    nodes.start("n2", &free_address(), &["--peers", &peer_address]);
+    nodes.start("n3", &free_address(), &["--peers", &peer_address]);
+    nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
 
     // Try an unknown name, a wrong node's address, and a node's current address.
     let address = nodes.address("n2");
-    let why = nodes.refused(&["replace", "nobody", &address]).await;
-    assert!(why.contains("no member is called nobody"), "{why}");
-    let why = nodes.refused(&["move", "n1", &address]).await;
-    assert!(why.contains("another node than n1"), "{why}");
+    let error = nodes.member_refused(&["replace", "nobody", &address]).await;
+    assert!(error.contains("no member is called nobody"), "{error}");
+    let error = nodes.member_refused(&["move", "n1", &address]).await;
+    assert!(error.contains("another node than n1"), "{error}");
     nodes.member(&["move", "n2", &address]).await;
 }
 
 #[tokio::test]
 async fn h06_a_copy_of_a_members_directory_is_not_the_member() {
     let nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
-    nodes.are(&["n1", "n2", "n3"]).await;
+    nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
     let twin = nodes.start_copy("n2");
     // The copy exits before it could stand for election.
     let log = nodes.dir.path().join("copy.log");
-    assert!(!twin.ends(Duration::from_secs(15)).await.success());
-    let said = std::fs::read_to_string(log).unwrap();
+    assert!(!twin.wait_for_exit(Duration::from_secs(15)).await.success());
+    let log_text = std::fs::read_to_string(log).unwrap();
     assert!(
-        said.contains("has a copy of the other's data directory"),
-        "{said}"
+        log_text.contains("has a copy of the other's data directory"),
+        "{log_text}"
     );
-    nodes.are(&["n1", "n2", "n3"]).await;
+    nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
 }
 
 /// A copy asks whether the original node still runs, but a paused node does not answer.
 #[tokio::test]
-async fn h06_of_a_paused_leader_and_its_copy_one_ends() {
+async fn h06_either_a_paused_leader_or_its_copy_exits() {
     // One pause is shorter than an election, and one is longer.
     for pause in [Duration::from_millis(1300), Duration::from_secs(8)] {
         let nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
-        nodes.are(&["n1", "n2", "n3"]).await;
+        nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
         let leader = nodes.leader().await;
         let paused = &nodes.running[&leader].0;
         paused.signal(rustix::process::Signal::STOP);
@@ -440,7 +445,7 @@ async fn h06_of_a_paused_leader_and_its_copy_one_ends() {
 }
 
 #[test]
-fn catches_a_member_that_is_believed_to_be_where_its_copy_is() {
+fn catches_a_copied_directory_that_is_mistaken_for_the_member() {
     redoubt_tests::assert_catches(
         "h06_a_copy_of_a_members_directory_is_not_the_member",
         "h06_copied_directory",
@@ -459,38 +464,38 @@ async fn h07_a_node_that_joined_later_is_repaired_by_todays_members() {
         nodes.kill(old).await;
         writer.progress().await;
     }
-    nodes.are(&["m1", "m2", "m3"]).await;
+    nodes.wait_for_voters(&["m1", "m2", "m3"]).await;
     // Corrupt an early value on one of the new members.
     let address = nodes.kill("m1").await;
-    let (path, at) = place_in(&nodes.data("m1"), text(3).as_bytes());
-    flip(&path, at + 4);
-    nodes.start("m1", &address, &SCRUBS);
+    let (path, at) = find_in_dir(&nodes.data("m1"), text(3).as_bytes());
+    flip_bit(&path, at + 4);
+    nodes.start("m1", &address, &SCRUB_FLAGS);
     nodes
-        .until_it_says("m1", &["repaired what rotted on this disk"])
+        .wait_for_log_line("m1", &["repaired what rotted on this disk"])
         .await;
-    nodes.are(&["m1", "m2", "m3"]).await;
+    nodes.wait_for_voters(&["m1", "m2", "m3"]).await;
     let endpoints = nodes.endpoints();
-    writer.nothing_is_lost(&endpoints).await;
+    writer.assert_nothing_lost(&endpoints).await;
 
     // Without running peers, the node logs why it can't be repaired.
     for name in ["m2", "m3"] {
         nodes.kill(name).await;
     }
     let address = nodes.kill("m1").await;
-    let (path, at) = place_in(&nodes.data("m1"), text(9).as_bytes());
-    flip(&path, at + 4);
-    nodes.start("m1", &address, &SCRUBS);
+    let (path, at) = find_in_dir(&nodes.data("m1"), text(9).as_bytes());
+    flip_bit(&path, at + 4);
+    nodes.start("m1", &address, &SCRUB_FLAGS);
     nodes
-        .until_it_says("m1", &["can't be repaired yet", "m2 (", "m3 ("])
+        .wait_for_log_line("m1", &["can't be repaired yet", "m2 (", "m3 ("])
         .await;
 }
 
 #[tokio::test]
-async fn two_nodes_are_warned_of_and_can_become_three() {
+async fn a_two_node_cluster_gets_a_warning_and_can_grow() {
     let mut nodes = Nodes::cluster(&["n1", "n2"]).await;
     let address = nodes.start_new("n3").await;
     nodes.member(&["add", &address]).await;
-    nodes.are(&["n1", "n2", "n3"]).await;
+    nodes.wait_for_voters(&["n1", "n2", "n3"]).await;
     let listed = nodes.member(&["list"]).await;
     assert!(
         contains(listed.as_bytes(), address.as_bytes()) && listed.lines().count() == 4,

@@ -1,30 +1,32 @@
 //! Merging editlogs affects no client, even while nodes are written to, read from and killed.
 
-use redoubt_tests::{DevCluster, Options, Tokens, eventually, query, served, succeeded};
+use redoubt_tests::{DevCluster, Options, TokenWriters, eventually, query, read_journal_bytes, succeeded};
 use std::time::Duration;
 
 const NODES: [&str; 3] = ["journal-1", "journal-2", "journal-3"];
 const SOON: Duration = Duration::from_secs(60);
 
 /// Returns the names of the files of `node` that begin with `prefix`.
-fn names(cluster: &DevCluster, node: &str, prefix: &str) -> Vec<String> {
+fn file_names(cluster: &DevCluster, node: &str, prefix: &str) -> Vec<String> {
     let entries = std::fs::read_dir(cluster.dir.join(node).join("data")).unwrap();
-    let names = entries.map(|e| e.unwrap().file_name().into_string().unwrap());
-    names.filter(|n| n.starts_with(prefix)).collect()
+    let file_names = entries.map(|e| e.unwrap().file_name().into_string().unwrap());
+    file_names.filter(|n| n.starts_with(prefix)).collect()
 }
 
 /// Returns how many editlogs the merged files of `node` contain.
-fn merged_segments(cluster: &DevCluster, node: &str) -> u64 {
-    let ranges = names(cluster, node, "contents-").into_iter().filter_map(|name| {
-        let (first, last) = name.strip_prefix("contents-")?.split_once('-')?;
-        Some(last.parse::<u64>().ok()? + 1 - first.parse::<u64>().ok()?)
-    });
+fn count_merged_editlogs(cluster: &DevCluster, node: &str) -> u64 {
+    let ranges = file_names(cluster, node, "contents-")
+        .into_iter()
+        .filter_map(|name| {
+            let (first, last) = name.strip_prefix("contents-")?.split_once('-')?;
+            Some(last.parse::<u64>().ok()? + 1 - first.parse::<u64>().ok()?)
+        });
     ranges.sum()
 }
 
 /// Writes until every node has merged `more` further editlogs.
-async fn merges(cluster: &DevCluster, more: u64) {
-    let before = NODES.map(|node| merged_segments(cluster, node));
+async fn write_until_merged(cluster: &DevCluster, more: u64) {
+    let before = NODES.map(|node| count_merged_editlogs(cluster, node));
     let mut proxy = redoubt_tests::connect(cluster.port("proxy-1")).await;
     eventually("merged files", SOON, || async {
         let mut proxy = proxy.clone();
@@ -35,7 +37,7 @@ async fn merges(cluster: &DevCluster, more: u64) {
                 .to_owned();
             set.exec_async(&mut proxy).await.map_err(|e| e.to_string())?;
         }
-        let now = NODES.map(|node| merged_segments(cluster, node));
+        let now = NODES.map(|node| count_merged_editlogs(cluster, node));
         match before.iter().zip(now).all(|(before, now)| now >= before + more) {
             true => Ok(()),
             false => Err(format!("{before:?} and now {now:?}")),
@@ -63,19 +65,19 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
         ..Options::default()
     })
     .await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "merge");
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "merge");
     // The test kills nodes only after a merge. The writers must still be running then, so that each kill interrupts writes.
     tokens.full_speed_for(6 * SOON);
-    tokens.progress(100, SOON).await;
-    merges(&cluster, 8).await;
+    tokens.wait_for_progress(100, SOON).await;
+    write_until_merged(&cluster, 8).await;
     for node in NODES {
         // The kill interrupts the node at an arbitrary point.
         let old = cluster.kill(node);
-        let tail = async { served(&cluster.journal()).await.len() };
-        let (read, ()) = tokio::join!(tail, merges(&cluster, 8));
+        let tail = async { read_journal_bytes(&cluster.journal()).await.len() };
+        let (read, ()) = tokio::join!(tail, write_until_merged(&cluster, 8));
         assert!(read > 100_000, "{read} bytes are served");
-        cluster.restarted(node, old).await;
-        tokens.progress(50, SOON).await;
+        cluster.wait_for_restart(node, old).await;
+        tokens.wait_for_progress(50, SOON).await;
     }
     let outcome = tokens.stop().await;
     assert_eq!(outcome.broken, 0);
@@ -83,8 +85,8 @@ async fn editlogs_are_merged_while_nodes_are_written_to_read_and_killed() {
     succeeded(cluster.admin(&["verify"]).await);
     for node in NODES {
         eventually("few files", SOON, || async {
-            let files = names(&cluster, node, "editlog-");
-            let merged = merged_segments(&cluster, node);
+            let files = file_names(&cluster, node, "editlog-");
+            let merged = count_merged_editlogs(&cluster, node);
             if merged > 16 && files.len() < 16 {
                 println!("{node}: {} files, {merged} segments in merged ones", files.len());
                 return Ok(());

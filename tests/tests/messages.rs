@@ -1,6 +1,6 @@
 //! Common mistakes get a message that names the cause and the next step.
 
-use crate::standby::{Standby, unserved};
+use crate::standby::{Standby, start_without_proxy};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
-async fn logged(program: &Program, text: &str) {
+async fn wait_for_program_log(program: &Program, text: &str) {
     wait_for_log(text, SOON, || program.log()).await;
 }
 
@@ -30,20 +30,20 @@ async fn node_with_certificate(dir: &Path, flag: &str, host: &str) -> (Program, 
         data.to_str().unwrap(),
     ];
     let variables = certificate(&certs, &format!("{}-{host}", flag.trim_start_matches('-'))).variables();
-    let node = Program::start_in(&variables, "redoubt-journal", &args, &dir.join("log"));
-    logged(&node, "listening").await;
+    let node = Program::start_with_env(&variables, "redoubt-journal", &args, &dir.join("log"));
+    wait_for_program_log(&node, "listening").await;
     (node, address)
 }
 
 #[tokio::test]
-async fn a_program_without_tls_is_told_which_variables_to_set() {
+async fn the_error_for_missing_tls_names_the_variables_to_set() {
     let dir = tempfile::tempdir().unwrap();
     let (node, address) = node_with_certificate(dir.path(), "--node", "127.0.0.1").await;
     // The node's TLS alert races with the client's writes, so the test repeats the request.
     for _ in 0..30 {
         let config = client_config(vec![address.clone()], "default");
-        let answer = Client::new(Env::real(), config).identify(&address).await;
-        let why = answer.unwrap_err().to_string();
+        let response = Client::new(Env::real(), config).identify(&address).await;
+        let why = response.unwrap_err().to_string();
         assert!(why.contains("requires TLS: set REDOUBT_CLUSTER_CA"), "{why}");
     }
     for command in ["status", "events"] {
@@ -51,12 +51,12 @@ async fn a_program_without_tls_is_told_which_variables_to_set() {
         assert!(code == 3 && err.contains("REDOUBT_CLUSTER_CA"), "{err}");
         assert!(!err.contains("that the nodes run"), "{err}");
     }
-    logged(&node, "it does not use TLS").await;
+    wait_for_program_log(&node, "it does not use TLS").await;
     assert!(!node.log().contains("redoubt certs"), "{}", node.log());
 }
 
 #[tokio::test]
-async fn a_node_says_that_its_certificate_is_a_cells_or_another_hosts() {
+async fn a_node_reports_a_certificate_for_the_wrong_role_or_host() {
     for (flag, host, cause) in [
         (
             "--cell",
@@ -71,13 +71,13 @@ async fn a_node_says_that_its_certificate_is_a_cells_or_another_hosts() {
     ] {
         let dir = tempfile::tempdir().unwrap();
         let (node, _) = node_with_certificate(dir.path(), flag, host).await;
-        logged(&node, cause).await;
-        logged(&node, "redoubt certs DIRECTORY --node 127.0.0.1").await;
+        wait_for_program_log(&node, cause).await;
+        wait_for_program_log(&node, "redoubt certs DIRECTORY --node 127.0.0.1").await;
     }
 }
 
 #[tokio::test]
-async fn a_wiped_node_is_to_be_replaced_and_not_bootstrapped() {
+async fn errors_advise_replacing_a_wiped_node() {
     let mut nodes = NodeSet::start("").await;
     nodes.kill(2).await;
     std::fs::remove_dir_all(nodes.data_dir(2)).unwrap();
@@ -102,7 +102,7 @@ async fn a_compaction_without_the_servers_password_names_the_setting() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("password").display().to_string();
     std::fs::write(&file, "secret").unwrap();
-    let cluster = unserved(Options::default()).await;
+    let cluster = start_without_proxy(Options::default()).await;
     cluster.dev("stop", "master-1").await;
     let replay = cluster.port("replay-1").to_string();
     let settings = ["--replicaof", "127.0.0.1", &replay];

@@ -7,18 +7,23 @@ const SOON: Duration = Duration::from_secs(30);
 
 async fn scrape(cluster: &DevCluster, name: &str) -> Scrape {
     let at = cluster.component(name).metrics.expect("it has metrics");
-    Scrape::of(&at).await.unwrap_or_else(|e| panic!("{name}: {e}"))
+    Scrape::fetch(&at).await.unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Waits until the metrics of the component `name` satisfy `holds`.
-async fn until(cluster: &DevCluster, name: &str, what: &str, holds: impl Fn(&Scrape) -> bool) -> Scrape {
+/// Waits until the metrics of the component `name` satisfy `condition`.
+async fn wait_for_metrics(
+    cluster: &DevCluster,
+    name: &str,
+    description: &str,
+    condition: impl Fn(&Scrape) -> bool,
+) -> Scrape {
     let at = cluster.component(name).metrics.expect("it has metrics");
-    eventually(what, SOON, || async {
-        let seen = Scrape::of(&at).await?;
-        if holds(&seen) {
-            Ok(seen)
+    eventually(description, SOON, || async {
+        let samples = Scrape::fetch(&at).await?;
+        if condition(&samples) {
+            Ok(samples)
         } else {
-            Err(format!("{name} tells {seen:#?}"))
+            Err(format!("{name} tells {samples:#?}"))
         }
     })
     .await
@@ -33,7 +38,7 @@ async fn write(cluster: &DevCluster, keys: u32) {
 }
 
 #[tokio::test]
-async fn metrics_follow_writes_folds_and_kills() {
+async fn metrics_follow_writes_compactions_and_kills() {
     let args = vec![
         ("replica", "--repl-diskless-sync-delay".to_owned()),
         ("replica", "0".to_owned()),
@@ -52,8 +57,8 @@ async fn metrics_follow_writes_folds_and_kills() {
     let after = scrape(&cluster, &leader).await;
     let tail = "redoubt_journal_tail_offset_bytes";
     assert!(after.value(tail) > before.value(tail) + 100_000.0);
-    let groups = "redoubt_journal_groups_total";
-    assert!(after.value(groups) >= before.value(groups) + 100.0);
+    let transactions = "redoubt_journal_groups_total";
+    assert!(after.value(transactions) >= before.value(transactions) + 100.0);
     for (name, value) in [
         ("redoubt_journal_is_leader", 1.0),
         ("redoubt_journal_role{role=\"leader\"}", 1.0),
@@ -77,20 +82,20 @@ async fn metrics_follow_writes_folds_and_kills() {
     assert!(proxy.value("redoubt_proxy_committed_offset_bytes") >= after.value(tail));
     assert!(proxy.value("redoubt_proxy_since_commit_seconds") < 15.0);
     let acked = format!("redoubt_replay_replica_acked_offset_bytes{{replica=\"{replica}\"}}");
-    until(&cluster, "replay-1", "the replica's acknowledgement", |seen| {
+    wait_for_metrics(&cluster, "replay-1", "the replica's acknowledgement", |samples| {
         let lag = format!("redoubt_replay_replica_lag_bytes{{replica=\"{replica}\"}}");
-        seen.get(&acked) >= Some(after.value(tail)) && seen.get(&lag) == Some(0.0)
+        samples.get(&acked) >= Some(after.value(tail)) && samples.get(&lag) == Some(0.0)
     })
     .await;
 
     // A compaction.
     succeeded(cluster.admin(&["compact"]).await);
-    let folded = until(&cluster, "replay-1", "a fold that is done", |seen| {
-        seen.value("redoubt_replay_folds_done_total") == 1.0
+    let compacted = wait_for_metrics(&cluster, "replay-1", "a fold that is done", |samples| {
+        samples.value("redoubt_replay_folds_done_total") == 1.0
     })
     .await;
-    assert_eq!(folded.value("redoubt_replay_folds_failed_total"), 0.0);
-    assert_eq!(folded.value("redoubt_replay_last_fold_base_keys"), 100.0);
+    assert_eq!(compacted.value("redoubt_replay_folds_failed_total"), 0.0);
+    assert_eq!(compacted.value("redoubt_replay_last_fold_base_keys"), 100.0);
     for older in [
         "folds_done_total",
         "folds_failed_total",
@@ -100,39 +105,43 @@ async fn metrics_follow_writes_folds_and_kills() {
     ] {
         let older = format!("redoubt_replay_{older}");
         assert_eq!(
-            folded.value(&older.replace("fold", "compaction")),
-            folded.value(&older)
+            compacted.value(&older.replace("fold", "compaction")),
+            compacted.value(&older)
         );
     }
-    let bytes = folded.value("redoubt_replay_last_fold_base_bytes");
+    let bytes = compacted.value("redoubt_replay_last_fold_base_bytes");
     for n in 1..=3 {
         let node = format!("journal-{n}");
-        let based = until(&cluster, &node, "the base on every node", |seen| {
-            seen.get("redoubt_journal_holds_base") == Some(1.0)
+        let with_base = wait_for_metrics(&cluster, &node, "the base on every node", |samples| {
+            samples.get("redoubt_journal_holds_base") == Some(1.0)
         })
         .await;
-        assert!(based.value("redoubt_journal_base_offset_bytes") >= after.value(tail));
-        assert!(based.value("redoubt_journal_since_base_bytes") < 10_000.0);
-        assert!(based.value("redoubt_journal_base_age_seconds") < 60.0);
-        assert!(based.value("redoubt_journal_bases_bytes") >= bytes);
+        assert!(with_base.value("redoubt_journal_base_offset_bytes") >= after.value(tail));
+        assert!(with_base.value("redoubt_journal_since_base_bytes") < 10_000.0);
+        assert!(with_base.value("redoubt_journal_base_age_seconds") < 60.0);
+        assert!(with_base.value("redoubt_journal_bases_bytes") >= bytes);
     }
 
     // Kill the master, which starts a new session. Then stop the leader.
     cluster.kill_all(&["master-1"]).await;
-    until(&cluster, "proxy-1", "another session", |seen| {
-        seen.value("redoubt_proxy_serving") == 1.0
-            && seen.value("redoubt_proxy_sessions_total") == 2.0
-            && seen.get("redoubt_proxy_epoch") > proxy.get("redoubt_proxy_epoch")
+    wait_for_metrics(&cluster, "proxy-1", "another session", |samples| {
+        samples.value("redoubt_proxy_serving") == 1.0
+            && samples.value("redoubt_proxy_sessions_total") == 2.0
+            && samples.get("redoubt_proxy_epoch") > proxy.get("redoubt_proxy_epoch")
     })
     .await;
     cluster.dev("stop", &leader).await;
     let gone = cluster.component(&leader).metrics.unwrap();
-    assert!(Scrape::of(&gone).await.is_err());
+    assert!(Scrape::fetch(&gone).await.is_err());
     eventually("another leader", SOON, || async {
         let mut leaders = 0.0;
-        for node in cluster.of_kind("journal").iter().filter(|c| c.name != leader) {
-            let seen = Scrape::of(node.metrics.as_ref().unwrap()).await?;
-            leaders += seen.value("redoubt_journal_is_leader");
+        for node in cluster
+            .components_of_kind("journal")
+            .iter()
+            .filter(|c| c.name != leader)
+        {
+            let samples = Scrape::fetch(node.metrics.as_ref().unwrap()).await?;
+            leaders += samples.value("redoubt_journal_is_leader");
         }
         ensure(leaders == 1.0, format!("{leaders} nodes lead"))
     })

@@ -1,17 +1,17 @@
 //! The proxy and all journal nodes die at once. Each acknowledged write survives exactly once, and the master needs no full sync.
 
-use redoubt_tests::{DevCluster, Options, Outcome, Tokens, assert_catches, connect, info_field};
+use redoubt_tests::{DevCluster, Options, Outcome, TokenWriters, assert_catches, connect, info_field};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 /// This is longer than the restarts, an election, the dead proxy's lease and a takeover together.
-const AGAIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 3;
 /// The journal nodes are killed first, so the proxy could send a later acknowledgement only by not waiting for the journal.
 const JOURNAL_AND_PROXY: [&str; 4] = ["journal-1", "journal-2", "journal-3", "proxy-1"];
 
 /// Returns the master's run_id and replid.
-async fn history(cluster: &DevCluster) -> (String, String) {
+async fn master_identity(cluster: &DevCluster) -> (String, String) {
     let mut master = connect(cluster.port("master-1")).await;
     let run_id = info_field(&mut master, "server", "run_id").await;
     (
@@ -37,16 +37,20 @@ async fn assert_kept(cluster: &DevCluster, outcome: &Outcome) {
 #[tokio::test]
 async fn proxy_and_all_nodes_killed_at_once_lose_nothing_and_cost_no_full_sync() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 16, "all");
-    tokens.progress(500, SOON).await;
-    let (full_syncs, before) = (cluster.full_syncs(), history(&cluster).await);
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 16, "all");
+    tokens.wait_for_progress(500, SOON).await;
+    let (full_syncs, before) = (cluster.full_syncs(), master_identity(&cluster).await);
     for round in 0..ROUNDS {
         cluster.kill_all(&JOURNAL_AND_PROXY).await;
-        tokens.progress(500, AGAIN).await;
+        tokens.wait_for_progress(500, RECOVERY_TIMEOUT).await;
         let acked = tokens.acked();
         println!("round {round}: served again, {acked} acknowledged so far");
         // A new promotion would change the replid, so an unchanged replid shows that the master was resumed.
-        assert_eq!(history(&cluster).await, before, "the master was not resumed");
+        assert_eq!(
+            master_identity(&cluster).await,
+            before,
+            "the master was not resumed"
+        );
     }
     let outcome = tokens.stop().await;
     assert_eq!(
@@ -72,12 +76,12 @@ fn catches_a_proxy_that_resumes_nothing() {
 #[tokio::test]
 async fn everything_killed_at_once_loses_nothing() {
     let mut cluster = DevCluster::start(Options::default()).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 16, "everything");
-    tokens.progress(500, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 16, "everything");
+    tokens.wait_for_progress(500, SOON).await;
     let everything = [&JOURNAL_AND_PROXY[..], &["master-1", "replica-1", "replay-1"]].concat();
     for round in 0..ROUNDS {
         cluster.kill_all(&everything).await;
-        tokens.progress(500, AGAIN).await;
+        tokens.wait_for_progress(500, RECOVERY_TIMEOUT).await;
         let acked = tokens.acked();
         println!("round {round}: served again, {acked} acknowledged so far");
     }

@@ -48,23 +48,23 @@ struct Counter {
 }
 
 /// Sends one INCR over `conn`, and connects first if necessary.
-fn count(conn: &mut Option<TcpStream>, port: u16) -> std::io::Result<i64> {
+fn send_incr(conn: &mut Option<TcpStream>, port: u16) -> std::io::Result<i64> {
     if conn.is_none() {
-        let made = TcpStream::connect(("127.0.0.1", port))?;
-        made.set_nodelay(true)?;
-        made.set_read_timeout(Some(SOON))?;
-        *conn = Some(made);
+        let stream = TcpStream::connect(("127.0.0.1", port))?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(SOON))?;
+        *conn = Some(stream);
     }
     let Some(conn) = conn else {
         return Err(std::io::ErrorKind::NotConnected.into());
     };
     conn.write_all(b"INCR counter\r\n")?;
-    let (mut answer, mut byte) = (Vec::new(), [0]);
-    while !answer.ends_with(b"\r\n") {
+    let (mut reply, mut byte) = (Vec::new(), [0]);
+    while !reply.ends_with(b"\r\n") {
         conn.read_exact(&mut byte)?;
-        answer.push(byte[0]);
+        reply.push(byte[0]);
     }
-    let text = String::from_utf8_lossy(&answer).into_owned();
+    let text = String::from_utf8_lossy(&reply).into_owned();
     let number = text.strip_prefix(':').and_then(|n| n.trim_end().parse().ok());
     number.ok_or_else(|| std::io::Error::other(text))
 }
@@ -72,12 +72,12 @@ fn count(conn: &mut Option<TcpStream>, port: u16) -> std::io::Result<i64> {
 impl Counter {
     fn start(ports: Vec<u16>) -> Counter {
         let (stop, acked) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
-        let (stopped, told) = (stop.clone(), acked.clone());
+        let (stopped, acked_by_thread) = (stop.clone(), acked.clone());
         let thread = std::thread::spawn(move || {
             let mut conn = None;
             for port in ports.into_iter().cycle() {
-                while let Ok(number) = count(&mut conn, port) {
-                    told.lock().unwrap().push((Instant::now(), number));
+                while let Ok(number) = send_incr(&mut conn, port) {
+                    acked_by_thread.lock().unwrap().push((Instant::now(), number));
                     if stopped.load(Ordering::SeqCst) {
                         return;
                     }
@@ -94,7 +94,7 @@ impl Counter {
     }
 
     /// Waits until the counter advances.
-    async fn goes_on(&self) {
+    async fn wait_for_progress(&self) {
         let from = self.last();
         eventually("the next writes", SOON, || {
             std::future::ready(if self.last() > from { Ok(()) } else { Err("none") })
@@ -112,7 +112,7 @@ impl Counter {
 
     /// Stops the client and returns the number of acknowledgements. Asserts that each value is higher than the previous value. This shows
     /// that no increment was lost, or seen before it was durable.
-    fn end(self) -> usize {
+    fn finish(self) -> usize {
         self.stop.store(true, Ordering::SeqCst);
         self.thread.join().unwrap();
         let acked = self.acked.lock().unwrap();
@@ -138,21 +138,21 @@ async fn writer(cluster: &DevCluster) -> Writer {
 }
 
 /// Waits until a standby cell could take over and all nodes answer.
-async fn healed(cluster: &DevCluster) {
+async fn wait_until_healthy(cluster: &DevCluster) {
     let client = cluster.journal();
     eventually("a standby, and all nodes", SOON, || async {
         let holder = writer(cluster).await.holder;
-        let asked = client.status().await;
-        let told: Vec<_> = asked
+        let responses = client.status().await;
+        let statuses: Vec<_> = responses
             .into_iter()
             .map(|(_, status)| status.map_err(|e| e.to_string()))
             .collect();
-        let told: Vec<_> = told.into_iter().collect::<Result<_, _>>()?;
-        let cells = told.iter().flat_map(|status| &status.cells);
-        let fit = cells.filter(|(cell, age)| {
+        let statuses: Vec<_> = statuses.into_iter().collect::<Result<_, _>>()?;
+        let cells = statuses.iter().flat_map(|status| &status.cells);
+        let ready_standbys = cells.filter(|(cell, age)| {
             Some(cell.holder) != holder && cell.unfit.is_empty() && *age < Duration::from_secs(1)
         });
-        match fit.count() {
+        match ready_standbys.count() {
             0 => Err("nobody could take over".to_owned()),
             _ => Ok(()),
         }
@@ -161,9 +161,9 @@ async fn healed(cluster: &DevCluster) {
 }
 
 /// Injects one fault. Returns how long writes stopped.
-async fn round(cluster: &DevCluster, counter: &Counter, fault: Fault) -> Duration {
-    healed(cluster).await;
-    counter.goes_on().await;
+async fn run_round(cluster: &DevCluster, counter: &Counter, fault: Fault) -> Duration {
+    wait_until_healthy(cluster).await;
+    counter.wait_for_progress().await;
     let serving = writer(cluster).await;
     let cell = serving.holder_name.trim_start_matches("proxy-").to_owned();
     let began = Instant::now();
@@ -184,9 +184,9 @@ async fn round(cluster: &DevCluster, counter: &Counter, fault: Fault) -> Duratio
         .map(|name| (cluster.kill(&name), name))
         .collect();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    counter.goes_on().await;
+    counter.wait_for_progress().await;
     for (pid, name) in killed {
-        cluster.restarted(&name, pid).await;
+        cluster.wait_for_restart(&name, pid).await;
     }
     if fault != Fault::Leader {
         let now = writer(cluster).await;
@@ -200,7 +200,7 @@ fn percentile(sorted: &[Duration], part: usize) -> Duration {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_cell_takes_over_whatever_dies_and_nothing_is_lost() {
+async fn service_resumes_after_each_fault_and_no_write_is_lost() {
     let rounds = std::env::var("OUTAGE_ROUNDS").map_or(2, |n| n.parse().unwrap());
     let cluster = DevCluster::start(Options::default().cells(2)).await;
     let ports = vec![cluster.port("proxy-1"), cluster.port("proxy-2")];
@@ -208,7 +208,7 @@ async fn another_cell_takes_over_whatever_dies_and_nothing_is_lost() {
     let mut outages: BTreeMap<Fault, Vec<Duration>> = BTreeMap::new();
     for _ in 0..rounds {
         for fault in Fault::ALL {
-            let outage = round(&cluster, &counter, fault).await;
+            let outage = run_round(&cluster, &counter, fault).await;
             outages.entry(fault).or_default().push(outage);
         }
     }
@@ -227,5 +227,5 @@ async fn another_cell_takes_over_whatever_dies_and_nothing_is_lost() {
             all[all.len() - 1]
         );
     }
-    println!("{} numbers counted, none lost", counter.end());
+    println!("{} numbers counted, none lost", counter.finish());
 }

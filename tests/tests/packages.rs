@@ -26,7 +26,7 @@ pub(crate) fn repository() -> &'static Path {
 }
 
 /// Runs a command that must succeed, and returns its output.
-pub(crate) fn output(command: &mut Command) -> String {
+pub(crate) fn run_command(command: &mut Command) -> String {
     let ended = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
     let [out, err] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(ended.status.success(), "{command:?}: {out}{err}");
@@ -34,8 +34,8 @@ pub(crate) fn output(command: &mut Command) -> String {
 }
 
 /// Packages the programs under test into root's home directory. `kind` is deb or tar.
-pub(crate) fn package(system: &System, kind: &str) {
-    output(
+pub(crate) fn build_package(system: &System, kind: &str) {
+    run_command(
         Command::new(repository().join("packaging/build"))
             .arg(binary("redoubt").parent().unwrap())
             .arg(system.path("/root"))
@@ -45,7 +45,7 @@ pub(crate) fn package(system: &System, kind: &str) {
 }
 
 /// Adds another journal node to the machine, as a renamed copy of the packaged unit.
-fn further_node(machine: &Machine, name: &str) {
+fn add_node(machine: &Machine, name: &str) {
     let unit =
         std::fs::read_to_string(machine.path("/usr/lib/systemd/system/redoubt-journal.service")).unwrap();
     // Give the copy its own configuration and directory. The proxy and the replay are ordered after the packaged unit, so order them after
@@ -64,7 +64,7 @@ fn further_node(machine: &Machine, name: &str) {
 async fn the_debian_package_is_installed_serves_and_is_removed() {
     let [install, purge] = Page::read("install.md").take("Debian package");
     let system = System::unpack();
-    package(&system, "deb");
+    build_package(&system, "deb");
     let machine = Machine::boot(&system);
     install.run(&machine);
 
@@ -76,16 +76,19 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         "redoubt-agent",
     ] {
         assert_eq!(
-            machine.attempt(&format!("systemctl is-enabled {unit}")).1,
+            machine.try_run(&format!("systemctl is-enabled {unit}")).1,
             "disabled"
         );
         assert_eq!(
-            machine.attempt(&format!("systemctl is-active {unit}")).1,
+            machine.try_run(&format!("systemctl is-active {unit}")).1,
             "inactive"
         );
-        assert!(!machine.attempt(&format!("systemctl start {unit}")).0);
-        let said = machine.run(&format!("journalctl --sync; journalctl --no-pager --unit {unit}"));
-        assert!(said.contains("required arguments were not provided"), "{said}");
+        assert!(!machine.try_run(&format!("systemctl start {unit}")).0);
+        let printed = machine.run(&format!("journalctl --sync; journalctl --no-pager --unit {unit}"));
+        assert!(
+            printed.contains("required arguments were not provided"),
+            "{printed}"
+        );
     }
 
     // Use the example values of the sample configuration, all on one host. The nodes' certificate is set in the `[node]` table.
@@ -102,12 +105,12 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         .replace("[node]", "[node]\ncluster-cert = '/etc/redoubt/tls/node/cert.pem'\ncluster-key = '/etc/redoubt/tls/node/key.pem'");
     machine.write("/etc/redoubt/redoubt.toml", &sample);
     for (name, port) in [("journal-2", 7102), ("journal-3", 7103)] {
-        let own = sample
+        let node_config = sample
             .replace("journal-1", name)
             .replace("redoubt/journal", &format!("redoubt/{name}"))
             .replace("= \"127.0.0.1:7101", &format!("= \"127.0.0.1:{port}"));
-        machine.write(&format!("/etc/redoubt/{name}.toml"), &own);
-        further_node(&machine, name);
+        machine.write(&format!("/etc/redoubt/{name}.toml"), &node_config);
+        add_node(&machine, name);
     }
     machine.run("printf 'port 7201\\nreplicaof 127.0.0.1 7301\\n' >> /etc/redis/redis.conf");
 
@@ -119,7 +122,9 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
          --cluster-cert certs/admin/cert.pem --cluster-key certs/admin/key.pem",
     );
     machine.run("systemctl enable --now redoubt-replay redoubt-proxy");
-    machine.until("redis-cli set greeting hello", "OK").await;
+    machine
+        .wait_for_output("redis-cli set greeting hello", "OK")
+        .await;
     let status = machine.run("systemctl status redoubt-proxy redoubt-journal");
     assert!(status.contains("Status: \"serves under epoch 1\""), "{status}");
     assert!(
@@ -137,13 +142,16 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
         "{results}"
     );
     machine.run(&format!("systemctl start {units}"));
-    machine.until("redis-cli get greeting", "hello").await;
+    machine.wait_for_output("redis-cli get greeting", "hello").await;
 
     machine.run("dpkg --remove redoubt");
     let left = machine.run("ps -e -o comm= | grep redoubt || true");
     assert_eq!(left, "");
-    let said = purge.run(&machine);
-    assert!(said.contains("The data in /var/lib/redoubt is kept"), "{said}");
+    let printed = purge.run(&machine);
+    assert!(
+        printed.contains("The data in /var/lib/redoubt is kept"),
+        "{printed}"
+    );
     assert!(!machine.path("/etc/redoubt").exists());
     assert!(machine.path("/var/lib/redoubt/journal").exists());
 }
@@ -152,7 +160,7 @@ async fn the_debian_package_is_installed_serves_and_is_removed() {
 fn the_tarball_unpacks_and_its_programs_and_units_run() {
     let [unpack, add_units] = Page::read("install.md").take("Tarball");
     let system = System::unpack();
-    package(&system, "tar");
+    build_package(&system, "tar");
     let machine = Machine::boot(&system);
     unpack.run(&machine);
     for program in PROGRAMS {
@@ -163,7 +171,7 @@ fn the_tarball_unpacks_and_its_programs_and_units_run() {
 
     // The sample enables TLS, so a node starts only once it has its certificate.
     machine.run("sed -i -E 's/^#(name|dir) /\\1 /' /etc/redoubt/redoubt.toml");
-    assert!(!machine.attempt("systemctl start redoubt-journal").0);
+    assert!(!machine.try_run("systemctl start redoubt-journal").0);
     let log = machine.run("systemctl stop redoubt-journal; journalctl --sync; journalctl --no-pager");
     assert!(log.contains("/etc/redoubt/tls/"), "{log}");
     machine.run(
@@ -195,7 +203,7 @@ fn every_command_of_the_install_page_is_run_or_has_a_reason() {
         ),
     ] {
         let [block] = page.take(heading);
-        block.not_run(&[command], reason);
+        block.skip(&[command], reason);
     }
     page.assert_nothing_left();
 }

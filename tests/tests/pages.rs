@@ -5,17 +5,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Prefixes of the errors in docs/troubleshooting.md that come from the server, not from Redoubt.
-const OF_SERVERS: [&str; 4] = ["BUSY ", "NOAUTH ", "NOREPLICAS ", "READONLY "];
+const SERVER_ERROR_PREFIXES: [&str; 4] = ["BUSY ", "NOAUTH ", "NOREPLICAS ", "READONLY "];
 
 /// Collects the Rust sources below `dir`, except those that are built or fetched.
-fn sources(dir: &Path, found: &mut Vec<PathBuf>) {
+fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().to_string_lossy().into_owned();
         if !entry.file_type().unwrap().is_dir() {
             found.extend(name.ends_with(".rs").then(|| entry.path()));
         } else if !name.starts_with('.') && name != "target" && name != "node_modules" {
-            sources(&entry.path(), found);
+            collect_sources(&entry.path(), found);
         }
     }
 }
@@ -29,15 +29,15 @@ fn hazards_of(name: &str) -> impl Iterator<Item = u8> {
 /// Returns all sources as one text, with continued string literals joined into one line.
 fn all_text(root: &Path) -> String {
     let mut files = Vec::new();
-    sources(root, &mut files);
+    collect_sources(root, &mut files);
     let mut all = String::new();
     for file in files {
-        let mut goes_on = false;
+        let mut is_continued = false;
         for line in fs::read_to_string(&file).unwrap().lines() {
-            let line = if goes_on { line.trim_start() } else { line };
-            goes_on = line.ends_with('\\');
+            let line = if is_continued { line.trim_start() } else { line };
+            is_continued = line.ends_with('\\');
             all.push_str(line.strip_suffix('\\').unwrap_or(line));
-            if !goes_on {
+            if !is_continued {
                 all.push('\n');
             }
         }
@@ -50,7 +50,7 @@ fn root() -> &'static Path {
 }
 
 #[test]
-fn every_hazard_on_the_page_has_a_test_and_no_test_names_another() {
+fn the_documented_hazards_are_exactly_the_tested_hazards() {
     let page = fs::read_to_string(root().join("docs/hazards.md")).unwrap();
     let number = |line: &str| line.strip_prefix("## H")?.split_once(": ")?.0.parse().ok();
     let listed: BTreeSet<u8> = page.lines().filter_map(number).collect();
@@ -61,23 +61,23 @@ fn every_hazard_on_the_page_has_a_test_and_no_test_names_another() {
 
 /// The first cell of each table row on that page quotes messages, with `…` for their variable parts.
 #[test]
-fn the_messages_that_troubleshooting_explains_are_said() {
+fn every_message_in_troubleshooting_exists_in_the_sources() {
     let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
-    let said = all_text(root());
-    let mut looked_for = 0;
+    let source_text = all_text(root());
+    let mut checked_parts = 0;
     for row in page.lines().filter(|line| line.starts_with("| `")) {
         let cell = row.split(" | ").next().unwrap();
         for message in cell.split('`').skip(1).step_by(2) {
-            if OF_SERVERS.iter().any(|word| message.starts_with(word)) {
+            if SERVER_ERROR_PREFIXES.iter().any(|word| message.starts_with(word)) {
                 continue;
             }
             for part in message.split('…').map(str::trim).filter(|part| part.len() > 3) {
-                assert!(said.contains(part), "no program says {part:?}");
-                looked_for += 1;
+                assert!(source_text.contains(part), "no program says {part:?}");
+                checked_parts += 1;
             }
         }
     }
-    assert!(looked_for > 80, "{looked_for} parts of messages were found");
+    assert!(checked_parts > 80, "{checked_parts} parts of messages were found");
 }
 
 /// Returns the link anchors of a page's headings.
@@ -114,14 +114,14 @@ fn links_between_pages_lead_somewhere() {
                 continue;
             }
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let there = match file {
+            let target = match file {
                 "" => page.clone(),
                 file => page.with_file_name(file),
             };
-            assert!(there.exists(), "{} links to {link}", page.display());
-            let is_there =
-                heading.is_empty() || headings(&fs::read_to_string(&there).unwrap()).contains(heading);
-            assert!(is_there, "{} links to {link}", page.display());
+            assert!(target.exists(), "{} links to {link}", page.display());
+            let has_heading =
+                heading.is_empty() || headings(&fs::read_to_string(&target).unwrap()).contains(heading);
+            assert!(has_heading, "{} links to {link}", page.display());
         }
     }
 }

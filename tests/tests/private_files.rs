@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Returns `path` and everything below it. Running programs may remove a file meanwhile.
-fn tree(path: &Path) -> Vec<PathBuf> {
+fn list_tree(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let below = entries.flat_map(|entry| tree(&entry.path()));
+    let below = entries.flat_map(|entry| list_tree(&entry.path()));
     below.chain([path.to_owned()]).collect()
 }
 
@@ -30,13 +30,13 @@ async fn editlogs_archives_and_exports_are_closed_to_other_users() {
     let log = nodes.dir().join("archiver.log");
     let _archiver = Program::start("redoubt-replay", &flags.each_ref().map(String::as_str), &log);
     let cell = Cell::start(&nodes, "default").await;
-    cell.serves().await;
+    cell.wait_until_serving().await;
     let mut client = connect(cell.port).await;
     exec(&mut client, ("SET", "k", "v")).await;
     nodes.run(&["export", "--to", "rdb", &text(&rdb)]).await;
     nodes.run(&["export", "--to", "aof", &text(&aof)]).await;
     eventually("an archived object", Duration::from_secs(30), || {
-        let found = tree(&archive).into_iter().find(|path| path.is_file());
+        let found = list_tree(&archive).into_iter().find(|path| path.is_file());
         ready(found.ok_or("there is none"))
     })
     .await;
@@ -45,8 +45,12 @@ async fn editlogs_archives_and_exports_are_closed_to_other_users() {
     assert!(roots.iter().all(|root| root.exists()));
     let is_open = |path: &PathBuf| {
         path.metadata()
-            .is_ok_and(|of| of.permissions().mode() & 0o007 != 0)
+            .is_ok_and(|metadata| metadata.permissions().mode() & 0o007 != 0)
     };
-    let open: Vec<_> = roots.iter().flat_map(|root| tree(root)).filter(is_open).collect();
+    let open: Vec<_> = roots
+        .iter()
+        .flat_map(|root| list_tree(root))
+        .filter(is_open)
+        .collect();
     assert!(open.is_empty(), "other users can read {open:#?}");
 }

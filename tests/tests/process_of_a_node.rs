@@ -16,23 +16,23 @@ fn node(data: &Path, name: &str, address: &str) -> Program {
     Program::start("redoubt-journal", &args, &log)
 }
 
-async fn listens(address: &str) -> TcpStream {
+async fn connect_when_listening(address: &str) -> TcpStream {
     eventually("a listener", SOON, || TcpStream::connect(address.to_owned())).await
 }
 
 #[tokio::test]
-async fn a_directory_in_use_or_out_of_reach_is_called_that() {
+async fn a_node_reports_a_locked_or_unusable_directory() {
     let dir = tempfile::tempdir().unwrap();
     let (data, address) = (dir.path().join("data"), free_address());
     let first = node(&data, "n1", &address);
-    drop(listens(&address).await);
+    drop(connect_when_listening(&address).await);
     let second = node(&data, "n1-again", &free_address());
     let log = data.with_extension("n1-again.log");
-    assert!(!second.ends(SOON).await.success());
-    let said = std::fs::read_to_string(&log).unwrap();
+    assert!(!second.wait_for_exit(SOON).await.success());
+    let output = std::fs::read_to_string(&log).unwrap();
     assert!(
-        said.contains("is in use by another process") && !said.contains("remove"),
-        "{said}"
+        output.contains("is in use by another process") && !output.contains("remove"),
+        "{output}"
     );
     first.stop().await;
 
@@ -44,20 +44,20 @@ async fn a_directory_in_use_or_out_of_reach_is_called_that() {
     let below = file.join("data").to_string_lossy().into_owned();
     let args = ["--name", "n2", "--listen", &free_address(), "--dir", &below];
     let third = Program::start("redoubt-journal", &args, &log);
-    assert!(!third.ends(SOON).await.success());
-    let said = std::fs::read_to_string(&log).unwrap();
+    assert!(!third.wait_for_exit(SOON).await.success());
+    let output = std::fs::read_to_string(&log).unwrap();
     assert!(
-        said.contains("could not create") && said.contains("Not a directory"),
-        "{said}"
+        output.contains("could not create") && output.contains("Not a directory"),
+        "{output}"
     );
 }
 
 #[tokio::test]
-async fn sighup_ends_nobody() {
+async fn sighup_stops_neither_a_node_nor_a_replay() {
     let dir = tempfile::tempdir().unwrap();
     let (address, replay) = (free_address(), free_address());
     let node = node(&dir.path().join("data"), "n1", &address);
-    drop(listens(&address).await);
+    drop(connect_when_listening(&address).await);
     let args = ["--listen", &replay, "--endpoints", &address];
     let replay = Program::start("redoubt-replay", &args, &dir.path().join("replay.log"));
     for program in [&node, &replay] {
@@ -80,23 +80,23 @@ async fn sighup_ends_nobody() {
 }
 
 #[tokio::test]
-async fn a_connection_that_never_begins_is_closed() {
+async fn a_node_closes_silent_connections() {
     let dir = tempfile::tempdir().unwrap();
     let address = free_address();
     let node = node(&dir.path().join("data"), "n1", &address);
-    let mut silent = listens(&address).await;
-    let mut half = listens(&address).await;
+    let mut silent = connect_when_listening(&address).await;
+    let mut half = connect_when_listening(&address).await;
     half.write_all(b"PRI * HTTP/2.0\r\n").await.unwrap();
     // This connection starts correctly and then goes silent.
-    let mut dead = listens(&address).await;
+    let mut dead = connect_when_listening(&address).await;
     let settings = b"\0\0\0\x04\0\0\0\0\0";
     dead.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..]].concat())
         .await
         .unwrap();
     let begun = Instant::now();
     for conn in [&mut silent, &mut half, &mut dead] {
-        let mut said = Vec::new();
-        let closed = tokio::time::timeout(Duration::from_secs(60), conn.read_to_end(&mut said)).await;
+        let mut output = Vec::new();
+        let closed = tokio::time::timeout(Duration::from_secs(60), conn.read_to_end(&mut output)).await;
         closed.expect("it is closed").ok();
     }
     assert!(
@@ -107,7 +107,7 @@ async fn a_connection_that_never_begins_is_closed() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_file_left_waits_and_goes_on() {
+async fn a_node_without_file_descriptors_waits_and_recovers() {
     let dir = tempfile::tempdir().unwrap();
     let address = free_address();
     let data = dir.path().join("data").to_string_lossy().into_owned();
@@ -135,16 +135,16 @@ async fn a_node_without_a_file_left_waits_and_goes_on() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    drop(listens(&address).await);
+    drop(connect_when_listening(&address).await);
     let mut many = Vec::new();
     for _ in 0..100 {
         many.push(TcpStream::connect(&address).await.unwrap());
     }
     eventually("a word about it", SOON, || async {
-        let said = std::fs::read_to_string(&log).unwrap();
-        match said.contains("no connection can be accepted") {
+        let output = std::fs::read_to_string(&log).unwrap();
+        match output.contains("no connection can be accepted") {
             true => Ok(()),
-            false => Err(said),
+            false => Err(output),
         }
     })
     .await;
@@ -169,7 +169,7 @@ async fn a_node_without_a_file_left_waits_and_goes_on() {
 /// Returns a process's CPU time in ticks.
 fn cpu_ticks(pid: u32) -> u64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    let behind_name = stat.rsplit_once(')').unwrap().1;
-    let fields: Vec<&str> = behind_name.split_whitespace().collect();
+    let after_name = stat.rsplit_once(')').unwrap().1;
+    let fields: Vec<&str> = after_name.split_whitespace().collect();
     fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
 }

@@ -5,27 +5,27 @@ use redoubt_tests::{ClientProgram, DevCluster, Options, assert_catches, connect,
 use std::time::Duration;
 
 /// How long a client program may print nothing.
-const SILENCE: Duration = Duration::from_secs(60);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long 1,000 jobs may take after the last kill, on a busy machine.
-const WORK: Duration = Duration::from_secs(150);
+const WORK_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Asserts that the journal holds exactly the master's data.
-async fn assert_journal_holds_what_the_master_does(cluster: &DevCluster) {
-    let rebuilt = cluster.rebuilt().await;
+async fn assert_journal_matches_master(cluster: &DevCluster) {
+    let rebuilt = cluster.rebuild_new_server().await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut rebuilt.connect().await).await;
 }
 
 /// Runs a program that exercises a library. When it prints `writing`, the proxy is killed and restarted.
-async fn tour(cluster: &DevCluster, program: &str, args: &[&str], parts: &[&str]) {
+async fn exercise_library(cluster: &DevCluster, program: &str, args: &[&str], parts: &[&str]) {
     let port = cluster.port("proxy-1").to_string();
-    let mut tour = ClientProgram::start(program, &[&[port.as_str()], args].concat());
+    let mut client = ClientProgram::start(program, &[&[port.as_str()], args].concat());
     let (last, before) = parts.split_last().expect("parts");
-    assert_eq!(tour.until("writing", SILENCE).await, before);
+    assert_eq!(client.wait_for_line("writing", SILENCE_TIMEOUT).await, before);
     cluster.kill_all(&["proxy-1"]).await;
-    tour.tell("killed").await;
-    assert_eq!(tour.end(SILENCE).await, [*last]);
-    assert_journal_holds_what_the_master_does(cluster).await;
+    client.input("killed").await;
+    assert_eq!(client.wait_for_exit(SILENCE_TIMEOUT).await, [*last]);
+    assert_journal_matches_master(cluster).await;
 }
 
 #[tokio::test]
@@ -48,7 +48,7 @@ async fn redis_py_is_served_as_by_redis() {
     ];
     let mut cluster = DevCluster::start(Options::default()).await;
     for protocol in ["2", "3"] {
-        tour(&cluster, "redis_py.py", &[protocol], &PARTS).await;
+        exercise_library(&cluster, "redis_py.py", &[protocol], &PARTS).await;
         let mut master = connect(cluster.port("proxy-1")).await;
         exec(&mut master, "FLUSHALL").await;
     }
@@ -70,7 +70,7 @@ async fn ioredis_is_served_as_by_redis() {
         "through_a_kill",
     ];
     let mut cluster = DevCluster::start(Options::default()).await;
-    tour(&cluster, "ioredis.cjs", &[], &PARTS).await;
+    exercise_library(&cluster, "ioredis.cjs", &[], &PARTS).await;
     cluster.down().await;
 }
 
@@ -85,42 +85,42 @@ async fn node_redis_is_served_as_by_redis() {
         "through_a_kill",
     ];
     let mut cluster = DevCluster::start(Options::default()).await;
-    tour(&cluster, "node_redis.cjs", &[], &PARTS).await;
+    exercise_library(&cluster, "node_redis.cjs", &[], &PARTS).await;
     cluster.down().await;
 }
 
 /// Waits until a queue program has completed its 1,000 jobs. Returns how many jobs it ran twice, and how many errors it got.
-async fn all_done(program: ClientProgram) -> (u64, u64) {
-    let said = program.end(WORK).await;
-    let [done, again, errors] = said.as_slice() else {
-        panic!("it says {said:?}");
+async fn wait_for_jobs(program: ClientProgram) -> (u64, u64) {
+    let lines = program.wait_for_exit(WORK_TIMEOUT).await;
+    let [done, repeated, errors] = lines.as_slice() else {
+        panic!("it says {lines:?}");
     };
     assert_eq!(done, "1000 completed");
-    let number = |line: &str, of: &str| line.strip_suffix(of).and_then(|n| n.parse().ok());
-    let again = number(again, " processed again").unwrap_or_else(|| panic!("{again}"));
+    let number = |line: &str, suffix: &str| line.strip_suffix(suffix).and_then(|n| n.parse().ok());
+    let repeated = number(repeated, " processed again").unwrap_or_else(|| panic!("{repeated}"));
     (
-        again,
+        repeated,
         number(errors, " errors").unwrap_or_else(|| panic!("{errors}")),
     )
 }
 
 /// Kills the journal's leader twice while a program works.
 async fn kill_leaders(cluster: &DevCluster, work: &mut ClientProgram) {
-    for when in ["a third", "two thirds"] {
+    for milestone in ["a third", "two thirds"] {
         let leader = cluster.leader().await;
-        work.until(when, SILENCE).await;
+        work.wait_for_line(milestone, SILENCE_TIMEOUT).await;
         let old = cluster.kill(&leader);
-        work.tell("done").await;
-        cluster.restarted(&leader, old).await;
+        work.input("done").await;
+        cluster.wait_for_restart(&leader, old).await;
     }
 }
 
 /// Returns the members of a sorted set in a server rebuilt from the journal alone.
 async fn members_in_the_journal(cluster: &DevCluster, key: &str) -> Vec<String> {
-    let rebuilt = cluster.rebuilt().await;
-    let mut ask = redis::cmd("ZRANGE");
-    ask.arg(key).arg(0).arg(-1);
-    let members = ask.query_async(&mut rebuilt.connect().await).await;
+    let rebuilt = cluster.rebuild_new_server().await;
+    let mut zrange = redis::cmd("ZRANGE");
+    zrange.arg(key).arg(0).arg(-1);
+    let members = zrange.query_async(&mut rebuilt.connect().await).await;
     let mut members: Vec<String> = members.expect("ZRANGE");
     members.sort();
     members
@@ -138,7 +138,7 @@ async fn bullmq_loses_no_job_when_the_journals_leader_is_killed() {
     let mut work = ClientProgram::start("bullmq.cjs", &[&cluster.port("proxy-1").to_string(), "30000"]);
     kill_leaders(&cluster, &mut work).await;
     // The outage only delays replies. No connection is lost, so no job runs twice.
-    assert_eq!(all_done(work).await, (0, 0));
+    assert_eq!(wait_for_jobs(work).await, (0, 0));
     assert_eq!(
         members_in_the_journal(&cluster, "bull:work:completed").await,
         job_ids()
@@ -151,7 +151,7 @@ async fn rq_loses_no_job_when_the_journals_leader_is_killed() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut work = ClientProgram::start("rq_jobs.py", &[&cluster.port("proxy-1").to_string()]);
     kill_leaders(&cluster, &mut work).await;
-    assert_eq!(all_done(work).await, (0, 0));
+    assert_eq!(wait_for_jobs(work).await, (0, 0));
     assert_eq!(
         members_in_the_journal(&cluster, "rq:finished:work").await,
         job_ids()
@@ -163,10 +163,13 @@ async fn rq_loses_no_job_when_the_journals_leader_is_killed() {
 async fn bullmq_loses_no_job_when_almost_everything_is_killed() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut work = ClientProgram::start("bullmq.cjs", &[&cluster.port("proxy-1").to_string(), "5000"]);
-    for when in ["a third", "two thirds"] {
+    for milestone in ["a third", "two thirds"] {
         let leader = cluster.leader().await;
-        let follower = cluster.of_kind("journal").into_iter().find(|c| c.name != leader);
-        work.until(when, SILENCE).await;
+        let follower = cluster
+            .components_of_kind("journal")
+            .into_iter()
+            .find(|c| c.name != leader);
+        work.wait_for_line(milestone, SILENCE_TIMEOUT).await;
         let mut killed = Vec::new();
         let mut kill = |name: &str| killed.push((name.to_owned(), cluster.kill(name)));
         kill(&leader);
@@ -175,13 +178,13 @@ async fn bullmq_loses_no_job_when_almost_everything_is_killed() {
         tokio::time::sleep(Duration::from_millis(500)).await;
         kill("master-1");
         kill("proxy-1");
-        work.tell("done").await;
+        work.input("done").await;
         for (name, pid) in killed {
-            cluster.restarted(&name, pid).await;
+            cluster.wait_for_restart(&name, pid).await;
         }
     }
-    let (again, errors) = all_done(work).await;
-    println!("{again} jobs were run again, {errors} errors were met");
+    let (repeated, errors) = wait_for_jobs(work).await;
+    println!("{repeated} jobs were run again, {errors} errors were met");
     assert_eq!(
         members_in_the_journal(&cluster, "bull:work:completed").await,
         job_ids()

@@ -8,20 +8,20 @@ use redoubt_tests::{eventually, redoubt};
 use redoubt_types::JournalName;
 
 /// Runs `redoubt recover`. Returns the exit code and all output.
-async fn recover(nodes: &Nodes, names: &[&str], more: &[&str]) -> (i32, String) {
+async fn recover(nodes: &Nodes, names: &[&str], flags: &[&str]) -> (i32, String) {
     let dirs: Vec<String> = names
         .iter()
         .map(|n| nodes.data(n).to_string_lossy().into_owned())
         .collect();
     let dirs: Vec<&str> = dirs.iter().map(String::as_str).collect();
-    let (code, out, err) = redoubt(&[&["recover"], &dirs[..], more].concat()).await;
+    let (code, out, err) = redoubt(&[&["recover"], &dirs[..], flags].concat()).await;
     (code, out + &err)
 }
 
 const FORCE: [&str; 1] = ["--force-new-cluster"];
 
 #[tokio::test]
-async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_nothing() {
+async fn h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb() {
     let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
     let writer = Writer::start(&nodes.endpoints()).await;
     writer.progress().await;
@@ -34,26 +34,26 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
     let first = nodes.kill("n1").await;
     writer.progress().await;
     let second = nodes.kill("n2").await;
-    let acked = writer.cut();
-    let (code, said) = recover(&nodes, &["n3"], &FORCE).await;
-    assert!(code == 1 && said.contains("is in use"), "{code}: {said}");
+    let acked = writer.abort();
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert!(code == 1 && output.contains("is in use"), "{code}: {output}");
     let last = nodes.kill("n3").await;
 
-    let (code, said) = recover(&nodes, &["n1", "n3"], &[]).await;
+    let (code, output) = recover(&nodes, &["n1", "n3"], &[]).await;
     let best = format!("{} lost least", nodes.data("n3").display());
-    assert!(code == 0 && said.contains(&best), "{code}: {said}");
-    assert!(said.contains("nothing was changed"), "{said}");
-    let (code, said) = recover(&nodes, &["n1", "n3"], &FORCE).await;
+    assert!(code == 0 && output.contains(&best), "{code}: {output}");
+    assert!(output.contains("nothing was changed"), "{output}");
+    let (code, output) = recover(&nodes, &["n1", "n3"], &FORCE).await;
     assert!(
-        code == 1 && said.contains("has more of what was acknowledged"),
-        "{code}: {said}"
+        code == 1 && output.contains("has more of what was acknowledged"),
+        "{code}: {output}"
     );
     // A node does not count as lost while something listens at its address.
     let listener = std::net::TcpListener::bind(&first).unwrap();
-    let (code, said) = recover(&nodes, &["n3"], &FORCE).await;
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
     assert!(
-        code == 1 && said.contains("something listens where n1 at") && said.contains("--accept-loss"),
-        "{code}: {said}"
+        code == 1 && output.contains("something listens where n1 at") && output.contains("--accept-loss"),
+        "{code}: {output}"
     );
     drop(listener);
     // A node that answers is not lost.
@@ -62,21 +62,24 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
         client_of(std::slice::from_ref(&first)).identify(&first).await
     })
     .await;
-    let (code, said) = recover(&nodes, &["n3"], &FORCE).await;
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
     assert!(
-        code == 1 && said.contains("n1 at") && said.contains("still answers"),
-        "{code}: {said}"
+        code == 1 && output.contains("n1 at") && output.contains("still answers"),
+        "{code}: {output}"
     );
     nodes.kill("n1").await;
 
-    let (code, said) = recover(&nodes, &["n3"], &FORCE).await;
-    assert!(code == 0 && said.contains("n3 is cluster"), "{code}: {said}");
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert!(code == 0 && output.contains("n3 is cluster"), "{code}: {output}");
     for again in [&["n3"][..], &["n3", "n1"]] {
-        let (code, said) = recover(&nodes, again, &FORCE).await;
-        assert!(code == 0 && said.contains("start it as ever"), "{code}: {said}");
+        let (code, output) = recover(&nodes, again, &FORCE).await;
+        assert!(
+            code == 0 && output.contains("start it as ever"),
+            "{code}: {output}"
+        );
     }
     nodes.start("n3", &last, &[]);
-    nodes.are(&["n3"]).await;
+    nodes.wait_for_voters(&["n3"]).await;
     assert_holds(&last, &acked).await;
 
     // The new cluster refuses a client of the old one.
@@ -100,7 +103,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
         let address = nodes.start_new(new).await;
         nodes.member(&["add", &address]).await;
     }
-    nodes.are(&["n3", "n4", "n5"]).await;
+    nodes.wait_for_voters(&["n3", "n4", "n5"]).await;
     let writer = Writer::start(&nodes.endpoints()).await;
     writer.progress().await;
 
@@ -115,7 +118,7 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
     assert_eq!(returned.describe(SOON).await.unwrap().cluster, old);
     nodes.kill("n1").await;
     nodes.kill("n2").await;
-    nodes.are(&["n3", "n4", "n5"]).await;
+    nodes.wait_for_voters(&["n3", "n4", "n5"]).await;
     let all = [acked, writer.stop().await].concat();
     for endpoint in nodes.endpoints() {
         assert_holds(&endpoint, &all).await;
@@ -123,9 +126,9 @@ async fn h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_
 }
 
 #[test]
-fn catches_a_new_cluster_that_is_taken_for_the_old_one() {
+fn catches_a_recovered_cluster_that_keeps_the_old_identity() {
     redoubt_tests::assert_catches(
-        "h06_the_last_node_of_three_is_a_cluster_again_and_the_lost_ones_change_nothing",
+        "h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb",
         "h06_recovered_as_the_old_cluster",
     );
 }

@@ -19,7 +19,7 @@ fn client(port: u16, resp3: bool) -> Client {
 }
 
 /// Checks that each of 64 tasks on one connection gets its own replies.
-async fn shared_by_many(conn: &MultiplexedConnection) {
+async fn check_shared_connection(conn: &MultiplexedConnection) {
     let tasks = (0..64).map(|n| {
         let mut conn = conn.clone();
         async move {
@@ -43,7 +43,7 @@ async fn shared_by_many(conn: &MultiplexedConnection) {
 }
 
 /// Checks that errors from the server and from the proxy have the right error kinds, and that the connection stays usable.
-async fn errors(conn: &mut MultiplexedConnection) {
+async fn check_errors(conn: &mut MultiplexedConnection) {
     conn.set::<_, _, ()>("text", "x").await.unwrap();
     let wrong: RedisResult<u64> = conn.lpush("text", 1).await;
     assert_eq!(wrong.unwrap_err().code(), Some("WRONGTYPE"));
@@ -55,10 +55,10 @@ async fn errors(conn: &mut MultiplexedConnection) {
 }
 
 /// Increments a counter from five connections with a read and a write. Without WATCH, some increments would be lost.
-async fn transactions(port: u16) {
-    let one = async || {
+async fn check_transactions(port: u16) {
+    let increment_counter = async || {
         let mut conn = connect(port).await;
-        let mut lost = 0;
+        let mut lost_count = 0;
         for _ in 0..20 {
             loop {
                 redis::cmd("WATCH")
@@ -74,27 +74,30 @@ async fn transactions(port: u16) {
                 if done.is_some_and(|(length,)| length == next) {
                     break;
                 }
-                lost += 1;
+                lost_count += 1;
             }
         }
-        lost
+        lost_count
     };
-    let lost: u64 = join_all((0..5).map(|_| one())).await.into_iter().sum();
+    let lost_count: u64 = join_all((0..5).map(|_| increment_counter()))
+        .await
+        .into_iter()
+        .sum();
     let counted: Vec<u64> = connect(port).await.lrange("counted", 0, -1).await.unwrap();
     assert_eq!(counted, (1..=100).collect::<Vec<_>>());
-    assert!(lost > 0, "no transaction met another");
+    assert!(lost_count > 0, "no transaction met another");
 }
 
-async fn subscriptions(port: u16, conn: &mut MultiplexedConnection) {
-    let mut hears = client(port, false).get_async_pubsub().await.unwrap();
-    hears.subscribe("news").await.unwrap();
-    hears.psubscribe("n?ws").await.unwrap();
+async fn check_subscriptions(port: u16, conn: &mut MultiplexedConnection) {
+    let mut subscriber = client(port, false).get_async_pubsub().await.unwrap();
+    subscriber.subscribe("news").await.unwrap();
+    subscriber.psubscribe("n?ws").await.unwrap();
     for n in 0..100_u64 {
         assert_eq!(conn.publish::<_, _, u64>("news", n).await.unwrap(), 2);
     }
-    let heard: Vec<u64> = timeout(
+    let received: Vec<u64> = timeout(
         SOON,
-        hears
+        subscriber
             .on_message()
             .take(200)
             .map(|m| m.get_payload::<u64>().unwrap())
@@ -102,10 +105,10 @@ async fn subscriptions(port: u16, conn: &mut MultiplexedConnection) {
     )
     .await
     .unwrap();
-    assert_eq!(heard, (0..100).flat_map(|n| [n, n]).collect::<Vec<_>>());
+    assert_eq!(received, (0..100).flat_map(|n| [n, n]).collect::<Vec<_>>());
 }
 
-async fn scripts_and_streams(conn: &mut MultiplexedConnection) {
+async fn check_scripts_and_streams(conn: &mut MultiplexedConnection) {
     let script = Script::new("return redis.call('incrby', KEYS[1], ARGV[1])");
     for total in [7, 14] {
         let sum: u64 = script.key("scripted").arg(7).invoke_async(conn).await.unwrap();
@@ -137,7 +140,7 @@ async fn push(pushes: &mut UnboundedReceiver<PushInfo>, kind: PushKind) -> Vec<V
 
 /// Checks that messages and invalidations arrive as pushes between the replies of one connection.
 async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
-    let (sender, mut heard) = unbounded_channel();
+    let (sender, mut received) = unbounded_channel();
     let config = redis::AsyncConnectionConfig::new().set_push_sender(sender);
     let mut conn = client(port, true)
         .get_multiplexed_async_connection_with_config(&config)
@@ -153,11 +156,11 @@ async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
     for n in 0..50_u64 {
         let _: Option<u64> = conn.get("tracked").await.unwrap();
         writer.set::<_, _, ()>("tracked", n).await.unwrap();
-        let keys = push(&mut heard, PushKind::Invalidate).await;
+        let keys = push(&mut received, PushKind::Invalidate).await;
         assert_eq!(keys, [Value::Array(vec![Value::BulkString(b"tracked".into())])]);
         assert_eq!(conn.get::<_, u64>("tracked").await.unwrap(), n);
         assert_eq!(writer.publish::<_, _, u64>("pushed", n).await.unwrap(), 1);
-        let message = push(&mut heard, PushKind::Message).await;
+        let message = push(&mut received, PushKind::Message).await;
         let text = Value::BulkString(n.to_string().into());
         assert_eq!(message, [Value::BulkString(b"pushed".into()), text]);
     }
@@ -170,9 +173,9 @@ async fn pushes(port: u16, writer: &mut MultiplexedConnection) {
 }
 
 /// Checks that a manager reconnects and resubscribes after the proxy is killed, and that acknowledged writes survive.
-async fn managed_through_a_kill(cluster: &DevCluster) {
+async fn check_manager_survives_kill(cluster: &DevCluster) {
     let port = cluster.port("proxy-1");
-    let (sender, mut heard) = unbounded_channel();
+    let (sender, mut received) = unbounded_channel();
     let config = ConnectionManagerConfig::new()
         .set_push_sender(sender)
         .set_automatic_resubscription()
@@ -187,7 +190,7 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
         .map(|w| {
             let mut manager = manager.clone();
             tokio::spawn(async move {
-                let (mut acked, mut broken, mut since) = (Vec::new(), 0_u64, 0);
+                let (mut acked, mut broken, mut acked_since_break) = (Vec::new(), 0_u64, 0);
                 for n in 0_u64.. {
                     match manager.set::<_, _, ()>(format!("kept:{w}:{n}"), n).await {
                         Ok(()) => acked.push(format!("kept:{w}:{n}")),
@@ -196,8 +199,9 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
                             tokio::time::sleep(Duration::from_millis(20)).await;
                         }
                     }
-                    since += u64::from(broken > 0 && acked.last() == Some(&format!("kept:{w}:{n}")));
-                    if since == 100 {
+                    acked_since_break +=
+                        u64::from(broken > 0 && acked.last() == Some(&format!("kept:{w}:{n}")));
+                    if acked_since_break == 100 {
                         break;
                     }
                 }
@@ -214,8 +218,8 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
             .expect("the manager connects again")
             .unwrap();
         let kept: Vec<Option<u64>> = conn.mget(&acked).await.unwrap();
-        let lost = kept.iter().filter(|v| v.is_none()).count();
-        assert_eq!(lost, 0, "of {} acknowledged", acked.len());
+        let lost_count = kept.iter().filter(|v| v.is_none()).count();
+        assert_eq!(lost_count, 0, "of {} acknowledged", acked.len());
     }
     eventually("the subscription", SOON, || async {
         let mut conn = conn.clone();
@@ -225,7 +229,7 @@ async fn managed_through_a_kill(cluster: &DevCluster) {
         }
     })
     .await;
-    push(&mut heard, PushKind::Message).await;
+    push(&mut received, PushKind::Message).await;
 }
 
 #[tokio::test]
@@ -233,14 +237,14 @@ async fn the_redis_crate_is_served_as_by_redis() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let port = cluster.port("proxy-1");
     let mut conn = connect(port).await;
-    shared_by_many(&conn).await;
-    errors(&mut conn).await;
-    transactions(port).await;
-    subscriptions(port, &mut conn).await;
-    scripts_and_streams(&mut conn).await;
+    check_shared_connection(&conn).await;
+    check_errors(&mut conn).await;
+    check_transactions(port).await;
+    check_subscriptions(port, &mut conn).await;
+    check_scripts_and_streams(&mut conn).await;
     pushes(port, &mut conn).await;
-    managed_through_a_kill(&cluster).await;
-    let rebuilt = cluster.rebuilt().await;
+    check_manager_survives_kill(&cluster).await;
+    let rebuilt = cluster.rebuild_new_server().await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut rebuilt.connect().await).await;
     cluster.down().await;

@@ -3,7 +3,7 @@
 //! `tests/released/` has a record of each release, and the scripts that compare it with today's code.
 //! `make record-release` adds a record.
 
-use redoubt_tests::{ClientProgram, DevCluster, Options, binary, connect, run};
+use redoubt_tests::{ClientProgram, DevCluster, Options, binary, connect, run_commands};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(300);
@@ -13,7 +13,7 @@ async fn assert_passes(script: &str, args: &[&str]) {
     let cli = binary("redoubt");
     let args = [args, &[cli.parent().unwrap().to_str().unwrap()]].concat();
     let script = ClientProgram::start(&format!("../released/{script}"), &args);
-    assert!(!script.end(SOON).await.is_empty(), "it checked nothing");
+    assert!(!script.wait_for_exit(SOON).await.is_empty(), "it checked nothing");
 }
 
 #[tokio::test]
@@ -34,9 +34,9 @@ async fn python_can_write_start_in_place_of_its_keyword_from() {
     })
     .await;
     let mut conn = connect(cluster.port("proxy-1")).await;
-    run(&mut conn, "SET a 1").await;
-    cluster.fold().await;
-    run(&mut conn, "SET b 2|SET c 3|SET d 4").await;
+    run_commands(&mut conn, "SET a 1").await;
+    cluster.compact().await;
+    run_commands(&mut conn, "SET b 2|SET c 3|SET d 4").await;
     let reader = ClientProgram::start("grpc_tail.py", &[&cluster.endpoints()[0]]);
-    assert_eq!(reader.end(SOON).await, ["Tail", "GetBase"]);
+    assert_eq!(reader.wait_for_exit(SOON).await, ["Tail", "GetBase"]);
 }

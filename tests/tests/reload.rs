@@ -1,6 +1,6 @@
 //! In all services, SIGHUP reloads the settings that can be reloaded, and logs those that need a restart.
 
-use crate::services::{LOCAL, SERVICES, SOON, Service, ask, certs, connect_from, get, logs};
+use crate::services::{LOCAL, SERVICES, SOON, Service, ask, certs, connect_from, get, wait_for_program_log};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_tests::{certificate, eventually, free_address};
@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use std::fs;
 
 /// Sends SIGHUP, waits until `last` is logged, and returns the new log lines.
-async fn hang_up(service: &Service, last: &str) -> String {
+async fn send_sighup(service: &Service, last: &str) -> String {
     let before = service.program.log().len();
     service.program.signal(Signal::HUP);
     eventually(last, SOON, || async {
@@ -19,7 +19,7 @@ async fn hang_up(service: &Service, last: &str) -> String {
 }
 
 /// Sends a bad request and returns whether the service logs it. The service does that only at the log level `debug`.
-async fn logs_debug(service: &Service) -> bool {
+async fn logs_at_debug_level(service: &Service) -> bool {
     let before = service.program.log().len();
     ask(&mut connect_from(LOCAL, &service.metrics).await, "?\r\n\r\n").await;
     // The service has one thread, so it is done with the first request when it answers the second.
@@ -32,27 +32,27 @@ async fn the_log_level_is_reloaded_and_other_keys_are_named() {
     for (name, table) in SERVICES.into_iter().zip(["node", "proxy", "replay"]) {
         let file = tempfile::NamedTempFile::new().unwrap();
         let service = Service::start(name, &format!("--config {}", file.path().display())).await;
-        assert!(!logs_debug(&service).await);
+        assert!(!logs_at_debug_level(&service).await);
 
         fs::write(
             &file,
             format!("log-level = 'DEBUG'\n[{table}]\nconnection-rate-max = 1"),
         )
         .unwrap();
-        let logged = hang_up(&service, "these keys need a restart: connection-rate-max\n").await;
+        let logged = send_sighup(&service, "these keys need a restart: connection-rate-max\n").await;
         assert!(logged.contains("log-level is debug"), "{logged}");
-        assert!(logs_debug(&service).await);
+        assert!(logs_at_debug_level(&service).await);
 
         for bad in ["lsten = 'a:1'", "connection-rate-max = 'many'", "name = 'open"] {
             fs::write(&file, format!("log-level = 'info'\n[{table}]\n{bad}")).unwrap();
-            let logged = hang_up(&service, "the settings stay as they are").await;
+            let logged = send_sighup(&service, "the settings stay as they are").await;
             assert!(logged.contains("line 3"), "{logged}");
-            assert!(logs_debug(&service).await);
+            assert!(logs_at_debug_level(&service).await);
         }
 
         fs::write(&file, "log-level = 'error'").unwrap();
-        hang_up(&service, "no key needs a restart").await;
-        assert!(!logs_debug(&service).await);
+        send_sighup(&service, "no key needs a restart").await;
+        assert!(!logs_at_debug_level(&service).await);
     }
 }
 
@@ -71,8 +71,8 @@ async fn a_flag_or_a_variable_overrides_the_files_log_level() {
         let flags = format!("--config {} {flag}", file.path().display());
         let service = Service::start_in(&env, "redoubt-replay", &flags).await;
         fs::write(&file, "log-level = 'error'").unwrap();
-        hang_up(&service, "overrides log-level").await;
-        assert!(logs_debug(&service).await);
+        send_sighup(&service, "overrides log-level").await;
+        assert!(logs_at_debug_level(&service).await);
     }
 }
 
@@ -114,7 +114,7 @@ async fn certificates_and_the_token_are_reloaded_unless_they_are_bad() {
 
         install(&new, "");
         fs::write(dir.path().join("key.pem"), "half").unwrap();
-        let logged = hang_up(&service, "no key needs a restart").await;
+        let logged = send_sighup(&service, "no key needs a restart").await;
         let failures = logged
             .lines()
             .filter(|line| line.contains("SIGHUP") && line.contains("can't be read"));
@@ -137,9 +137,9 @@ async fn certificates_and_the_token_are_reloaded_unless_they_are_bad() {
         );
 
         install(&new, "\u{feff}new");
-        let logged = hang_up(&service, "no key needs a restart").await;
+        let logged = send_sighup(&service, "no key needs a restart").await;
         assert_eq!(logged.matches("were read again").count(), 3, "{logged}");
-        logs(&service.program, "the cluster certificates were read again").await;
+        wait_for_program_log(&service.program, "the cluster certificates were read again").await;
         assert!(new_client.connect(tls).await.is_ok() && old_client.connect(tls).await.is_err());
         assert!(accepts("new").await && !accepts("old").await);
         let after = expiries("new").await;
@@ -150,6 +150,6 @@ async fn certificates_and_the_token_are_reloaded_unless_they_are_bad() {
 
         install(&new, "new ");
         assert!(!accepts("new").await);
-        logs(&service.program, "token begins or ends with a space").await;
+        wait_for_program_log(&service.program, "token begins or ends with a space").await;
     }
 }

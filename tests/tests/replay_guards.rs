@@ -1,13 +1,13 @@
 //! Tests which peers get a server's password, which certificates open a TLS port, and when a standby is offered to readers.
 
-use crate::standby::{Standby, unserved};
+use crate::standby::{Standby, start_without_proxy};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_rdb::empty_rdb;
 use redoubt_resp::psync::MasterHandshake;
 use redoubt_security::ClusterTls;
 use redoubt_tests::{
-    DevCluster, Options, Program, Scrape, Server, connect, eventually, free_address, free_port, run,
+    DevCluster, Options, Program, Scrape, Server, connect, eventually, free_address, free_port, run_commands,
     sign_with_cluster_ca, try_connect_as, try_exec,
 };
 use std::io;
@@ -40,7 +40,9 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("password").display().to_string();
     std::fs::write(&file, PASSWORD).unwrap();
-    let cluster = unserved(Options::default().arg("replay", format!("--replica-password-file={file}"))).await;
+    let cluster =
+        start_without_proxy(Options::default().arg("replay", format!("--replica-password-file={file}")))
+            .await;
     cluster.dev("stop", "master-1").await;
     let replay = cluster.component("replay-1");
     let settings = format!(
@@ -67,7 +69,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
             .unwrap();
         assert!(!request.contains(PASSWORD), "{request}");
     };
-    tokio::join!(gets_no_password, cluster.fold());
+    tokio::join!(gets_no_password, cluster.compact());
 
     // The replay's port gave the stranger the data, although the server's password should protect that data. The replay must warn of this.
     let warning = "every user of this host can read all data";
@@ -76,7 +78,7 @@ async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts(
         .await;
     assert!(status.contains(&format!("replay-1: {warning}")), "{status}");
     assert!(cluster.log("replay-1").contains(warning));
-    let metrics = Scrape::of(&replay.metrics.unwrap()).await.unwrap();
+    let metrics = Scrape::fetch(&replay.metrics.unwrap()).await.unwrap();
     assert_eq!(metrics.value(r#"redoubt_replay_unsafe{setting="listen"}"#), 1.0);
 }
 
@@ -91,17 +93,17 @@ async fn ping(tls: &ClusterTls, address: &str) -> io::Result<()> {
 
 #[tokio::test]
 async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
-    let cluster = unserved(Options::default().tls(true)).await;
+    let cluster = start_without_proxy(Options::default().tls(true)).await;
     let (dir, cell) = (cluster.dir.join("tls"), cluster.certificate("cell"));
-    let start = |program: &str, further: &str| {
+    let start = |program: &str, extra_flags: &str| {
         let (address, files) = (free_address(), dir.join("cell").display().to_string());
         let line = format!(
             "--endpoints {} --listen none --tls-listen {address} --tls-cert {files}/cert.pem --tls-key {files}/key.pem \
-             --tls-client-ca {files}/ca.pem {further}",
+             --tls-client-ca {files}/ca.pem {extra_flags}",
             cluster.endpoints().join(",")
         );
         (
-            Program::start_in(&cell.variables(), program, &words(&line), &dir.join("log")),
+            Program::start_with_env(&cell.variables(), program, &words(&line), &dir.join("log")),
             address,
         )
     };
@@ -141,7 +143,7 @@ async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
 #[tokio::test]
 async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
     let cluster = DevCluster::start(Options::default().replicas(0)).await;
-    run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     let journal = cluster.journal();
     let replid = journal.describe(SOON).await.unwrap().lineage.last().replid;
 
@@ -156,8 +158,8 @@ async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
         link.write_all_buf(&mut output).await.unwrap();
         assert_ne!(link.read_buf(&mut input).await.unwrap(), 0);
     }
-    let answer = format!("+FULLRESYNC {replid} 0\r\n${}\r\n", empty_rdb().len());
-    link.write_all(&[answer.as_bytes(), empty_rdb()].concat())
+    let reply = format!("+FULLRESYNC {replid} 0\r\n${}\r\n", empty_rdb().len());
+    link.write_all(&[reply.as_bytes(), empty_rdb()].concat())
         .await
         .unwrap();
 
@@ -179,10 +181,10 @@ async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
     assert_eq!(report.stale_reads, "", "the Sentinel ports would name it");
     let mut probe = TcpStream::connect(&metrics).await.unwrap();
     probe.write_all(b"GET /replica HTTP/1.0\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    probe.read_to_string(&mut answer).await.unwrap();
+    let mut reply = String::new();
+    probe.read_to_string(&mut reply).await.unwrap();
     assert!(
-        answer.contains(" 503 ") && answer.contains("catching up"),
-        "{answer}"
+        reply.contains(" 503 ") && reply.contains("catching up"),
+        "{reply}"
     );
 }

@@ -2,9 +2,9 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    Aside, DevCluster, Dice, Options, REDIS_SERVER, Server, Tokens, assert_any_moment_is_restored,
-    assert_equal, connect, ensure, eventually, restore, run, shown, succeeded, wait_equal, words_of,
-    write_all_types,
+    DevCluster, Options, REDIS_SERVER, Random, RecordedStream, Server, TokenWriters,
+    assert_any_moment_is_restored, assert_equal, connect, ensure, eventually, format_time, restore,
+    run_commands, succeeded, wait_equal, words_of, write_all_types,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -43,14 +43,14 @@ async fn write_some(conn: &mut MultiplexedConnection, from: u32) {
 }
 
 #[tokio::test]
-async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_byte_has_it() {
+async fn a_restore_to_any_offset_txid_or_time_matches_a_full_replay() {
     let mut cluster = DevCluster::start(options(&["--segment-bytes=65536"])).await;
-    let aside = Aside::start(&cluster.journal());
+    let recorded = RecordedStream::start(&cluster.journal());
     let port = cluster.port("proxy-1");
     let mut conn = connect(port).await;
     write_all_types(&mut conn).await;
     let endpoints = cluster.endpoints().join(",");
-    let tokens = Tokens::start(port, 2, "restore");
+    let tokens = TokenWriters::start(port, 2, "restore");
     for round in 0..3 {
         write_some(&mut conn, round * 300).await;
         let (code, out, err) = cluster
@@ -63,20 +63,20 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
     let (bases, beginning) = cluster.journal().bases().await.unwrap();
     assert_eq!((bases.len(), beginning.get()), (3, 0), "a day is kept: {bases:?}");
     let tail = cluster.journal().describe(SOON).await.unwrap().position;
-    aside.reaches(tail.tail.get()).await;
-    let groups = aside.groups();
+    recorded.wait_for_offset(tail.tail.get()).await;
+    let transactions = recorded.transactions();
     let seed = redoubt_env::Env::real().random_nonzero();
     println!(
         "seed {seed}, {} groups, bases at {:?}",
-        groups.len(),
+        transactions.len(),
         bases.iter().map(|b| b.at()).collect::<Vec<_>>()
     );
     let dir = tempfile::tempdir().unwrap();
     // The restore points range from before the first base to after the last base.
-    assert_any_moment_is_restored(&cluster, &aside, 0, dir.path(), &mut Dice::new(seed, 0)).await;
+    assert_any_moment_is_restored(&cluster, &recorded, 0, dir.path(), &mut Random::new(seed, 0)).await;
     // Restore into a running server. The restore detaches the server when it has reached the requested offset.
     let target = Server::start_debuggable(Path::new(REDIS_SERVER), &[]).await;
-    let (end, _) = groups[groups.len() / 2];
+    let (end, _) = transactions[transactions.len() / 2];
     let args = [
         "restore",
         "--endpoints",
@@ -88,8 +88,10 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
     ];
     let out = succeeded(cluster.redoubt(&args).await);
     assert!(out.contains(&format!("offset {end} ")), "{out}");
-    let replayed = aside.replayed(Path::new(REDIS_SERVER), end).await;
-    let mut let_go = connect(
+    let replayed = recorded
+        .replay_into_new_server(Path::new(REDIS_SERVER), end)
+        .await;
+    let mut detached = connect(
         replayed
             .server
             .address()
@@ -100,8 +102,8 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
             .unwrap(),
     )
     .await;
-    run(&mut let_go, "REPLICAOF NO ONE").await;
-    wait_equal(&mut target.connect().await, &mut let_go).await;
+    run_commands(&mut detached, "REPLICAOF NO ONE").await;
+    wait_equal(&mut target.connect().await, &mut detached).await;
 
     let (code, _, err) = restore(&cluster, "--to-offset", "5", &dir.path().join("0.rdb")).await;
     assert!(code == 1 && err.contains("exists already"), "{err}");
@@ -121,22 +123,25 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
     assert_eq!(left.len(), 5, "{left:?}");
 
     // `redoubt tail` prints exactly the transactions that were captured between two times.
-    let (since, until) = (groups[groups.len() / 3].1, groups[groups.len() / 2].1);
+    let (since, until) = (
+        transactions[transactions.len() / 3].1,
+        transactions[transactions.len() / 2].1,
+    );
     let (code, out, err) = cluster
         .redoubt(&[
             "tail",
             "--endpoints",
             &endpoints,
             "--since",
-            &shown(since),
+            &format_time(since),
             "--until",
-            &shown(until),
+            &format_time(until),
         ])
         .await;
     assert_eq!(code, 0, "{err}");
     let txids = |line: &str| line.split_whitespace().next().unwrap().parse::<usize>().unwrap();
     let printed: std::collections::BTreeSet<usize> = out.lines().map(txids).collect();
-    let within = groups
+    let within = transactions
         .iter()
         .enumerate()
         .filter(|(_, (_, c))| *c >= since && *c <= until);
@@ -146,7 +151,7 @@ async fn any_offset_transaction_and_time_is_restored_as_a_replay_from_the_first_
 }
 
 #[tokio::test]
-async fn what_was_trimmed_is_said_to_be_gone() {
+async fn a_restore_of_trimmed_history_names_the_oldest_point() {
     let cluster = DevCluster::start(options(&["--segment-bytes=65536", "--retain-seconds=0"])).await;
     let mut conn = connect(cluster.port("proxy-1")).await;
     write_some(&mut conn, 0).await;
@@ -169,7 +174,7 @@ async fn what_was_trimmed_is_said_to_be_gone() {
 }
 
 #[tokio::test]
-async fn before_the_first_write_there_is_nothing_to_restore_and_that_is_said() {
+async fn a_restore_to_before_the_first_write_is_refused() {
     let mut cluster = DevCluster::start(options(&[])).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("x.rdb");
@@ -211,7 +216,7 @@ fn relative_server() -> String {
 }
 
 #[tokio::test]
-async fn what_is_exported_is_what_a_plain_redis_loads() {
+async fn a_plain_redis_loads_the_exported_data() {
     let cluster = DevCluster::start(options(&[])).await;
     let mut conn = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut conn).await;
@@ -245,6 +250,6 @@ async fn what_is_exported_is_what_a_plain_redis_loads() {
     for args in [&rdb[..], &aof[..]] {
         let plain = Server::start_debuggable(Path::new(REDIS_SERVER), args).await;
         assert_equal(&mut plain.connect().await, &mut master).await;
-        run(&mut plain.connect().await, "SET more 1|DEL more").await;
+        run_commands(&mut plain.connect().await, "SET more 1|DEL more").await;
     }
 }

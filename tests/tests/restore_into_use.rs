@@ -2,8 +2,8 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Program, connect, eventually, query, restore, run, succeeded, summary, words_of,
-    write_all_types,
+    DevCluster, Options, Program, connect, eventually, query, restore, run_commands, succeeded, summary,
+    words_of, write_all_types,
 };
 use std::time::Duration;
 
@@ -23,53 +23,53 @@ async fn keys(conn: &mut MultiplexedConnection) -> u64 {
 }
 
 /// Returns the arguments that restore `offset` through the proxy.
-fn back(cluster: &DevCluster, offset: &str, more: &[&str]) -> Vec<String> {
+fn restore_args(cluster: &DevCluster, offset: &str, flags: &[&str]) -> Vec<String> {
     let (endpoints, dir) = (
         cluster.endpoints().join(","),
         cluster.dir.to_string_lossy().into_owned(),
     );
     let into = format!("redis://127.0.0.1:{}", cluster.port("proxy-1"));
-    let own = format!("restore --endpoints {endpoints} --to-offset {offset} --into {into} --dir {dir}");
-    let own = words_of(&own);
-    own.iter().chain(more).map(|arg| (*arg).to_owned()).collect()
+    let args = format!("restore --endpoints {endpoints} --to-offset {offset} --into {into} --dir {dir}");
+    let args = words_of(&args);
+    args.iter().chain(flags).map(|arg| (*arg).to_owned()).collect()
 }
 
-async fn restored(cluster: &DevCluster, offset: &str, more: &[&str]) -> (i32, String, String) {
-    let args = back(cluster, offset, more);
+async fn run_restore(cluster: &DevCluster, offset: &str, flags: &[&str]) -> (i32, String, String) {
+    let args = restore_args(cluster, offset, flags);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     cluster.redoubt(&args).await
 }
 
 #[tokio::test]
-async fn what_was_flushed_comes_back_through_the_proxy() {
+async fn a_restore_through_the_proxy_brings_back_flushed_keys() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut client = connect(cluster.port("proxy-1")).await;
     write_all_types(&mut client).await;
     let before = tail(&cluster).await;
-    run(&mut client, "FLUSHALL|SET s new|SET fresh 1").await;
+    run_commands(&mut client, "FLUSHALL|SET s new|SET fresh 1").await;
 
     // Without a flag, the restore refuses to mix old and new keys.
-    let (code, _, err) = restored(&cluster, &before, &[]).await;
+    let (code, _, err) = run_restore(&cluster, &before, &[]).await;
     assert!(
         code == 1 && err.contains("it holds 2 keys") && err.contains("--keep"),
         "{err}"
     );
     assert_eq!(keys(&mut client).await, 2);
-    let (code, out, err) = restored(&cluster, &before, &["--keep"]).await;
+    let (code, out, err) = run_restore(&cluster, &before, &["--keep"]).await;
     assert!(
         code == 0 && out.contains("2 that it had already were kept"),
         "{out}{err}"
     );
     assert_eq!(get(&mut client, "s").await.as_deref(), Some("new"));
     assert_eq!(get(&mut client, "counter").await.as_deref(), Some("6"));
-    let (code, out, err) = restored(&cluster, &before, &["--replace", "--only-prefix", "s"]).await;
+    let (code, out, err) = run_restore(&cluster, &before, &["--replace", "--only-prefix", "s"]).await;
     assert_eq!(code, 0, "{out}{err}");
     assert_eq!(get(&mut client, "s").await.as_deref(), Some("v"));
     assert_eq!(get(&mut client, "fresh").await.as_deref(), Some("1"));
 
     // An empty cluster gets exactly the earlier dataset.
-    run(&mut client, "FLUSHALL").await;
-    let (code, out, err) = restored(&cluster, &before, &[]).await;
+    run_commands(&mut client, "FLUSHALL").await;
+    let (code, out, err) = run_restore(&cluster, &before, &[]).await;
     assert_eq!(code, 0, "{out}{err}");
     let dir = tempfile::tempdir().unwrap();
     let mut digests = Vec::new();
@@ -83,7 +83,7 @@ async fn what_was_flushed_comes_back_through_the_proxy() {
 }
 
 #[tokio::test]
-async fn a_restore_that_was_killed_is_gone_on_with() {
+async fn a_killed_restore_can_be_resumed() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let mut client = connect(cluster.port("proxy-1")).await;
     const KEYS: u64 = 60_000;
@@ -95,8 +95,8 @@ async fn a_restore_that_was_killed_is_gone_on_with() {
         pipe.query_async::<()>(&mut client).await.unwrap();
     }
     let before = tail(&cluster).await;
-    run(&mut client, "FLUSHALL").await;
-    let args = back(&cluster, &before, &[]);
+    run_commands(&mut client, "FLUSHALL").await;
+    let args = restore_args(&cluster, &before, &[]);
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let log = cluster.dir.join("restore.log");
     let first = Program::start("redoubt", &args, &log);
@@ -110,11 +110,11 @@ async fn a_restore_that_was_killed_is_gone_on_with() {
     let part = keys(&mut client).await;
     assert!(part < KEYS, "it was done before it was killed");
     // An application's write in the meantime must win over the restored value.
-    run(&mut client, "SET key:7 newer").await;
+    run_commands(&mut client, "SET key:7 newer").await;
     // The unfinished restore can't be continued with another offset.
-    let (code, _, err) = restored(&cluster, &tail(&cluster).await, &[]).await;
+    let (code, _, err) = run_restore(&cluster, &tail(&cluster).await, &[]).await;
     assert!(code == 1 && err.contains("was not finished"), "{err}");
-    let out = succeeded(restored(&cluster, &before, &[]).await);
+    let out = succeeded(run_restore(&cluster, &before, &[]).await);
     println!("{part} keys before the kill; {out}");
     assert_eq!(keys(&mut client).await, KEYS);
     assert_eq!(get(&mut client, "key:7").await.as_deref(), Some("newer"));

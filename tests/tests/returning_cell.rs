@@ -1,6 +1,6 @@
 //! A former master becomes a replica again, after the proxy has saved the writes that never reached the journal.
 
-use redoubt_tests::{DevCluster, Options, Raw, Server, connect, eventually, stock, wait_equal};
+use redoubt_tests::{DevCluster, Options, RawClient, Server, connect, eventually, stock_server, wait_equal};
 use rustix::process::Signal;
 use std::future::ready;
 use std::time::Duration;
@@ -15,9 +15,9 @@ async fn run(port: u16, line: &str) -> redis::Value {
 }
 
 #[tokio::test]
-async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fails() {
+async fn a_former_masters_unjournaled_writes_are_saved_despite_failed_demotions() {
     // This server sends a hash field's time to live only to a replica that has announced its version.
-    let valkey = stock("valkey-9.1.2");
+    let valkey = stock_server("valkey-9.1.2");
     let cluster = DevCluster::start(Options {
         cells: 2,
         replicas: 0,
@@ -50,8 +50,8 @@ async fn what_only_a_former_master_holds_is_saved_however_often_its_demotion_fai
     wait_equal(&mut connect(server_of(other)).await, &mut connect(former).await).await;
     assert_eq!(run(former, "EXISTS unacknowledged").await, redis::Value::Int(0));
 
-    let said = log.lines().find(|line| line.contains(KEPT)).unwrap();
-    let path = said.split(' ').find_map(|word| word.strip_prefix("path="));
+    let log_line = log.lines().find(|line| line.contains(KEPT)).unwrap();
+    let path = log_line.split(' ').find_map(|word| word.strip_prefix("path="));
     let path = cluster.dir.join(&proxy).join(path.unwrap());
     let dir = path.parent().unwrap().to_str().unwrap();
     let name = path.file_name().unwrap().to_str().unwrap();
@@ -91,14 +91,14 @@ async fn compaction_finds_no_fault_in_the_consumer_groups_of_a_former_master() {
     .await;
     let port = former.rsplit(':').next().unwrap().parse().unwrap();
     run(port, "CONFIG SET repl-diskless-sync-delay 0").await;
-    cluster.fold().await;
+    cluster.compact().await;
     let logs = cluster.log("replay-1") + &cluster.log("replay-2");
     assert!(!logs.contains("differs"), "{logs}");
 }
 
 /// Takes about 10 s, because the proxy waits 5 s for a barrier's reply before the release deadline starts to run.
 #[tokio::test]
-async fn a_master_that_computes_is_replaced_only_after_the_release_deadline() {
+async fn a_busy_master_is_replaced_only_after_the_release_deadline() {
     let options = Options::default()
         .cells(2)
         .replicas(0)
@@ -106,7 +106,7 @@ async fn a_master_that_computes_is_replaced_only_after_the_release_deadline() {
     let cluster = DevCluster::start(options).await;
     run(cluster.port("proxy-1"), "CONFIG SET busy-reply-threshold 600000").await;
     let proxy = cluster.journal().describe(SOON).await.unwrap().writer.holder_name;
-    let mut script = Raw::connect(cluster.port(&proxy)).await;
+    let mut script = RawClient::connect(cluster.port(&proxy)).await;
     script.send(&[b"EVAL", b"while true do end", b"0"]).await;
     let log = eventually("the end of the session", SOON, || async {
         let log = cluster.log(&proxy);

@@ -1,14 +1,14 @@
 //! A client can't distinguish the proxy from its server. The same program of random commands gets the same bytes from a plain redis-server
 //! and through the proxy.
 
-use crate::compare::drive::Both;
+use crate::compare::drive::Comparison;
 use crate::compare::generate::{Generator, Step};
-use crate::compare::table::Covered;
+use crate::compare::table::Coverage;
 use crate::compare::values::{LIBRARIES, SCRIPTS};
 use crate::compare::{busy, grammar, rules};
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Server, assert_catches, connect, differences_but_in_time, env_number, query,
+    DevCluster, Options, Server, assert_catches, connect, differences_ignoring_times, env_number, query,
 };
 use std::time::{Instant, SystemTime};
 
@@ -16,23 +16,23 @@ use std::time::{Instant, SystemTime};
 const COMMANDS: u64 = 40_000;
 
 /// The number of commands between two comparisons of the servers' data.
-const EQUAL_EVERY: usize = 1000;
+const COMPARE_DATA_EVERY: usize = 1000;
 
 /// Prepares the scripts, libraries and payloads that later commands refer to, on both servers.
-fn teach(generator: &mut Generator, both: &mut Both) {
+fn prepare_servers(generator: &mut Generator, both: &mut Comparison) {
     let words = |words: &[&str]| words.iter().map(|w| w.as_bytes().to_vec()).collect::<Vec<_>>();
     for script in SCRIPTS.iter().filter(|s| !s.contains("set_repl")) {
-        let digest = both.ask(&words(&["SCRIPT", "LOAD", script]));
+        let digest = both.call_both(&words(&["SCRIPT", "LOAD", script]));
         if !digest.is_error() {
             generator.learned.digests.push(digest.bytes().to_vec());
         }
     }
     for library in LIBRARIES.iter().filter(|l| !l.contains("set_repl")) {
-        both.ask(&words(&["FUNCTION", "LOAD", library]));
-        let dump = both.ask(&words(&["FUNCTION", "DUMP"]));
+        both.call_both(&words(&["FUNCTION", "LOAD", library]));
+        let dump = both.call_both(&words(&["FUNCTION", "DUMP"]));
         generator.learned.libraries.push(dump.bytes().to_vec());
         // Keep one library per dump, because several libraries would appear in hash table order, which differs between servers.
-        both.ask(&words(&["FUNCTION", "FLUSH"]));
+        both.call_both(&words(&["FUNCTION", "FLUSH"]));
     }
     for (key, make) in [
         ("s", vec!["SET", "s", "v"]),
@@ -42,8 +42,8 @@ fn teach(generator: &mut Generator, both: &mut Both) {
         ("z", vec!["ZADD", "z", "1", "a", "2.5", "b"]),
         ("x", vec!["XADD", "x", "1-1", "f0", "a"]),
     ] {
-        both.ask(&words(&make));
-        let payload = both.ask(&words(&["DUMP", key])).bytes().to_vec();
+        both.call_both(&words(&make));
+        let payload = both.call_both(&words(&["DUMP", key])).bytes().to_vec();
         let mut damaged = payload.clone();
         damaged[2] ^= 1;
         generator.learned.payloads.extend([payload, damaged]);
@@ -58,25 +58,25 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
     println!("COMPARE_SEED={seed} COMPARE_COMMANDS={wanted}");
     let plain = Server::start(&[]).await;
     let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
-    let mut asked = plain.connect().await;
-    let docs: redis::Value = query(&mut asked, ("COMMAND", "DOCS")).await;
-    let info: redis::Value = query(&mut asked, ("COMMAND", "INFO")).await;
+    let mut plain_conn = plain.connect().await;
+    let docs: redis::Value = query(&mut plain_conn, ("COMMAND", "DOCS")).await;
+    let info: redis::Value = query(&mut plain_conn, ("COMMAND", "INFO")).await;
     let commands = grammar::read(&docs, &info);
     let all: Vec<String> = commands.iter().map(|c| c.name.clone()).collect();
     let mut generator = Generator::new(seed, commands);
-    let mut both = Both::open(plain.port, cluster.port("proxy-1"), cluster.port("master-1"));
-    teach(&mut generator, &mut both);
+    let mut both = Comparison::open(plain.port, cluster.port("proxy-1"), cluster.port("master-1"));
+    prepare_servers(&mut generator, &mut both);
 
     let mut master = connect(cluster.port("master-1")).await;
     // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Turn active
     // expiry off, because only an access happens at the same point of the program on both servers.
-    for server in [&mut asked, &mut master] {
-        let mut never_look = redis::cmd("DEBUG");
-        never_look.arg("SET-ACTIVE-EXPIRE").arg(0);
-        never_look.exec_async(server).await.unwrap();
+    for server in [&mut plain_conn, &mut master] {
+        let mut disable_expiry = redis::cmd("DEBUG");
+        disable_expiry.arg("SET-ACTIVE-EXPIRE").arg(0);
+        disable_expiry.exec_async(server).await.unwrap();
     }
-    let (mut covered, begun) = (Covered::default(), Instant::now());
-    let (mut told, mut since) = (0, Vec::new());
+    let (mut covered, begun) = (Coverage::default(), Instant::now());
+    let (mut progress_printed, mut recent_commands) = (0, Vec::new());
     while covered.total() < wanted {
         let blocked = both.blocked();
         let step = match blocked.first() {
@@ -91,38 +91,40 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
         if swaps && (!blocked.is_empty() || both.states()[connection].in_multi) {
             continue;
         }
-        since.extend(
+        recent_commands.extend(
             step.commands
                 .iter()
                 .map(|sent| format!("{connection}: {}", sent.show())),
         );
         if let Err(difference) = both.run(step, &mut covered) {
-            let steps = since.join("\n");
+            let steps = recent_commands.join("\n");
             panic!(
                 "COMPARE_SEED={seed}: after {} replies, connection {connection}: {difference}\nCommands before:\n{steps}",
                 covered.total()
             );
         }
         // Compare the data too, because a difference may not show in any reply for a long time.
-        if since.len() > EQUAL_EVERY || covered.total() >= wanted {
-            let apart = differences_but_in_time(&mut asked, &mut master).await.unwrap();
-            let steps = since.join("\n");
+        if recent_commands.len() > COMPARE_DATA_EVERY || covered.total() >= wanted {
+            let differences = differences_ignoring_times(&mut plain_conn, &mut master)
+                .await
+                .unwrap();
+            let steps = recent_commands.join("\n");
             assert!(
-                apart.is_empty(),
-                "COMPARE_SEED={seed}: after {} replies the servers hold different data: {apart:#?}\nCommands before:\n{steps}",
+                differences.is_empty(),
+                "COMPARE_SEED={seed}: after {} replies the servers hold different data: {differences:#?}\nCommands before:\n{steps}",
                 covered.total()
             );
-            since.clear();
+            recent_commands.clear();
         }
-        if covered.total() / 100_000 > told {
-            told = covered.total() / 100_000;
+        if covered.total() / 100_000 > progress_printed {
+            progress_printed = covered.total() / 100_000;
             eprintln!("{} replies compared in {:.0?}", covered.total(), begun.elapsed());
         }
     }
     let took = begun.elapsed();
     let left_out: Vec<String> = all
         .iter()
-        .filter(|n| rules::left_out(n).is_some())
+        .filter(|n| rules::reason_to_skip(n).is_some())
         .cloned()
         .collect();
     covered.print(&left_out);
@@ -134,7 +136,7 @@ async fn a_random_program_is_answered_as_by_a_plain_server() {
         "a long program draws them all"
     );
     // A stuck program would repeat the same command.
-    let (name, most) = covered.most();
+    let (name, most) = covered.most_frequent();
     assert!(
         most < covered.total() / 10,
         "{most} of {} are {name}",
@@ -158,7 +160,7 @@ async fn while_a_script_runs_every_command_is_answered_as_by_a_plain_server() {
             .arg("proxy", format!("--shared-upstream={shared}"));
         let mut cluster = DevCluster::start(options).await;
         let through = (cluster.port("proxy-1"), cluster.port("master-1"));
-        let count = busy::compare(&busy::whole(&info), plain.port, through).await;
+        let count = busy::compare(&busy::commands_with_arity(&info), plain.port, through).await;
         println!("{count} commands compared while a script ran, 0 differences");
         assert!(count > 150, "{count}");
         cluster.down().await;
@@ -167,7 +169,7 @@ async fn while_a_script_runs_every_command_is_answered_as_by_a_plain_server() {
 
 /// Tests the data comparison itself. It must ignore an expired key that the server still stores, and it must detect a different value.
 #[tokio::test]
-async fn a_key_that_is_over_is_no_difference_and_a_value_is() {
+async fn the_comparison_ignores_expired_keys_and_detects_different_values() {
     let (one, other) = (Server::start(&[]).await, Server::start(&[]).await);
     let (mut one, mut other) = (one.connect().await, other.connect().await);
     let set = async |conn: &mut MultiplexedConnection, words: &[&str]| {
@@ -175,16 +177,16 @@ async fn a_key_that_is_over_is_no_difference_and_a_value_is() {
     };
     set(&mut one, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).await;
     set(&mut one, &["SET", "over", "v", "EXAT", "1"]).await;
-    let apart = differences_but_in_time(&mut one, &mut other).await.unwrap();
-    assert!(apart.is_empty(), "{apart:?}");
+    let differences = differences_ignoring_times(&mut one, &mut other).await.unwrap();
+    assert!(differences.is_empty(), "{differences:?}");
     set(&mut one, &["RPUSH", "list", "a", "b"]).await;
     set(&mut other, &["RPUSH", "list", "b", "a"]).await;
-    let apart = differences_but_in_time(&mut one, &mut other).await.unwrap();
-    assert_eq!(apart.len(), 1, "{apart:?}");
+    let differences = differences_ignoring_times(&mut one, &mut other).await.unwrap();
+    assert_eq!(differences.len(), 1, "{differences:?}");
 }
 
 #[test]
-fn catches_refusals_that_are_no_replies() {
+fn catches_a_refusal_without_a_reply() {
     assert_catches(
         "a_random_program_is_answered_as_by_a_plain_server",
         "refused_without_a_reply",

@@ -1,11 +1,11 @@
 //! No secret appears in a log, in `ps`, in `redoubt status`, on a metrics port or in an error.
 
 use crate::configuration::run;
-use crate::services::{SERVICES, SOON, Service, get, logs, words};
-use crate::standby::unserved;
+use crate::services::{SERVICES, SOON, Service, get, wait_for_program_log, words};
+use crate::standby::start_without_proxy;
 use redoubt_tests::{
-    Authority, ClientProgram, Options, Program, Server, eventually, free_address, free_port, redoubt_in,
-    tail_of, try_connect_as, try_exec, try_query,
+    Authority, ClientProgram, Options, Program, Server, eventually, free_address, free_port,
+    redoubt_with_env, tail_of, try_connect_as, try_exec, try_query,
 };
 use std::fs;
 use std::path::Path;
@@ -13,14 +13,14 @@ use std::path::Path;
 /// Every secret in these tests contains this string. The deliberately wrong passwords contain it too.
 const SECRET: &str = "hunter2";
 
-fn assert_clean(what: &str, text: &str) {
-    assert!(!text.is_empty(), "{what} shows nothing");
+fn assert_clean(source: &str, text: &str) {
+    assert!(!text.is_empty(), "{source} shows nothing");
     // Libraries also print bytes as a list of numbers.
     let numbers = format!("{:?}", SECRET.as_bytes());
     let leak = text
         .lines()
         .find(|line| line.contains(SECRET) || line.contains(numbers.trim_matches(['[', ']'])));
-    assert_eq!(leak, None, "{what} shows a secret");
+    assert_eq!(leak, None, "{source} shows a secret");
 }
 
 #[tokio::test]
@@ -56,9 +56,9 @@ async fn refused_values_and_help_show_no_secret() {
                 fs::write(&file, format!("[{table}]\n{line}")).unwrap();
                 refusals.push(run(program, &check, &[]).await);
             }
-            for (code, said) in refusals {
-                assert_eq!(code, 2, "{said}");
-                assert_clean(&flag, &said);
+            for (code, output) in refusals {
+                assert_eq!(code, 2, "{output}");
+                assert_clean(&flag, &output);
             }
             for flag in ["--help", "--print-config"] {
                 let variables = [
@@ -81,9 +81,9 @@ async fn refused_values_and_help_show_no_secret() {
     ] {
         fs::write(&file, line).unwrap();
         for program in SERVICES {
-            let (_, said) = run(program, &check, &[]).await;
-            assert!(said.contains("line 1"), "{said}");
-            assert_clean(program, &said);
+            let (_, output) = run(program, &check, &[]).await;
+            assert!(output.contains("line 1"), "{output}");
+            assert_clean(program, &output);
         }
     }
 }
@@ -97,7 +97,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     let mut s3 = ClientProgram::start("s3.py", &[]);
     let store = format!(
         "http://127.0.0.1:{}",
-        s3.until("serving", SOON).await.pop().unwrap()
+        s3.wait_for_line("serving", SOON).await.pop().unwrap()
     );
     let env = [
         ("AWS_ENDPOINT_URL", &*store),
@@ -112,14 +112,14 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     ];
     let mut env = env.map(|(name, value)| (name, value.to_owned())).to_vec();
     let args = vec![("replay", "--compact=off".to_owned())];
-    let cluster = unserved(Options {
+    let cluster = start_without_proxy(Options {
         args,
         ..Options::default()
     })
     .await;
     env.push(("REDOUBT_ENDPOINTS", cluster.endpoints().join(",")));
     let start = |log: &str, name: &str, line: String, more: &[(&'static str, String)]| {
-        Program::start_in(
+        Program::start_with_env(
             &[&env[..], more].concat(),
             name,
             &words(&line),
@@ -157,7 +157,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     assert!(try_connect_as(port, "", "not-hunter2").await.is_err());
     let line = format!("{cell} --name other --listen 127.0.0.1:0 --upstream-password-file {at}/wrong");
     let refused_proxy = start("refused-proxy", "redoubt-proxy", line, &[]);
-    logs(&refused_proxy, "WRONGPASS").await;
+    wait_for_program_log(&refused_proxy, "WRONGPASS").await;
 
     let target = Server::start_with_password(redis, &[], SECRET).await;
     let line = format!(
@@ -172,14 +172,14 @@ async fn running_programs_show_no_secret_at_any_log_level() {
     .await;
     let wrong = format!("--into redis://:not-hunter2@{}", target.address());
     let refused_sink = start("refused-sink", "redoubt-replay", wrong.clone(), &[]);
-    logs(&refused_sink, "`ps` shows the password").await;
-    logs(&refused_sink, "WRONGPASS").await;
+    wait_for_program_log(&refused_sink, "`ps` shows the password").await;
+    wait_for_program_log(&refused_sink, "WRONGPASS").await;
     assert_clean("a refused replay", &refused_sink.log());
 
     // Compaction logs in to the replica.
-    cluster.fold().await;
+    cluster.compact().await;
     eventually("the archive in the status", SOON, || async {
-        let (_, status, _) = redoubt_in(&env, &["status"]).await;
+        let (_, status, _) = redoubt_with_env(&env, &["status"]).await;
         status.contains("s3://").then_some(()).ok_or(status)
     })
     .await;
@@ -197,10 +197,10 @@ async fn running_programs_show_no_secret_at_any_log_level() {
             "WRONGPASS",
         ),
     ] {
-        let (_, out, err) = redoubt_in(&env, &words(line)).await;
-        let said = out + &err;
-        assert!(said.contains(shown), "{line}: {said}");
-        assert_clean(line, &said);
+        let (_, out, err) = redoubt_with_env(&env, &words(line)).await;
+        let output = out + &err;
+        assert!(output.contains(shown), "{line}: {output}");
+        assert_clean(line, &output);
     }
     for (path, token) in [
         ("/metrics", SECRET),
@@ -214,7 +214,7 @@ async fn running_programs_show_no_secret_at_any_log_level() {
         assert_clean("ps", &command);
         assert_clean(&command, &program.log());
     }
-    for node in cluster.of_kind("journal") {
+    for node in cluster.components_of_kind("journal") {
         assert_clean(&node.name, &cluster.log(&node.name));
     }
 }
@@ -233,20 +233,21 @@ async fn a_replay_warns_if_other_hosts_can_read_without_a_certificate() {
     }
     let line = format!("--listen 0.0.0.0:0 --compact off --endpoints {}", free_address());
     let replay = Program::start("redoubt-replay", &words(&line), &dir.path().join("log"));
-    logs(&replay, WARNING).await;
+    wait_for_program_log(&replay, WARNING).await;
 }
 
 #[tokio::test]
 async fn a_key_without_line_breaks_is_not_quoted() {
     let dir = tempfile::tempdir().unwrap();
     let (cert, key) = Authority::new(dir.path(), "ca").sign("admin");
-    let nobody = free_address();
-    let line =
-        format!("status --endpoints {nobody} --cluster-ca {cert} --cluster-cert {cert} --cluster-key {key}");
+    let unused_address = free_address();
+    let line = format!(
+        "status --endpoints {unused_address} --cluster-ca {cert} --cluster-cert {cert} --cluster-key {key}"
+    );
     for end in ["", " -----END PRIVATE KEY-----"] {
         fs::write(&key, format!("-----BEGIN PRIVATE KEY----- {SECRET}{end}")).unwrap();
-        let (_, said) = run("redoubt", &words(&line), &[]).await;
-        assert!(said.contains(&key), "{said}");
-        assert_clean("a bad key", &said);
+        let (_, output) = run("redoubt", &words(&line), &[]).await;
+        assert!(output.contains(&key), "{output}");
+        assert_clean("a bad key", &output);
     }
 }

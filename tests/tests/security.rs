@@ -8,7 +8,8 @@ use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
 use redoubt_security::{Authority, Caller, ClusterTls, Pem, Role, Subject};
 use redoubt_tests::{
-    DevCluster, Options, certificate, client_config, connect, eventually, exec, query, redoubt_in, words_of,
+    DevCluster, Options, certificate, client_config, connect, eventually, exec, query, redoubt_with_env,
+    words_of,
 };
 use redoubt_types::{HolderId, JournalName};
 use std::path::Path;
@@ -27,27 +28,27 @@ fn client(endpoints: Vec<String>, tls: &ClusterTls) -> Client {
 
 /// Runs `redoubt ARGS` with the certificate `tls`.
 async fn redoubt(tls: &ClusterTls, args: &[&str]) -> (i32, String) {
-    let (code, out, err) = redoubt_in(&tls.variables(), args).await;
+    let (code, out, err) = redoubt_with_env(&tls.variables(), args).await;
     (code, out + &err)
 }
 
 /// Returns the error that a client with the certificate `tls` gets from the nodes.
 async fn refused(cluster: &DevCluster, tls: &ClusterTls) -> String {
-    let asked = client(cluster.endpoints(), tls);
-    let refused = asked.describe(Duration::from_secs(2)).await;
+    let stranger = client(cluster.endpoints(), tls);
+    let refused = stranger.describe(Duration::from_secs(2)).await;
     refused.expect_err("a stranger was answered").to_string()
 }
 
 /// Whether the node accepts Raft entries in frames (its transport without HTTP/2) from a client with the certificate `tls`.
-async fn takes_frames(node: &str, tls: &ClusterTls) -> bool {
+async fn accepts_frames(node: &str, tls: &ClusterTls) -> bool {
     const GREETING: &[u8] = b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n";
     let env = tls.towards_nodes(&Env::real()).unwrap();
     let mut conn = env.net_to_nodes().connect(node).await.unwrap();
     conn.write_all(GREETING).await.unwrap();
-    let mut said = Vec::new();
+    let mut output = Vec::new();
     while let Ok(byte) = conn.read_u8().await {
-        said.push(byte);
-        if said.ends_with(GREETING) {
+        output.push(byte);
+        if output.ends_with(GREETING) {
             return true;
         }
     }
@@ -56,12 +57,12 @@ async fn takes_frames(node: &str, tls: &ClusterTls) -> bool {
 
 async fn certs(dir: &Path, args: &[&str]) {
     let dir = dir.to_str().unwrap();
-    let (code, said) = redoubt(&ClusterTls::default(), &[&["certs", dir], args].concat()).await;
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = redoubt(&ClusterTls::default(), &[&["certs", dir], args].concat()).await;
+    assert_eq!(code, 0, "{output}");
 }
 
 #[tokio::test]
-async fn a_certificate_stays_in_its_directory_and_replaces_none_of_another_role() {
+async fn certs_neither_leaves_its_directory_nor_overwrites_another_role() {
     let outer = tempfile::tempdir().unwrap();
     let dir = outer.path().join("certs");
     certs(&dir, &["--reader", "reports"]).await;
@@ -73,12 +74,12 @@ async fn a_certificate_stays_in_its_directory_and_replaces_none_of_another_role(
         ("--admin", ".."),
         ("--admin", "reports"),
     ] {
-        let (code, said) = redoubt(
+        let (code, output) = redoubt(
             &ClusterTls::default(),
             &["certs", dir.to_str().unwrap(), flag, name],
         )
         .await;
-        assert!(code == 1 && said.contains(name), "{flag} {name}: {said}");
+        assert!(code == 1 && output.contains(name), "{flag} {name}: {output}");
     }
     assert_eq!(admins_key(), before);
     assert_eq!(std::fs::read_dir(outer.path()).unwrap().count(), 1);
@@ -87,7 +88,7 @@ async fn a_certificate_stays_in_its_directory_and_replaces_none_of_another_role(
 }
 
 /// Returns a certificate for 127.0.0.1 that is valid for one day. The authority in `dir` signed it `days_ago` days ago.
-fn signed(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
+fn sign_certificate(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
     let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     let authority = Authority::open(&Pem {
         cert: read("ca.pem"),
@@ -99,22 +100,22 @@ fn signed(dir: &Path, role: Role, days_ago: i64) -> ClusterTls {
         hosts: vec!["127.0.0.1".to_owned()],
         days: 1,
     };
-    let then = OffsetDateTime::now_utc() - time::Duration::days(days_ago);
-    let pem = authority.unwrap().sign(&subject, then).unwrap();
-    let own = dir.join(&subject.name);
-    std::fs::create_dir_all(&own).unwrap();
+    let signed_at = OffsetDateTime::now_utc() - time::Duration::days(days_ago);
+    let pem = authority.unwrap().sign(&subject, signed_at).unwrap();
+    let cert_dir = dir.join(&subject.name);
+    std::fs::create_dir_all(&cert_dir).unwrap();
     for (name, text) in [
         ("ca.pem", &read("ca.pem")),
         ("cert.pem", &pem.cert),
         ("key.pem", &pem.key),
     ] {
-        std::fs::write(own.join(name), text).unwrap();
+        std::fs::write(cert_dir.join(name), text).unwrap();
     }
     certificate(dir, &subject.name)
 }
 
 #[tokio::test]
-async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_nothing() {
+async fn tls_grants_each_role_its_permissions_and_refuses_strangers() {
     let cluster = DevCluster::start(Options::default().tls(true)).await;
     let endpoints = cluster.endpoints().join(",");
     let mut redis = connect(cluster.port("proxy-1")).await;
@@ -124,15 +125,18 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     let dir = cluster.dir.join("tls");
     certs(&dir, &["--reader", "reporting"]).await;
     let reader = certificate(&dir, "reporting");
-    let (code, said) = redoubt(&reader, &["tail", "--endpoints", &endpoints]).await;
-    assert!(code == 0 && said.contains(r#""SET" "k" "v""#), "{said}");
+    let (code, output) = redoubt(&reader, &["tail", "--endpoints", &endpoints]).await;
+    assert!(code == 0 && output.contains(r#""SET" "k" "v""#), "{output}");
     // Neither a reader nor a node may write.
-    for (whose, tls) in [("reporting", &reader), ("node", &cluster.certificate("node"))] {
+    for (cert_name, tls) in [("reporting", &reader), ("node", &cluster.certificate("node"))] {
         let (me, lease) = (HolderId::new(7).unwrap(), Duration::from_secs(3));
-        let asked = client(cluster.endpoints(), tls);
-        let acquired = asked.acquire(me, "x", lease, Duration::from_secs(2)).await;
+        let attempt = client(cluster.endpoints(), tls);
+        let acquired = attempt.acquire(me, "x", lease, Duration::from_secs(2)).await;
         let why = acquired.expect_err("it may not write").to_string();
-        assert!(why.contains(whose) && why.contains("the role writer"), "{why}");
+        assert!(
+            why.contains(cert_name) && why.contains("the role writer"),
+            "{why}"
+        );
     }
     // An agent has a cell's certificate. It may read the operator's journal, but only an admin may write to that journal.
     let state = JournalName::parse("operator").unwrap();
@@ -142,7 +146,7 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
         .await;
     created.unwrap();
     let [agent, operator] = ["cell", "admin"]
-        .map(|whose| client(cluster.endpoints(), &cluster.certificate(whose)).of_journal(&state));
+        .map(|cert_name| client(cluster.endpoints(), &cluster.certificate(cert_name)).of_journal(&state));
     eventually("a journal that serves", SOON, || agent.describe(SOON)).await;
     let me = HolderId::new(7).unwrap();
     let why = agent
@@ -153,35 +157,35 @@ async fn with_tls_everybody_does_what_their_certificate_allows_and_strangers_not
     operator.acquire(me, "x", SOON, SOON).await.unwrap();
 
     let compact = ["compact", "--endpoints", &endpoints];
-    let (code, said) = redoubt(&cluster.certificate("cell"), &compact).await;
-    assert!(code != 0 && said.contains("the role admin"), "{said}");
-    let (code, said) = redoubt(&cluster.certificate("admin"), &compact).await;
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = redoubt(&cluster.certificate("cell"), &compact).await;
+    assert!(code != 0 && output.contains("the role admin"), "{output}");
+    let (code, output) = redoubt(&cluster.certificate("admin"), &compact).await;
+    assert_eq!(code, 0, "{output}");
 
-    for (whose, is_node) in [("node", true), ("cell", false), ("reporting", false)] {
-        let taken = takes_frames(&cluster.endpoints()[0], &certificate(&dir, whose)).await;
-        assert_eq!(taken, is_node, "{whose}");
+    for (cert_name, is_node) in [("node", true), ("cell", false), ("reporting", false)] {
+        let taken = accepts_frames(&cluster.endpoints()[0], &certificate(&dir, cert_name)).await;
+        assert_eq!(taken, is_node, "{cert_name}");
     }
 
     let why = refused(&cluster, &ClusterTls::default()).await;
     assert!(!why.is_empty());
-    let expired = signed(&dir, Role::Admin, 3);
+    let expired = sign_certificate(&dir, Role::Admin, 3);
     let why = refused(&cluster, &expired).await;
     assert!(why.to_lowercase().contains("expired"), "{why}");
     // The node's refusal races with the client's first request. The client must report the refusal every time.
     let node = cluster.endpoints().remove(0);
     for _ in 0..50 {
-        let asked = client(vec![node.clone()], &expired).identify(&node).await;
-        let why = asked.expect_err("it has expired").to_string();
+        let attempt = client(vec![node.clone()], &expired).identify(&node).await;
+        let why = attempt.expect_err("it has expired").to_string();
         assert!(why.contains("CertificateExpired"), "{why}");
     }
     // An authority's own certificate is self-signed.
-    let own = tempfile::tempdir().unwrap();
-    certs(own.path(), &["--admin", "unused"]).await;
+    let path = tempfile::tempdir().unwrap();
+    certs(path.path(), &["--admin", "unused"]).await;
     let self_signed = ClusterTls {
         cluster_ca: reader.cluster_ca.clone(),
-        cluster_cert: Some(own.path().join("ca.pem")),
-        cluster_key: Some(own.path().join("ca-key.pem")),
+        cluster_cert: Some(path.path().join("ca.pem")),
+        cluster_key: Some(path.path().join("ca-key.pem")),
     };
     let why = refused(&cluster, &self_signed).await;
     assert!(why.contains("refuses this program's certificate"), "{why}");
@@ -207,8 +211,8 @@ async fn a_revoked_admin_is_locked_out_without_a_restart_and_a_new_certificate_w
     let connected = client(cluster.endpoints(), &ann);
     connected.describe(SOON).await.unwrap();
 
-    let own = ann.cluster_cert.as_ref().unwrap().to_str().unwrap();
-    certs(&dir, &["--revoke", own]).await;
+    let path = ann.cluster_cert.as_ref().unwrap().to_str().unwrap();
+    certs(&dir, &["--revoke", path]).await;
     for node in ["journal-1", "journal-2", "journal-3"] {
         eventually("the node refuses the certificate", SOON, || async {
             let _refused = connected.describe(Duration::from_secs(1)).await;
@@ -226,7 +230,7 @@ async fn a_revoked_admin_is_locked_out_without_a_restart_and_a_new_certificate_w
 }
 
 #[tokio::test]
-async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
+async fn certificates_reload_and_a_cell_cannot_pose_as_a_node() {
     let cluster = DevCluster::start(Options::default().tls(true).replicas(0)).await;
     let dir = cluster.dir.join("tls");
     let admin = cluster.certificate("admin");
@@ -239,10 +243,10 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
             .map(|(cert, key)| Identity { cert, key }),
     };
     let (env, seen) = (Env::real(), Arc::new(Mutex::new(Caller::default())));
-    let saw = Arc::clone(&seen);
+    let seen_by_check = Arc::clone(&seen);
     let net = TlsNet::new(Arc::clone(env.net()), Arc::clone(env.files()), files, None).unwrap();
     let net = net.demanding(Arc::new(move |shown| {
-        *saw.lock().unwrap() = Caller::of(shown)?;
+        *seen_by_check.lock().unwrap() = Caller::of(shown)?;
         Ok(())
     }));
     let node = cluster.endpoints().remove(0);
@@ -253,12 +257,12 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
     assert_eq!(shown().await.unwrap(), "node");
 
     // A new certificate without its key changes nothing.
-    let new = signed(&dir, Role::Node, 0);
+    let new = sign_certificate(&dir, Role::Node, 0);
     let old = cluster.certificate("node");
-    let put = |from: &Option<std::path::PathBuf>, to: &Option<std::path::PathBuf>| {
+    let copy_file = |from: &Option<std::path::PathBuf>, to: &Option<std::path::PathBuf>| {
         std::fs::copy(from.as_ref().unwrap(), to.as_ref().unwrap()).unwrap();
     };
-    put(&new.cluster_cert, &old.cluster_cert);
+    copy_file(&new.cluster_cert, &old.cluster_cert);
     eventually("a word that the files are no pair", SOON, || async {
         shown().await?;
         match cluster
@@ -271,7 +275,7 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
     })
     .await;
     assert_eq!(shown().await.unwrap(), "node");
-    put(&new.cluster_key, &old.cluster_key);
+    copy_file(&new.cluster_key, &old.cluster_key);
     eventually("the new certificate", SOON, || async {
         match shown().await? {
             new if new == "node-0" => Ok(()),
@@ -281,14 +285,14 @@ async fn new_certificates_are_taken_without_a_restart_and_a_cell_is_no_node() {
     .await;
 
     // A program with a cell's certificate can't impersonate a node.
-    let cell = signed(&dir, Role::Writer, 0);
-    put(&cell.cluster_cert, &old.cluster_cert);
-    put(&cell.cluster_key, &old.cluster_key);
+    let cell = sign_certificate(&dir, Role::Writer, 0);
+    copy_file(&cell.cluster_cert, &old.cluster_cert);
+    copy_file(&cell.cluster_key, &old.cluster_key);
     eventually("a node that shows a cell's certificate", SOON, || async {
-        let asked = client(vec![node.clone()], &admin)
+        let attempt = client(vec![node.clone()], &admin)
             .describe(Duration::from_secs(1))
             .await;
-        match asked {
+        match attempt {
             Err(why) if why.to_string().contains("no journal node answers there") => Ok(()),
             other => Err(format!("{other:?}")),
         }

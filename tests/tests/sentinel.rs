@@ -8,10 +8,10 @@ mod stock;
 mod talk;
 
 use redis::sentinel::Sentinel;
-use redoubt_tests::{DevCluster, Options, Raw, eventually};
+use redoubt_tests::{DevCluster, Options, RawClient, eventually};
 use std::time::{Duration, Instant};
 
-const SILENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the cells' Sentinel ports. Each is the client port plus 3.
 fn ports(cluster: &DevCluster) -> [u16; 2] {
@@ -25,7 +25,7 @@ async fn two_cells() -> DevCluster {
 /// Hands over to the other cell.
 async fn hand_over(cluster: &DevCluster) {
     let endpoints = cluster.endpoints().join(",");
-    eventually("a handover", SILENCE, || async {
+    eventually("a handover", TIMEOUT, || async {
         let (code, out, err) = cluster.redoubt(&["failover", "--endpoints", &endpoints]).await;
         match code {
             0 => Ok(()),
@@ -38,15 +38,15 @@ async fn hand_over(cluster: &DevCluster) {
 #[tokio::test]
 async fn rusts_sentinel_client_finds_the_cell_that_serves() {
     let mut cluster = two_cells().await;
-    let mut heard = Raw::connect(cluster.port("proxy-1") + 3).await;
-    heard.send(&[b"SUBSCRIBE", b"+switch-master"]).await;
-    assert!(heard.read(SILENCE).await.unwrap().ends_with(b":1\r\n"));
+    let mut subscriber = RawClient::connect(cluster.port("proxy-1") + 3).await;
+    subscriber.send(&[b"SUBSCRIBE", b"+switch-master"]).await;
+    assert!(subscriber.read(TIMEOUT).await.unwrap().ends_with(b":1\r\n"));
     let nodes = ports(&cluster).map(|port| format!("redis://127.0.0.1:{port}/"));
     let mut sentinel = Sentinel::build(nodes.to_vec()).unwrap();
     for _ in 0..2 {
         eventually(
             "a write through the master that the sentinels name",
-            SILENCE,
+            TIMEOUT,
             || {
                 let mut sentinel = Sentinel::build(nodes.to_vec()).unwrap();
                 async move {
@@ -71,15 +71,18 @@ async fn rusts_sentinel_client_finds_the_cell_that_serves() {
         hand_over(&cluster).await;
     }
     // The subscriber was notified of the switch.
-    let told = String::from_utf8(heard.read(SILENCE).await.unwrap()).unwrap();
+    let notification = String::from_utf8(subscriber.read(TIMEOUT).await.unwrap()).unwrap();
     let [first, second] = ["proxy-1", "proxy-2"].map(|proxy| format!("127.0.0.1 {}", cluster.port(proxy)));
     let changes = [
         format!("mymaster {first} {second}"),
         format!("mymaster {second} {first}"),
     ];
-    assert!(changes.iter().any(|change| told.contains(change)), "{told}");
+    assert!(
+        changes.iter().any(|change| notification.contains(change)),
+        "{notification}"
+    );
     // The replicas need a moment to follow the new master's history.
-    let until = Instant::now() + SILENCE;
+    let until = Instant::now() + TIMEOUT;
     let replica = loop {
         match sentinel.async_replica_for("mymaster", None).await {
             Ok(replica) => break replica,

@@ -27,16 +27,18 @@ impl Service {
 
     pub(crate) async fn start_in(env: &[(&'static str, String)], name: &str, flags: &str) -> Service {
         let dir = tempfile::tempdir().unwrap();
-        let (listen, metrics, nobody) = (free_address(), free_address(), free_address());
-        let own = match name {
+        let (listen, metrics, unused_address) = (free_address(), free_address(), free_address());
+        let required_flags = match name {
             "redoubt-journal" => format!("--name n --dir {}/data", dir.path().display()),
-            "redoubt-proxy" => format!("--endpoints {nobody} --upstream {nobody} --replay {nobody}"),
-            _ => format!("--endpoints {nobody} --compact off"),
+            "redoubt-proxy" => {
+                format!("--endpoints {unused_address} --upstream {unused_address} --replay {unused_address}")
+            }
+            _ => format!("--endpoints {unused_address} --compact off"),
         };
-        let line = format!("--listen {listen} --metrics {metrics} {own} {flags}");
-        let program = Program::start_in(env, name, &words(&line), &dir.path().join("log"));
-        logs(&program, "metrics are at").await;
-        logs(&program, &listen).await;
+        let line = format!("--listen {listen} --metrics {metrics} {required_flags} {flags}");
+        let program = Program::start_with_env(env, name, &words(&line), &dir.path().join("log"));
+        wait_for_program_log(&program, "metrics are at").await;
+        wait_for_program_log(&program, &listen).await;
         Service {
             program,
             listen,
@@ -51,7 +53,7 @@ pub(crate) fn words(line: &str) -> Vec<&str> {
 }
 
 /// Waits until the program has logged `text`.
-pub(crate) async fn logs(program: &Program, text: &str) {
+pub(crate) async fn wait_for_program_log(program: &Program, text: &str) {
     wait_for_log(text, SOON, || program.log()).await;
 }
 

@@ -1,8 +1,8 @@
 //! A cell without a standby compacts by forking its master.
 
 use redoubt_tests::{
-    Cell, DevCluster, NodeSet, Options, assert_equal, connect, ensure, eventually, exec, info_field, run,
-    try_query, write_all_types,
+    Cell, DevCluster, NodeSet, Options, assert_equal, connect, ensure, eventually, exec, info_field,
+    run_commands, try_query, write_all_types,
 };
 use redoubt_types::Quota;
 use rustix::process::Signal;
@@ -41,11 +41,11 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
     };
     tokio::select! {
         biased;
-        () = cluster.fold() => {}
+        () = cluster.compact() => {}
         () = writes => {}
     }
     // The loop's last write may still be in flight. This reply arrives only after that write's reply.
-    run(&mut client, "SET after 1").await;
+    run_commands(&mut client, "SET after 1").await;
     let after = describe().await;
     assert!(after.base.is_some());
     assert_eq!(
@@ -53,25 +53,31 @@ async fn h19_a_single_cell_compacts_while_it_is_written_to() {
         (before.writer.epoch, before.lineage)
     );
     let mut master = connect(cluster.port("master-1")).await;
-    assert_equal(&mut master, &mut cluster.rebuilt().await.connect().await).await;
+    assert_equal(
+        &mut master,
+        &mut cluster.rebuild_new_server().await.connect().await,
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
     let cluster = single_cell().await;
     let mut client = connect(cluster.port("proxy-1")).await;
-    run(&mut client, "SET k journaled").await;
+    run_commands(&mut client, "SET k journaled").await;
     let mut master = connect(cluster.port("master-1")).await;
     let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', 'k', 'unreplicated')";
     exec(&mut master, ("EVAL", script, 0)).await;
     let (code, out, err) = cluster.admin(&["compact", "--timeout", "60s"]).await;
-    let named = format!("master {} differs", cluster.component("master-1").address);
-    assert!(code == 1 && err.contains(&named), "{out}{err}");
+    let expected_error = format!("master {} differs", cluster.component("master-1").address);
+    assert!(code == 1 && err.contains(&expected_error), "{out}{err}");
     for (_, status) in cluster.journal().status().await {
         let status = status.unwrap();
         assert_eq!(status.description.unwrap().base, None);
         assert!(
-            status.fold.is_none_or(|fold| fold.differing.is_empty()),
+            status
+                .fold
+                .is_none_or(|compaction| compaction.differing.is_empty()),
             "a reload is planned"
         );
     }
@@ -82,12 +88,12 @@ async fn h19_a_master_that_differs_gives_no_base_and_keeps_its_data() {
 
 /// Takes over 10 s, because the journal must fill up before the leader asks the replay to compact.
 #[tokio::test]
-async fn h19_a_single_cell_whose_journal_is_full_compacts_below_its_uncommitted_write() {
+async fn h19_a_single_cell_compacts_a_full_journal_despite_an_uncommitted_write() {
     let nodes = NodeSet::start("--editlog-bytes 4MiB --reserve-bytes 8MiB").await;
     nodes.create(&["full"]).await;
     nodes.set_quota("full", Some(Quota::DISK_BYTES_MIN), None).await;
     let cell = Cell::start_with(&nodes, "full", "full", &["--release-deadline-ms=60000"]).await;
-    cell.serves().await;
+    cell.wait_until_serving().await;
     cell.replay.signal(Signal::STOP);
     let mut client = connect(cell.port).await;
     let mut write = redis::pipe();
@@ -99,7 +105,11 @@ async fn h19_a_single_cell_whose_journal_is_full_compacts_below_its_uncommitted_
         .cmd("INCR")
         .arg("count");
     let is_full = || async {
-        let copy = nodes.listed(0, "full").await?.copy.ok_or("the copy is closed")?;
+        let copy = nodes
+            .listed_journal(0, "full")
+            .await?
+            .copy
+            .ok_or("the copy is closed")?;
         ensure(copy.disk_bytes >= Quota::DISK_BYTES_MIN, format!("{copy:?}"))
     };
     let resumes = async {

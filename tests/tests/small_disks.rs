@@ -4,17 +4,17 @@
 
 mod disks;
 
-use disks::{clear, data, fill, free, give_disk, is_given_disks};
-use redoubt_tests::{DevCluster, Dice, Options, Tokens, connect, ensure, eventually, wait_for_log};
+use disks::{clear, data, fill, free, move_to_small_disk, rerun_with_small_disks};
+use redoubt_tests::{DevCluster, Options, Random, TokenWriters, connect, ensure, eventually, wait_for_log};
 use std::ops::Range;
 use std::time::Duration;
 
 const NODES: [&str; 3] = ["journal-1", "journal-2", "journal-3"];
 const SOON: Duration = Duration::from_secs(30);
 const MIB: u64 = 1024 * 1024;
-const VALUE: usize = 60_000;
+const VALUE_BYTES: usize = 60_000;
 
-async fn on_disks_of(mib: u32) -> DevCluster {
+async fn start_on_small_disks(mib: u32) -> DevCluster {
     let options = Options {
         // Without this setting, each compaction waits for more replicas that could share the RDB.
         args: ["--repl-diskless-sync-delay", "0"]
@@ -24,7 +24,7 @@ async fn on_disks_of(mib: u32) -> DevCluster {
     };
     let cluster = DevCluster::start(options).await;
     for node in NODES {
-        give_disk(&cluster, node, mib).await;
+        move_to_small_disk(&cluster, node, mib).await;
         // Move the next node only after this node has rejoined the cluster.
         eventually("all nodes", SOON, || async {
             let (_, out, err) = cluster
@@ -42,10 +42,10 @@ fn pids(cluster: &DevCluster) -> [Option<u32>; 3] {
 }
 
 /// Sets keys to incompressible values. Reconnects and retries if a write waits too long for space.
-async fn write(cluster: &DevCluster, dice: &mut Dice, keys: Range<u32>) {
+async fn write(cluster: &DevCluster, dice: &mut Random, keys: Range<u32>) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
     for key in keys {
-        let value: Vec<u8> = (0..VALUE).map(|_| dice.roll(256) as u8).collect();
+        let value: Vec<u8> = (0..VALUE_BYTES).map(|_| dice.below(256) as u8).collect();
         let set = redis::cmd("SET").arg(format!("big:{key}")).arg(value).to_owned();
         while set.exec_async(&mut proxy).await.is_err() {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -54,7 +54,7 @@ async fn write(cluster: &DevCluster, dice: &mut Dice, keys: Range<u32>) {
     }
 }
 
-fn parts(cluster: &DevCluster) -> Vec<String> {
+fn partial_bases(cluster: &DevCluster) -> Vec<String> {
     let names = NODES.iter().flat_map(|node| {
         let bases = std::fs::read_dir(data(cluster, node).join("bases")).into_iter();
         bases
@@ -66,12 +66,12 @@ fn parts(cluster: &DevCluster) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn h04_a_base_that_does_not_fit_leaves_the_room_to_writes() {
-    if !is_given_disks() {
+async fn h04_a_base_that_does_not_fit_leaves_space_for_writes() {
+    if !rerun_with_small_disks() {
         return;
     }
-    let mut cluster = on_disks_of(128).await;
-    write(&cluster, &mut Dice::new(1, 0), 0..600).await;
+    let mut cluster = start_on_small_disks(128).await;
+    write(&cluster, &mut Random::new(1, 0), 0..600).await;
     let before = pids(&cluster);
     for node in NODES {
         fill(&cluster, node, 24 * MIB);
@@ -87,22 +87,25 @@ async fn h04_a_base_that_does_not_fit_leaves_the_room_to_writes() {
     assert_ne!(code, 0, "a base of 34 MiB in 24: {out}{err}");
     println!("{err}");
     eventually("no part is left", SOON, || async {
-        let parts = parts(&cluster);
-        parts.is_empty().then_some(()).ok_or(format!("{parts:?}"))
+        let partial_bases = partial_bases(&cluster);
+        partial_bases
+            .is_empty()
+            .then_some(())
+            .ok_or(format!("{partial_bases:?}"))
     })
     .await;
     for node in NODES {
         let free = free(&data(&cluster, node));
         assert!(free > 12 * MIB, "{node} has {free} bytes free");
     }
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "after");
-    tokens.progress(500, SOON).await;
-    write(&cluster, &mut Dice::new(2, 0), 0..50).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "after");
+    tokens.wait_for_progress(500, SOON).await;
+    write(&cluster, &mut Random::new(2, 0), 0..50).await;
     for node in NODES {
         clear(&cluster, node);
     }
-    cluster.fold().await;
-    tokens.progress(100, SOON).await;
+    cluster.compact().await;
+    tokens.wait_for_progress(100, SOON).await;
     assert_eq!(pids(&cluster), before, "a node ended");
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
@@ -111,13 +114,13 @@ async fn h04_a_base_that_does_not_fit_leaves_the_room_to_writes() {
 
 #[tokio::test]
 async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
-    if !is_given_disks() {
+    if !rerun_with_small_disks() {
         return;
     }
-    let mut cluster = on_disks_of(96).await;
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "full");
-    write(&cluster, &mut Dice::new(3, 0), 0..300).await;
-    cluster.fold().await;
+    let mut cluster = start_on_small_disks(96).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "full");
+    write(&cluster, &mut Random::new(3, 0), 0..300).await;
+    cluster.compact().await;
     // A node keeps old editlogs for a day, but only while it has space for them.
     let before = pids(&cluster);
     for node in NODES {
@@ -126,7 +129,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
     for node in NODES {
         wait_for_log("the log begins later", SOON, || cluster.log(node)).await;
     }
-    tokens.progress(200, SOON).await;
+    tokens.wait_for_progress(200, SOON).await;
     assert_eq!(pids(&cluster), before, "a node ended");
     for node in NODES {
         fill(&cluster, node, 0);
@@ -146,7 +149,7 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
     for node in NODES {
         clear(&cluster, node);
     }
-    tokens.progress(500, SOON).await;
+    tokens.wait_for_progress(500, SOON).await;
     assert_eq!(pids(&cluster), started, "a node ended");
     let outcome = tokens.stop().await;
     cluster.assert_nothing_lost(&outcome).await;
@@ -154,18 +157,18 @@ async fn h04_nodes_start_and_trim_on_disks_that_others_have_filled() {
 }
 
 #[tokio::test]
-async fn h04_three_times_what_a_disk_holds_is_written_to_it() {
-    if !is_given_disks() {
+async fn h04_the_journal_accepts_writes_of_three_times_its_disk_size() {
+    if !rerun_with_small_disks() {
         return;
     }
-    let mut cluster = on_disks_of(64).await;
+    let mut cluster = start_on_small_disks(64).await;
     let before = pids(&cluster);
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "much");
-    let mut dice = Dice::new(4, 0);
-    for turn in 0..34 {
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "much");
+    let mut dice = Random::new(4, 0);
+    for round in 0..34 {
         let hundred = write(&cluster, &mut dice, 0..100);
         let written = tokio::time::timeout(Duration::from_secs(120), hundred).await;
-        written.unwrap_or_else(|_| panic!("turn {turn}: no write is taken any more"));
+        written.unwrap_or_else(|_| panic!("turn {round}: no write is taken any more"));
     }
     assert_eq!(pids(&cluster), before, "a node ended");
     let outcome = tokens.stop().await;

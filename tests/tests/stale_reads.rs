@@ -1,6 +1,8 @@
 //! Reads from a standby cell may be stale, but are never older than the bound and never show data that could still be lost.
 
-use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, exec, query, try_connect, try_query};
+use redoubt_tests::{
+    DevCluster, Options, RawClient, connect, eventually, exec, query, try_connect, try_query,
+};
 use rustix::process::Signal;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -24,8 +26,8 @@ fn port(cluster: &DevCluster, cell: &str) -> u16 {
     cluster.port(&format!("proxy-{cell}")) + 4
 }
 
-async fn said(port: u16, command: &[&[u8]]) -> String {
-    let mut conn = Raw::connect(port).await;
+async fn send_command(port: u16, command: &[&[u8]]) -> String {
+    let mut conn = RawClient::connect(port).await;
     conn.send(command).await;
     String::from_utf8(conn.read(SOON).await.unwrap()).unwrap()
 }
@@ -36,31 +38,31 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
     let mut master = connect(cluster.port("proxy-1")).await;
     exec(&mut master, ("SET", "n", 0)).await;
     let [serving, standby] = cells(&cluster).await;
-    let (of_master, of_replica) = (port(&cluster, &serving), port(&cluster, &standby));
+    let (master_port, replica_port) = (port(&cluster, &serving), port(&cluster, &standby));
     let mut replica = eventually("the standby's answer", SOON, || async {
-        let mut conn = try_connect(of_replica).await.map_err(|e| e.to_string())?;
+        let mut conn = try_connect(replica_port).await.map_err(|e| e.to_string())?;
         let read: redis::RedisResult<i64> = try_query(&mut conn, ("GET", "n")).await;
         read.map(|_| conn).map_err(|e| e.to_string())
     })
     .await;
     assert!(
-        said(of_master, &[b"GET", b"n"])
+        send_command(master_port, &[b"GET", b"n"])
             .await
             .starts_with("-STALE this cell's server is the master")
     );
     assert!(
-        said(of_replica, &[b"SET", b"n", b"7"])
+        send_command(replica_port, &[b"SET", b"n", b"7"])
             .await
             .starts_with("-ERR 'SET' is no read")
     );
 
     // Each value, with the time of its acknowledgement.
     let acked = Arc::new(Mutex::new(VecDeque::new()));
-    let told = acked.clone();
+    let acked_by_task = acked.clone();
     let writing = tokio::spawn(async move {
         loop {
             let n: i64 = query(&mut master, ("INCR", "n")).await;
-            told.lock().unwrap().push_back((Instant::now(), n));
+            acked_by_task.lock().unwrap().push_back((Instant::now(), n));
         }
     });
     let replay = format!("replay-{standby}");
@@ -72,16 +74,16 @@ async fn a_read_of_a_replica_is_never_older_than_its_bound() {
         }
         let until = Instant::now() + 3 * AGE_MAX;
         while Instant::now() < until {
-            let asked = Instant::now();
+            let sent_at = Instant::now();
             let read: redis::RedisResult<i64> = try_query(&mut replica, ("GET", "n")).await;
             match read {
                 Ok(n) => {
                     answered[usize::from(stopped)] += 1;
                     let acked = acked.lock().unwrap();
-                    let old = acked.iter().rev().find(|(at, _)| *at + AGE_MAX < asked);
+                    let old = acked.iter().rev().find(|(at, _)| *at + AGE_MAX < sent_at);
                     assert!(
                         old.is_none_or(|(_, old)| *old <= n),
-                        "read {n}, and {old:?} was too long ago at {asked:?}"
+                        "read {n}, and {old:?} was too long ago at {sent_at:?}"
                     );
                 }
                 Err(e) if e.to_string().contains("STALE") => refused += 1,
@@ -112,7 +114,7 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
         cluster.port(&format!("proxy-{serving}")),
         port(&cluster, &standby),
     );
-    let refusal = said(port(&cluster, &serving), &[b"SUBSCRIBE", b"c"]).await;
+    let refusal = send_command(port(&cluster, &serving), &[b"SUBSCRIBE", b"c"]).await;
     assert!(
         refusal.starts_with("-STALE this cell's server is the master"),
         "{refusal}"
@@ -121,24 +123,24 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
     // The standby's server gets this message only after the client has asked to subscribe.
     let replay = format!("replay-{standby}");
     cluster.signal(&replay, Signal::STOP);
-    said(master, &[b"PUBLISH", b"c", b"old"]).await;
+    send_command(master, &[b"PUBLISH", b"c", b"old"]).await;
     tokio::time::sleep(AGE_MAX).await;
-    let mut client = Raw::connect(replica).await;
+    let mut client = RawClient::connect(replica).await;
     client.send(&[b"SUBSCRIBE", b"c"]).await;
     client
-        .stays_silent(Duration::from_millis(300), "the server is behind")
+        .assert_silent(Duration::from_millis(300), "the server is behind")
         .await;
     cluster.signal(&replay, Signal::CONT);
     client
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n", SOON)
         .await;
-    said(master, &[b"PUBLISH", b"c", b"new"]).await;
+    send_command(master, &[b"PUBLISH", b"c", b"new"]).await;
     client
         .expect("*3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$3\r\nnew\r\n", SOON)
         .await;
 
     client.send(&[b"GET", b"k"]).await;
-    client.begins("-ERR Can't execute 'get'", SOON).await;
+    client.expect_prefix("-ERR Can't execute 'get'", SOON).await;
     client
         .send_bytes(b"PING\r\nUNSUBSCRIBE\r\nREADONLY\r\nECHO e\r\n")
         .await;
@@ -151,10 +153,10 @@ async fn a_subscriber_of_a_replica_gets_no_old_messages_and_may_go_on_reading() 
         ("SET", "-ERR 'SET' is no read"),
         ("GET", "-ERR Protocol error: invalid bulk length"),
     ] {
-        let mut client = Raw::connect(replica).await;
+        let mut client = RawClient::connect(replica).await;
         client
             .send_bytes(format!("*2\r\n$3\r\n{command}\r\n$600000000\r\n").as_bytes())
             .await;
-        client.begins(error, SOON).await;
+        client.expect_prefix(error, SOON).await;
     }
 }

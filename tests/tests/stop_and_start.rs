@@ -2,8 +2,8 @@
 //! Other tools can rely on cluster.json and on the error messages.
 
 use redoubt_tests::{
-    DevCluster, Options, Server, Tokens, assert_catches, connect, ensure, eventually, exec, query, redoubt,
-    run, wait_equal, wait_for_link, write_all_types,
+    DevCluster, Options, Server, TokenWriters, assert_catches, connect, ensure, eventually, exec, query,
+    redoubt, run_commands, wait_equal, wait_for_link, write_all_types,
 };
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -12,7 +12,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(20);
 
 /// Asserts that the master and the replica equal `before`, and that the proxy serves this data.
-async fn assert_all_there(cluster: &DevCluster, before: &Server) {
+async fn assert_data_intact(cluster: &DevCluster, before: &Server) {
     let mut before = before.connect().await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut before).await;
@@ -35,40 +35,43 @@ fn replay_log(cluster: &DevCluster) -> String {
 }
 
 /// Asserts that, in the current run, the replay gave each of `names` a partial sync, and gave no full sync.
-fn assert_continued(cluster: &DevCluster, names: &[&str]) {
+fn assert_partial_syncs(cluster: &DevCluster, names: &[&str]) {
     let log = replay_log(cluster);
     assert!(!log.contains("full sync"), "somebody was synced anew:\n{log}");
     for name in names {
         let address = cluster.component(name).address;
-        let asked = format!("continue address={address:?}");
-        assert!(log.contains(&asked), "{name} did not ask to continue:\n{log}");
+        let expected_line = format!("continue address={address:?}");
+        assert!(
+            log.contains(&expected_line),
+            "{name} did not ask to continue:\n{log}"
+        );
     }
 }
 
 #[tokio::test]
-async fn stopped_in_order_under_load_and_started_again_nothing_is_synced_anew() {
+async fn a_clean_restart_under_load_needs_no_full_sync() {
     let mut cluster = DevCluster::start(Options::default()).await;
     write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
     for round in 0..2 {
         let mut proxy = connect(cluster.port("proxy-1")).await;
-        run(&mut proxy, "SET short v PX 1500|INCR counter").await;
+        run_commands(&mut proxy, "SET short v PX 1500|INCR counter").await;
         // The clients are still writing when the cluster stops.
-        let tokens = Tokens::start(cluster.port("proxy-1"), 4, &format!("stop{round}"));
-        tokens.progress(200, SOON).await;
+        let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, &format!("stop{round}"));
+        tokens.wait_for_progress(200, SOON).await;
         let before_down = tokens.acked();
         cluster.down().await;
         assert!(tokens.acked() >= before_down);
         tokio::time::sleep(Duration::from_millis(1500)).await;
         cluster.up().await;
         // The clients reconnect to the same address and continue.
-        tokens.progress(50, SOON).await;
+        tokens.wait_for_progress(50, SOON).await;
         let outcome = tokens.stop().await;
-        assert_continued(&cluster, &["master-1", "replica-1"]);
+        assert_partial_syncs(&cluster, &["master-1", "replica-1"]);
         let mut proxy = connect(cluster.port("proxy-1")).await;
         outcome.assert_kept_by(&mut proxy).await;
-        let there: bool = query(&mut proxy, ("EXISTS", "short")).await;
-        assert!(!there, "a key outlived its time because nobody ran");
-        assert_all_there(&cluster, &cluster.rebuilt().await).await;
+        let key_exists: bool = query(&mut proxy, ("EXISTS", "short")).await;
+        assert!(!key_exists, "a key outlived its time because nobody ran");
+        assert_data_intact(&cluster, &cluster.rebuild_new_server().await).await;
     }
     let mut get = redis::cmd("GET");
     let mut proxy = connect(cluster.port("proxy-1")).await;
@@ -79,22 +82,19 @@ async fn stopped_in_order_under_load_and_started_again_nothing_is_synced_anew() 
 
 #[test]
 fn catches_servers_that_are_stopped_without_a_save() {
-    assert_catches(
-        "stopped_in_order_under_load_and_started_again_nothing_is_synced_anew",
-        "stop_kills",
-    );
+    assert_catches("a_clean_restart_under_load_needs_no_full_sync", "stop_kills");
 }
 
 #[tokio::test]
-async fn stopped_and_started_without_a_write_nothing_changes() {
+async fn a_restart_without_writes_changes_nothing() {
     let mut cluster = DevCluster::start(Options::default()).await;
     write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
-    let before = cluster.rebuilt().await;
+    let before = cluster.rebuild_new_server().await;
     for _ in 0..2 {
         cluster.down().await;
         cluster.up().await;
-        assert_all_there(&cluster, &before).await;
-        assert_continued(&cluster, &["master-1", "replica-1"]);
+        assert_data_intact(&cluster, &before).await;
+        assert_partial_syncs(&cluster, &["master-1", "replica-1"]);
     }
     cluster.down().await;
 }
@@ -105,32 +105,32 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
     write_all_types(&mut connect(cluster.port("proxy-1")).await).await;
     for _ in 0..2 {
         let before = cluster.components().unwrap();
-        let tokens = Tokens::start(cluster.port("proxy-1"), 4, "orphans");
-        tokens.progress(100, SOON).await;
+        let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "orphans");
+        tokens.wait_for_progress(100, SOON).await;
         cluster.kill_supervisor().await;
         assert!(
-            before.iter().all(|c| runs(c.pid.unwrap())),
+            before.iter().all(|c| is_running(c.pid.unwrap())),
             "the components ended with their supervisor"
         );
         // The components keep serving without a supervisor.
-        tokens.progress(100, SOON).await;
+        tokens.wait_for_progress(100, SOON).await;
         cluster.up().await;
         for c in &before {
             assert!(
-                !runs(c.pid.unwrap()),
+                !is_running(c.pid.unwrap()),
                 "{} of the dead supervisor still runs",
                 c.name
             );
-            let told = format!("{} (pid {})", c.name, c.pid.unwrap());
+            let expected_text = format!("{} (pid {})", c.name, c.pid.unwrap());
             assert!(
-                cluster.supervisor_log().contains(&told),
-                "nobody said that {told} was ended"
+                cluster.supervisor_log().contains(&expected_text),
+                "nobody said that {expected_text} was ended"
             );
         }
-        tokens.progress(50, SOON).await;
+        tokens.wait_for_progress(50, SOON).await;
         let outcome = tokens.stop().await;
         // The orphaned components were also stopped cleanly.
-        assert_continued(&cluster, &["master-1", "replica-1"]);
+        assert_partial_syncs(&cluster, &["master-1", "replica-1"]);
         outcome
             .assert_kept_by(&mut connect(cluster.port("proxy-1")).await)
             .await;
@@ -140,7 +140,7 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
             let list = format!("tokens:orphans:{w}");
             exec(&mut proxy, ("DEL", list)).await;
         }
-        assert_all_there(&cluster, &cluster.rebuilt().await).await;
+        assert_data_intact(&cluster, &cluster.rebuild_new_server().await).await;
     }
 
     // `dev down` also stops orphaned components.
@@ -149,7 +149,7 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
     let dir = cluster.dir.to_string_lossy().into_owned();
     let (code, out, err) = redoubt(&["dev", "down", "--dir", &dir]).await;
     assert_eq!(code, 0, "{out}{err}");
-    assert!(before.iter().all(|c| !runs(c.pid.unwrap())), "{out}{err}");
+    assert!(before.iter().all(|c| !is_running(c.pid.unwrap())), "{out}{err}");
     assert!(
         cluster.components().is_none(),
         "cluster.json speaks of what has ended"
@@ -157,7 +157,7 @@ async fn a_directory_whose_supervisor_was_killed_can_be_used_again() {
 }
 
 /// Whether the process exists and is no zombie.
-fn runs(pid: u32) -> bool {
+fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
     let is_zombie = |stat: &str| {
         let state = stat.rsplit_once(')').map(|(_, rest)| rest.trim_start());
@@ -167,7 +167,7 @@ fn runs(pid: u32) -> bool {
 }
 
 #[tokio::test]
-async fn cluster_json_tells_what_runs() {
+async fn cluster_json_lists_the_running_components() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let components = cluster.components().unwrap();
     let shown: Vec<_> = components
@@ -185,7 +185,7 @@ async fn cluster_json_tells_what_runs() {
     ];
     assert_eq!(shown, wanted);
     for c in &components {
-        assert!(runs(c.pid.unwrap()), "{c:?}");
+        assert!(is_running(c.pid.unwrap()), "{c:?}");
         assert!(
             std::path::Path::new(&c.log).starts_with(cluster.dir.join(&c.name).canonicalize().unwrap()),
             "{c:?} does not lie under DIR/NAME"
@@ -209,7 +209,7 @@ async fn cluster_json_tells_what_runs() {
         let pid = cluster.component(name).pid.unwrap();
         cluster.dev("stop", name).await;
         assert_eq!(cluster.component(name).pid, None);
-        assert!(!runs(pid));
+        assert!(!is_running(pid));
         tokio::time::sleep(Duration::from_millis(1500)).await;
         assert_eq!(cluster.component(name).pid, None, "what was stopped stays down");
         cluster.dev("start", name).await;
@@ -217,7 +217,7 @@ async fn cluster_json_tells_what_runs() {
             .component(name)
             .pid
             .expect("a process, as soon as start has been answered");
-        assert!(new != pid && runs(new));
+        assert!(new != pid && is_running(new));
         assert_eq!(others(name), before, "the others were not touched");
     }
     let killed = cluster.kill("replay-1");
@@ -226,30 +226,30 @@ async fn cluster_json_tells_what_runs() {
         std::future::ready(ensure(pid.is_none(), format!("{pid:?}")))
     })
     .await;
-    cluster.restarted("replay-1", killed).await;
+    cluster.wait_for_restart("replay-1", killed).await;
 
     let mut proxy = connect(cluster.port("proxy-1")).await;
-    run(&mut proxy, "SET k v").await;
+    run_commands(&mut proxy, "SET k v").await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut connect(cluster.port("replica-1")).await).await;
     cluster.down().await;
 }
 
 #[tokio::test]
-async fn a_component_that_may_not_be_restarted_stays_dead_and_is_shown_as_that() {
+async fn a_killed_component_stays_down_if_restarts_are_disabled() {
     let options = Options::default().restart("never");
     let mut cluster = DevCluster::start(options).await;
     cluster.kill("replica-1");
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert_eq!(cluster.component("replica-1").pid, None);
-    run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     cluster.dev("start", "replica-1").await;
     wait_for_link(cluster.port("replica-1"), SOON).await;
     cluster.down().await;
 }
 
 #[tokio::test]
-async fn what_the_supervisor_is_asked_wrongly_is_refused_in_words() {
+async fn the_supervisor_refuses_invalid_commands_with_an_explanation() {
     let mut cluster = DevCluster::start(Options::default()).await;
     let dir = cluster.dir.to_string_lossy().into_owned();
     let before = cluster.components().unwrap();
@@ -268,7 +268,7 @@ async fn what_the_supervisor_is_asked_wrongly_is_refused_in_words() {
 
     let after = cluster.components().unwrap();
     assert_eq!(format!("{before:?}"), format!("{after:?}"), "nobody was touched");
-    run(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
     cluster.down().await;
 
     // No supervisor runs now.
@@ -299,12 +299,12 @@ async fn a_taken_port_is_named_before_anything_is_started() {
         let shown = dir.to_string_lossy().into_owned();
         let (code, _, err) = redoubt(&["dev", "up", "--dir", &shown, "--port-base", &base.to_string()]).await;
         assert_eq!(code, 1, "{err}");
-        let told = format!(
+        let expected_text = format!(
             "port {} of {name} is taken by process {}",
             base + offset,
             std::process::id()
         );
-        assert!(err.contains(&told), "{err}");
+        assert!(err.contains(&expected_text), "{err}");
         assert!(!dir.join("journal-1").exists(), "something was started");
         assert!(!dir.join("cluster.json").exists());
     }

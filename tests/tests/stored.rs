@@ -9,8 +9,8 @@
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_tests::{
-    NodeSet, Program, client_config, contains, eventually, free_address, redoubt, redoubt_until_success,
-    served, succeeded, summary, take_over_and_write, wait_until_confirmed,
+    NodeSet, Program, client_config, contains, eventually, free_address, read_journal_bytes, redoubt,
+    redoubt_until_success, succeeded, summary, take_over_and_write, wait_until_confirmed,
 };
 use redoubt_types::HolderId;
 use std::path::Path;
@@ -37,14 +37,18 @@ async fn assert_exports(source: &[&str], stored: &Path) {
     let file = stored.join("now.rdb");
     let path = file.to_string_lossy().into_owned();
     let out = succeeded(redoubt(&[&["export", &path], source].concat()).await);
-    let (now, then) = (summary(&file), summary(&stored.join("dataset.rdb")));
-    assert!(then.keys > 0);
-    assert_eq!((now.meaning, now.keys), (then.meaning, then.keys), "{out}");
+    let (now, original) = (summary(&file), summary(&stored.join("dataset.rdb")));
+    assert!(original.keys > 0);
+    assert_eq!(
+        (now.meaning, now.keys),
+        (original.meaning, original.keys),
+        "{out}"
+    );
     std::fs::remove_file(file).unwrap();
 }
 
 #[tokio::test]
-async fn what_every_released_version_stored_opens_whole() {
+async fn data_of_every_released_format_is_fully_readable() {
     for format in FORMATS {
         let dir = unpack(format);
         let stored = dir.path().to_owned();
@@ -100,7 +104,7 @@ async fn a_directory_of_format_1_gets_named_journals_and_keeps_its_data() {
 
     for node in 0..3 {
         assert!(contains(
-            &served(&nodes.client_at(node, "shop")).await,
+            &read_journal_bytes(&nodes.client_at(node, "shop")).await,
             b"only in shop"
         ));
         let client = nodes.client("default");
@@ -131,7 +135,7 @@ async fn stored_named_journals_open_whole() {
             ]
         );
     }
-    nodes.spread().await;
+    nodes.wait_for_spread_leaders().await;
     nodes.run(&["verify", "--journal", "shop"]).await;
     assert_exports(
         &["--endpoints", &nodes.endpoints(), "--journal", "shop"],

@@ -2,8 +2,8 @@
 
 use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, Forward, NodeSet, Program, Raw, Server, connect, eventually, free_port, query, redoubt_in,
-    take_over_and_write, wait_for_log, words_of,
+    Cell, Forward, NodeSet, Program, RawClient, Server, connect, eventually, free_port, query,
+    redoubt_with_env, take_over_and_write, wait_for_log, words_of,
 };
 use redoubt_types::HolderId;
 use rustix::process::Signal;
@@ -12,17 +12,17 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(30);
 const SMALL: &str = "--editlog-bytes 4MiB --reserve-bytes 8MiB";
 
-async fn logs(program: &Program, words: &str) {
+async fn wait_for_program_log(program: &Program, words: &str) {
     wait_for_log(words, SOON, || program.log()).await;
 }
 
 /// Connects once the port listens, and sends one command.
-async fn send(port: u16, command: &[&[u8]]) -> Raw {
+async fn send(port: u16, command: &[&[u8]]) -> RawClient {
     eventually("a port that listens", SOON, || {
         tokio::net::TcpStream::connect(("127.0.0.1", port))
     })
     .await;
-    let mut client = Raw::connect(port).await;
+    let mut client = RawClient::connect(port).await;
     client.send(command).await;
     client
 }
@@ -30,12 +30,12 @@ async fn send(port: u16, command: &[&[u8]]) -> Raw {
 /// Starts a replay of the journal `default`. Returns it with its port.
 fn replay(nodes: &NodeSet, flags: &[&str]) -> (Program, u16) {
     let port = free_port();
-    let own = [
+    let common_flags = [
         format!("--endpoints={}", nodes.endpoints()),
         format!("--listen=127.0.0.1:{port}"),
         format!("--compact-dir={}", nodes.dir().display()),
     ];
-    let args = [&own.each_ref().map(String::as_str), flags].concat();
+    let args = [&common_flags.each_ref().map(String::as_str), flags].concat();
     let log = nodes.dir().join(format!("replay-{port}.log"));
     (Program::start("redoubt-replay", &args, &log), port)
 }
@@ -54,14 +54,14 @@ async fn h26_a_standby_forwards_clients_only_to_the_process_that_holds_the_epoch
     let address = Forward::start(stock.port).await;
     let advertise = format!("--advertise=127.0.0.1:{}", address.port);
     let writer = Cell::start_with(&nodes, "default", "default", &[&advertise, "--lease-ms=60000"]).await;
-    tokio::join!(writer.serves(), other_cell.serves());
+    tokio::join!(writer.wait_until_serving(), other_cell.wait_until_serving());
 
     for (round, stranger) in (1..).zip([stock.port, other_cell.port]) {
-        address.lead_to(stranger);
+        address.set_target(stranger);
         let standby = Cell::start(&nodes, "default").await;
         let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-        logs(&standby.proxy, "another program answers there").await;
-        address.lead_to(writer.port);
+        wait_for_program_log(&standby.proxy, "another program answers there").await;
+        address.set_target(writer.port);
         client.expect(&format!(":{round}\r\n"), SOON).await;
         assert_eq!(keys_at(stranger).await, 0);
     }
@@ -81,9 +81,9 @@ async fn h26_a_writer_of_an_earlier_release_gets_clients_only_while_it_renews_it
 
     let standby = Cell::start(&nodes, "default").await;
     let mut client = send(standby.port, &[b"INCR", b"count"]).await;
-    logs(&standby.proxy, "clients wait until the writer renews its lease").await;
+    wait_for_program_log(&standby.proxy, "clients wait until the writer renews its lease").await;
     client
-        .stays_silent(Duration::from_millis(500), "the writer may be dead")
+        .assert_silent(Duration::from_millis(500), "the writer may be dead")
         .await;
     assert_eq!(keys_at(earlier.port).await, 0);
 
@@ -105,7 +105,7 @@ async fn h26_a_proxy_writes_only_to_the_cluster_of_its_setting() {
     let nodes = NodeSet::start(SMALL).await;
     let journal = nodes.client("default");
     let wrong = Cell::start_with(&nodes, "default", "default", &["--cluster", &"1".repeat(32)]).await;
-    logs(&wrong.proxy, "wrong cluster").await;
+    wait_for_program_log(&wrong.proxy, "wrong cluster").await;
     let described = journal.describe(SOON).await.unwrap();
     assert_eq!(described.writer.epoch, None);
     let right = Cell::start_with(
@@ -115,11 +115,11 @@ async fn h26_a_proxy_writes_only_to_the_cluster_of_its_setting() {
         &["--cluster", &described.cluster.to_string()],
     )
     .await;
-    right.serves().await;
+    right.wait_until_serving().await;
 }
 
 #[tokio::test]
-async fn h26_a_standby_whose_replay_reads_another_journal_neither_answers_reads_nor_keeps_the_lease() {
+async fn h26_a_standby_fed_from_another_journal_refuses_reads_and_the_lease() {
     const WHY: &str = "its replay feeds the server from another journal";
     let nodes = NodeSet::start(SMALL).await;
     nodes.create(&["orders"]).await;
@@ -151,10 +151,13 @@ async fn h26_a_standby_whose_replay_reads_another_journal_neither_answers_reads_
         unfit.contains(WHY).then_some(()).ok_or(unfit)
     })
     .await;
-    send(stale, &[b"GET", b"key"]).await.begins("-STALE", SOON).await;
+    send(stale, &[b"GET", b"key"])
+        .await
+        .expect_prefix("-STALE", SOON)
+        .await;
 
     orders.proxy.signal(Signal::TERM);
-    logs(&wrong.proxy, &format!("refused: {WHY}")).await;
+    wait_for_program_log(&wrong.proxy, &format!("refused: {WHY}")).await;
     let _next = Cell::start(&nodes, "orders").await;
     send(wrong.port, &[b"GET", b"key"])
         .await
@@ -188,7 +191,7 @@ async fn every_command_refuses_the_nodes_of_another_cluster() {
     ];
     let refusals = commands.map(|command| async {
         let words: Vec<_> = command.split(' ').chain(["--endpoints", &endpoints]).collect();
-        let (code, out, err) = redoubt_in(&[("REDOUBT_CLUSTER", other.clone())], &words).await;
+        let (code, out, err) = redoubt_with_env(&[("REDOUBT_CLUSTER", other.clone())], &words).await;
         (code == 0 || !err.contains(&other)).then(|| format!("{words:?}: {code}: {out}{err}"))
     });
     let accepted: Vec<_> = join_all(refusals).await.into_iter().flatten().collect();
@@ -213,7 +216,10 @@ async fn a_replay_copies_only_the_cluster_of_its_setting() {
     ];
     let log = nodes.dir().join("into.log");
     let writes = Program::start("redoubt-replay", &into.each_ref().map(String::as_str), &log);
-    tokio::join!(logs(&feeds, &other), logs(&writes, &other));
+    tokio::join!(
+        wait_for_program_log(&feeds, &other),
+        wait_for_program_log(&writes, &other)
+    );
     assert_eq!((keys_at(replica.port).await, keys_at(target.port).await), (0, 0));
     assert!(!archive.exists());
 }
@@ -233,7 +239,7 @@ async fn compaction_does_not_take_a_stranger_at_a_replicas_address_for_the_repli
     let _replica = Server::start(&words_of(&line)).await;
 
     nodes.run(&["compact", "--timeout", "0s"]).await;
-    logs(&compacts, "is not of the journal's lineage").await;
+    wait_for_program_log(&compacts, "is not of the journal's lineage").await;
     assert_eq!(journal.describe(SOON).await.unwrap().base, None);
 }
 
@@ -241,18 +247,18 @@ async fn compaction_does_not_take_a_stranger_at_a_replicas_address_for_the_repli
 async fn a_sentinel_port_names_no_cell_of_another_cluster() {
     let nodes = NodeSet::start(SMALL).await;
     let (serving, sentinel) = (Cell::start(&nodes, "default").await, free_port());
-    serving.serves().await;
+    serving.wait_until_serving().await;
     let flags = [
         "--cluster",
         &"1".repeat(32),
         &format!("--sentinel=127.0.0.1:{sentinel}"),
     ];
     let wrong = Cell::start_with(&nodes, "default", "default", &flags).await;
-    logs(&wrong.proxy, "wrong cluster").await;
+    wait_for_program_log(&wrong.proxy, "wrong cluster").await;
     let mut client = send(sentinel, &[b"SENTINEL", b"get-master-addr-by-name", b"mymaster"]).await;
-    let answer = String::from_utf8(client.read(SOON).await.unwrap()).unwrap();
+    let reply = String::from_utf8(client.read(SOON).await.unwrap()).unwrap();
     assert!(
-        !answer.is_empty() && !answer.contains(&serving.port.to_string()),
-        "{answer}"
+        !reply.is_empty() && !reply.contains(&serving.port.to_string()),
+        "{reply}"
     );
 }

@@ -1,6 +1,6 @@
 //! Tests the proxy's TLS towards clients and towards the server, with `redis-cli` and the server's own TLS.
 
-use crate::standby::{Standby, unserved};
+use crate::standby::{Standby, start_without_proxy};
 use redoubt_env::Env;
 use redoubt_env::net::Net;
 use redoubt_env::net::tls::{ClientFiles, Identity, ServerFiles, TlsNet, TlsServer};
@@ -42,8 +42,8 @@ struct Cell {
 }
 
 impl Cell {
-    async fn start(further: &[&str]) -> Cell {
-        let cluster = unserved(Options::default()).await;
+    async fn start(extra_args: &[&str]) -> Cell {
+        let cluster = start_without_proxy(Options::default()).await;
         let dir = tempfile::tempdir().expect("a temporary directory");
         let authority = Authority::new(dir.path(), "first");
         let (server_cert, server_key) = authority.sign("server");
@@ -70,9 +70,9 @@ impl Cell {
             "--upstream-tls --upstream-ca {ca} --upstream-cert {link_cert} --upstream-key {link_key}"
         );
         args.extend(words_of(&line));
-        args.extend(further);
+        args.extend(extra_args);
         let upstream = format!("127.0.0.1:{tls_port}");
-        let proxy = Standby::start_before(&cluster, &upstream, None, &args).await;
+        let proxy = Standby::start_with_address(&cluster, &upstream, None, &args).await;
         let cell = Cell {
             cluster,
             server,
@@ -137,8 +137,8 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
         &["--cacert", &ca, "--cert", &cert, "--key", &key],
         &["--cacert", &stranger.ca()],
     ] {
-        let said = cli(cell.port, tls, &["PING"]).await;
-        assert!(!said.contains("PONG"), "{tls:?}: {said}");
+        let output = cli(cell.port, tls, &["PING"]).await;
+        assert!(!output.contains("PONG"), "{tls:?}: {output}");
     }
 
     // Send large commands in a pipeline, and read the large replies late.
@@ -167,14 +167,14 @@ async fn a_cell_speaks_tls_to_its_clients_and_to_its_server() {
     assert!(got == expected, "the answers are not what was written");
     drop(conn);
 
-    let rebuilt = cell.cluster.rebuilt().await;
+    let rebuilt = cell.cluster.rebuild_new_server().await;
     wait_equal(&mut direct, &mut rebuilt.connect().await).await;
     let (status, log) = cell.proxy.stop().await;
     assert!(status.success(), "{log}");
 }
 
 #[tokio::test]
-async fn who_is_slow_at_a_handshake_keeps_nobody_waiting() {
+async fn a_slow_handshake_does_not_delay_other_clients() {
     let cell = Cell::start(&[]).await;
     let mut slow = Vec::new();
     for n in 0..100 {
@@ -199,12 +199,12 @@ async fn who_is_slow_at_a_handshake_keeps_nobody_waiting() {
         assert!(ended.is_ok(), "a handshake has no end");
     }
     // Input that is not a handshake ends the connection at once. The plain port still works.
-    let mut odd = TcpStream::connect(("127.0.0.1", cell.port))
+    let mut non_tls = TcpStream::connect(("127.0.0.1", cell.port))
         .await
         .expect("it is accepted");
-    odd.write_all(b"PING\r\n").await.expect("it is sent");
+    non_tls.write_all(b"PING\r\n").await.expect("it is sent");
     let mut rest = Vec::new();
-    let _ = tokio::time::timeout(SOON, odd.read_to_end(&mut rest))
+    let _ = tokio::time::timeout(SOON, non_tls.read_to_end(&mut rest))
         .await
         .expect("it ends");
     assert!(!rest.starts_with(b"+PONG"));
@@ -215,7 +215,7 @@ async fn who_is_slow_at_a_handshake_keeps_nobody_waiting() {
 #[tokio::test]
 async fn certificates_are_read_again_at_sighup() {
     let cell = Cell::start(&[]).await;
-    let mut stays = cell
+    let mut existing_conn = cell
         .net()
         .connect(&format!("127.0.0.1:{}", cell.port))
         .await
@@ -243,7 +243,7 @@ async fn certificates_are_read_again_at_sighup() {
     .expect("a file");
     cell.proxy.signal(Signal::HUP);
     cell.proxy
-        .says("what was read before is used on", "panicked")
+        .wait_for_log("what was read before is used on", "panicked")
         .await;
     assert_eq!(cell.cli(&["PING"]).await, "PONG");
     next.sign("proxy");
@@ -260,9 +260,9 @@ async fn certificates_are_read_again_at_sighup() {
         "the old one is shown no more"
     );
     // Existing connections stay open.
-    stays.write_all(b"PING\r\n").await.expect("it is sent");
+    existing_conn.write_all(b"PING\r\n").await.expect("it is sent");
     let mut pong = [0; 7];
-    tokio::time::timeout(SOON, stays.read_exact(&mut pong))
+    tokio::time::timeout(SOON, existing_conn.read_exact(&mut pong))
         .await
         .expect("in time")
         .expect("it is answered");
@@ -286,7 +286,7 @@ async fn bash(dir: &Path, command: &str) {
 }
 
 #[tokio::test]
-async fn certificates_of_openssl_work_or_are_refused_with_the_command_that_mends_them() {
+async fn openssl_certificates_work_or_are_refused_with_an_explanation() {
     let cell = Cell::start(&[]).await;
     let dir = cell.dir.path();
     let new_key = |name: &str, curve: &str| {
@@ -316,12 +316,12 @@ async fn certificates_of_openssl_work_or_are_refused_with_the_command_that_mends
     };
     cell.proxy.signal(Signal::HUP);
     cell.proxy
-        .says("the TLS port's certificates were read again", "panicked")
+        .wait_for_log("the TLS port's certificates were read again", "panicked")
         .await;
     assert_eq!(ping("good").await, "PONG");
     for (name, cause) in [("old", "X.509 version 1"), ("large", "P-521 key")] {
         assert_ne!(ping(name).await, "PONG");
-        cell.proxy.says(cause, "panicked").await;
+        cell.proxy.wait_for_log(cause, "panicked").await;
         // The proxy's own certificate gets the same explanation.
         let identity = Identity {
             cert: dir.join(format!("{name}.crt")),
@@ -348,6 +348,6 @@ async fn certificates_of_openssl_work_or_are_refused_with_the_command_that_mends
         }
     })
     .await;
-    cell.proxy.says("lists it as revoked", "panicked").await;
+    cell.proxy.wait_for_log("lists it as revoked", "panicked").await;
     assert_eq!(cell.cli(&["PING"]).await, "PONG");
 }

@@ -1,14 +1,14 @@
 //! Tests H27 with real processes. A client of a standby must never become a direct client of the master, because its replies would not be
 //! held until they are committed.
 
-use redoubt_tests::{DevCluster, Options, Raw, connect, eventually, try_query};
+use redoubt_tests::{DevCluster, Options, RawClient, connect, eventually, try_query};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_servers_own_clients() {
+async fn h27_sentinel_names_only_stale_reads_ports_and_promotion_closes_direct_clients() {
     let cluster = DevCluster::start(Options::default().cells(2)).await;
     let journal = cluster.journal();
     let serving = journal.describe(SOON).await.unwrap().writer.holder_name;
@@ -34,12 +34,12 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_se
     })
     .await;
     assert_eq!(role[0], redis::Value::BulkString(b"slave".to_vec()));
-    let mut forger = Raw::connect(stale).await;
+    let mut forger = RawClient::connect(stale).await;
     forger.send(&[b"x\r\n+OK"]).await;
-    forger.begins("-ERR 'x  +OK' is no read", SOON).await;
+    forger.expect_prefix("-ERR 'x  +OK' is no read", SOON).await;
 
     let server = cluster.port(&standby.replace("proxy", "master"));
-    let (mut reader, mut subscriber) = (Raw::connect(server).await, Raw::connect(server).await);
+    let (mut reader, mut subscriber) = (RawClient::connect(server).await, RawClient::connect(server).await);
     reader.exchange(&[b"PING"], "+PONG\r\n", SOON).await;
     subscriber.send(&[b"SUBSCRIBE", b"c"]).await;
     subscriber
@@ -47,9 +47,9 @@ async fn h27_sentinel_names_only_stale_reads_ports_and_a_promotion_closes_the_se
         .await;
     journal.hand_over(Some(standby), SOON).await.unwrap();
     reader
-        .closes_without_a_byte(SOON, "a client of the promoted server")
+        .assert_closed_without_data(SOON, "a client of the promoted server")
         .await;
     subscriber
-        .closes_without_a_byte(SOON, "a subscriber of the promoted server")
+        .assert_closed_without_data(SOON, "a subscriber of the promoted server")
         .await;
 }

@@ -2,7 +2,7 @@
 
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_proto::v1::{TailRequest, TailResponse};
-use redoubt_tests::{Cell, NodeSet, Raw, Usage, connect, contains, served, wait_for_log};
+use redoubt_tests::{Cell, NodeSet, RawClient, Usage, connect, contains, read_journal_bytes, wait_for_log};
 use std::time::Duration;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
@@ -40,7 +40,7 @@ fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
 }
 
 /// Opens large HTTP/2 flow-control windows, starts `calls` tail requests, and sends `body` in each. The socket is never read after that.
-async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Raw {
+async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> RawClient {
     const DATA: u8 = 0;
     const HEADERS: u8 = 1;
     const SETTINGS: u8 = 4;
@@ -50,7 +50,7 @@ async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Ra
     // These HPACK headers encode the method POST, the scheme http, and the path as a literal.
     let head = b"\x83\x86\x04\x18/redoubt.v1.Journal/Tail";
     let port = address.rsplit(':').next().unwrap().parse().unwrap();
-    let mut connection = Raw::connect_small(port).await;
+    let mut connection = RawClient::connect_with_small_buffer(port).await;
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(SETTINGS, 0, 0, &[0, 4, 64, 0, 0, 0]));
     bytes.extend(frame(WINDOW_UPDATE, 0, 0, &[64, 0, 0, 0]));
@@ -71,42 +71,47 @@ async fn raw_tails(address: &str, calls: u32, body: &[u8], is_whole: bool) -> Ra
 }
 
 /// Three nodes whose journal holds one large value.
-struct Loaded {
+struct LoadedCluster {
     cell: Cell,
     nodes: NodeSet,
     memory_before: u64,
 }
 
-impl Loaded {
-    async fn start() -> Loaded {
+impl LoadedCluster {
+    async fn start() -> LoadedCluster {
         let nodes = NodeSet::start(FLAGS).await;
         let cell = Cell::start(&nodes, "default").await;
-        cell.serves().await;
-        let mut loaded = Loaded {
+        cell.wait_until_serving().await;
+        let mut loaded = LoadedCluster {
             cell,
             nodes,
             memory_before: 0,
         };
-        loaded.writes_and_reads(1).await;
+        loaded.write_and_read(1).await;
         loaded.memory_before = loaded.memory();
         loaded
     }
 
     fn memory(&self) -> u64 {
-        Usage::of(&[self.nodes.program(0).pid()]).memory_bytes
+        Usage::of_processes(&[self.nodes.program(0).pid()]).memory_bytes
     }
 
     /// Writes another value, and reads all `values` from the first node.
-    async fn writes_and_reads(&self, values: usize) {
+    async fn write_and_read(&self, values: usize) {
         let mut set = redis::cmd("SET");
         set.arg("key").arg(vec![b'x'; VALUE_BYTES]);
         set.exec_async(&mut connect(self.cell.port).await).await.unwrap();
-        assert!(served(&self.nodes.client_at(0, "default")).await.len() > values * VALUE_BYTES);
+        assert!(
+            read_journal_bytes(&self.nodes.client_at(0, "default"))
+                .await
+                .len()
+                > values * VALUE_BYTES
+        );
     }
 
     /// Checks that the first node has closed connections to keep within its budget, uses little memory, and serves other clients.
     async fn assert_within_budget(&self) {
-        self.writes_and_reads(2).await;
+        self.write_and_read(2).await;
         let grown = self.memory().saturating_sub(self.memory_before) / MIB;
         assert!(grown < 64, "stalled readers take {grown} MiB");
         wait_for_log("readers have used up their memory", SOON, || {
@@ -118,7 +123,7 @@ impl Loaded {
 
 #[tokio::test]
 async fn unread_tails_stay_within_the_budget_and_others_are_served() {
-    let loaded = Loaded::start().await;
+    let loaded = LoadedCluster::start().await;
     let (address, mut unread) = (loaded.nodes.address(0), Vec::new());
     let mut shared = narrow_connection(address).await;
     for _ in 0..150 {
@@ -130,7 +135,7 @@ async fn unread_tails_stay_within_the_budget_and_others_are_served() {
 
 #[tokio::test]
 async fn unread_sockets_stay_within_the_budget_and_others_are_served() {
-    let (loaded, mut unread) = (Loaded::start().await, Vec::new());
+    let (loaded, mut unread) = (LoadedCluster::start().await, Vec::new());
     for _ in 0..10 {
         unread.push(raw_tails(loaded.nodes.address(0), 30, &[0; 5], true).await);
     }
@@ -139,7 +144,7 @@ async fn unread_sockets_stay_within_the_budget_and_others_are_served() {
 
 #[tokio::test]
 async fn unfinished_requests_stay_within_the_budget_and_others_are_served() {
-    let (loaded, mut unfinished) = (Loaded::start().await, Vec::new());
+    let (loaded, mut unfinished) = (LoadedCluster::start().await, Vec::new());
     // Half of a message of 1 MiB.
     let half = [&[0, 0, 16, 0, 0], &vec![0; 512 * 1024][..]].concat();
     for _ in 0..20 {

@@ -7,20 +7,20 @@ mod cluster;
 mod journals;
 
 use cluster::{Cluster, SOON, Version};
-use redoubt_tests::{Outcome, Server, Tokens, binary, connect, wait_equal, write_all_types};
+use redoubt_tests::{Outcome, Server, TokenWriters, binary, connect, wait_equal, write_all_types};
 use std::time::Duration;
 
 /// Clients of both cells. The standby forwards its clients to the serving cell, so their traffic also passes between versions.
-struct Load([Tokens; 2]);
+struct Load([TokenWriters; 2]);
 
 impl Load {
     fn start(cluster: &Cluster, name: &str) -> Load {
-        Load([0, 1].map(|cell| Tokens::start(cluster.proxy_port(cell), 2, &format!("{name}-{cell}"))))
+        Load([0, 1].map(|cell| TokenWriters::start(cluster.proxy_port(cell), 2, &format!("{name}-{cell}"))))
     }
 
     /// Waits until more writes are acknowledged through each cell.
     async fn progress(&self) {
-        futures_util::future::join_all(self.0.iter().map(|tokens| tokens.progress(200, SOON))).await;
+        futures_util::future::join_all(self.0.iter().map(|tokens| tokens.wait_for_progress(200, SOON))).await;
     }
 
     /// Hands over while writes are in flight.
@@ -32,13 +32,13 @@ impl Load {
     }
 
     async fn stop(self) -> Vec<Outcome> {
-        futures_util::future::join_all(self.0.map(Tokens::stop)).await
+        futures_util::future::join_all(self.0.map(TokenWriters::stop)).await
     }
 }
 
 /// Replaces all three nodes. A follower goes first, so that a leader of the other version has to replicate to it.
 async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
-    let leader = cluster.healthy(from).await.leader;
+    let leader = cluster.wait_until_healthy(from).await.leader;
     let [first, last] = [1, 2].map(|n| (leader + n) % 3);
 
     // This node misses a compaction, and gets the base from nodes of the other version.
@@ -50,17 +50,17 @@ async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &
     load.progress().await;
 
     // Nodes of both versions elect the next leader.
-    cluster.healthy(to).await;
+    cluster.wait_until_healthy(to).await;
     load.progress().await;
     cluster.stop_node(leader).await;
     load.progress().await;
     cluster.start_node(leader, to);
     load.hand_over(cluster, from).await;
     load.progress().await;
-    cluster.healthy(from).await;
+    cluster.wait_until_healthy(from).await;
     cluster.compact(from).await;
 
-    cluster.healthy(from).await;
+    cluster.wait_until_healthy(from).await;
     cluster.stop_node(last).await;
     cluster.start_node(last, to);
     load.progress().await;
@@ -68,16 +68,16 @@ async fn replace_nodes(cluster: &mut Cluster, load: &Load, from: &Version, to: &
 
 /// Replaces each cell while the other one serves.
 async fn replace_cells(cluster: &mut Cluster, load: &Load, from: &Version, to: &Version) {
-    let writer = cluster.healthy(to).await.writer;
+    let writer = cluster.wait_until_healthy(to).await.writer;
     cluster.replace_cell(1 - writer, to).await;
-    cluster.healthy(to).await;
+    cluster.wait_until_healthy(to).await;
     load.progress().await;
     cluster.compact(to).await;
 
     load.hand_over(cluster, from).await;
     load.progress().await;
     cluster.replace_cell(writer, to).await;
-    cluster.healthy(to).await;
+    cluster.wait_until_healthy(to).await;
     load.progress().await;
 }
 

@@ -3,15 +3,15 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Options, Tokens, assert_catches, connect, eventually, info_field, query, run, stock,
-    succeeded, try_query, wait_equal, wait_for_key, write_all_types,
+    DevCluster, Options, TokenWriters, assert_catches, connect, eventually, info_field, query, run_commands,
+    stock_server, succeeded, try_query, wait_equal, wait_for_key, write_all_types,
 };
 use std::path::PathBuf;
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 /// The time allowed for the server to restart, to get the journal from its replay, and to be promoted.
-const AGAIN: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Defines all tests of one server, in a module that is named after it.
 macro_rules! server {
@@ -21,19 +21,19 @@ macro_rules! server {
 
             #[tokio::test]
             async fn a_killed_master_is_served_again_and_nothing_is_missing() {
-                super::served_killed_and_served_again($program, $version, $late_hpersist).await;
+                super::check_master_restart($program, $version, $late_hpersist).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn a_fence_covers_what_was_replied_before_it() {
+            async fn a_barrier_covers_every_earlier_reply() {
                 let program: std::path::PathBuf = $program;
-                crate::fence::holds(&program).await;
+                crate::fence::assert_barriers_cover_replies(&program).await;
             }
 
             #[tokio::test]
-            async fn h25_a_busy_server_gives_no_fence() {
+            async fn h25_a_busy_server_gives_no_barrier_offset() {
                 let program: std::path::PathBuf = $program;
-                crate::fence::not_while_busy(&program).await;
+                crate::fence::assert_no_offset_while_busy(&program).await;
             }
         }
     };
@@ -43,43 +43,43 @@ macro_rules! server {
 server!(redis_7_0, "redis-server".into(), "redis ", NoSuchCommand);
 server!(
     redis_7_2,
-    super::stock("redis-7.2.4"),
+    super::stock_server("redis-7.2.4"),
     "redis 7.2.4, 16 databases",
     NoSuchCommand
 );
 server!(
     redis_7_4,
-    super::stock("redis-7.4.1"),
+    super::stock_server("redis-7.4.1"),
     "redis 7.4.1, 16 databases",
     LosesTheField
 );
 server!(
     redis_8_2,
-    super::stock("redis-8.2.3"),
+    super::stock_server("redis-8.2.3"),
     "redis 8.2.3, 16 databases, module vectorset 1",
     LosesTheField
 );
 server!(
     redis_8_6,
-    super::stock("redis-8.6.2"),
+    super::stock_server("redis-8.6.2"),
     "redis 8.6.2, 16 databases, module vectorset 1",
     LosesTheField
 );
 server!(
     redis_8_8,
-    super::stock("redis-8.8.0"),
+    super::stock_server("redis-8.8.0"),
     "redis 8.8.0, 16 databases, module vectorset 1",
     LosesTheField
 );
 server!(
     valkey_8_1,
-    super::stock("valkey-8.1.8"),
+    super::stock_server("valkey-8.1.8"),
     "valkey 8.1.8, 16 databases",
     NoSuchCommand
 );
 server!(
     valkey_9_1,
-    super::stock("valkey-9.1.2"),
+    super::stock_server("valkey-9.1.2"),
     "valkey 9.1.2, 16 databases",
     KeepsTheField
 );
@@ -94,7 +94,7 @@ enum LateHpersist {
 
 /// Writes all types through the proxy, and kills the master under load. Asserts that nothing is missing on the master, on the replica or in
 /// a server rebuilt from the journal alone, and that the journal nodes agree.
-async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hpersist: LateHpersist) {
+async fn check_master_restart(program: PathBuf, version: &str, late_hpersist: LateHpersist) {
     let options = Options {
         server: Some(program),
         ..Options::default()
@@ -108,12 +108,12 @@ async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hp
     let mut replica = connect(cluster.port("replica-1")).await;
     wait_equal(&mut connect(cluster.port("master-1")).await, &mut replica).await;
 
-    let tokens = Tokens::start(cluster.port("proxy-1"), 4, "versions");
-    tokens.progress(200, SOON).await;
+    let tokens = TokenWriters::start(cluster.port("proxy-1"), 4, "versions");
+    tokens.wait_for_progress(200, SOON).await;
     let mut master = connect(cluster.port("master-1")).await;
     let run_id = info_field(&mut master, "server", "run_id").await;
     cluster.kill_all(&["master-1"]).await;
-    tokens.progress(200, AGAIN).await;
+    tokens.wait_for_progress(200, RECOVERY_TIMEOUT).await;
     let outcome = tokens.stop().await;
     let session = cluster.journal().describe(SOON).await.unwrap().writer.session;
     let session = session.unwrap();
@@ -127,19 +127,19 @@ async fn served_killed_and_served_again(program: PathBuf, version: &str, late_hp
     outcome.assert_kept_by(&mut proxy).await;
     let mut master = connect(cluster.port("master-1")).await;
     wait_equal(&mut master, &mut replica).await;
-    let rebuilt = cluster.rebuilt().await;
+    let rebuilt = cluster.rebuild_new_server().await;
     let mut rebuilt = rebuilt.connect().await;
     outcome.assert_kept_by(&mut rebuilt).await;
     wait_equal(&mut master, &mut rebuilt).await;
     succeeded(cluster.admin(&["verify"]).await);
-    folds_though_no_two_servers_write_the_same(&cluster, version, &mut replica).await;
+    check_compaction_accepts_harmless_differences(&cluster, version, &mut replica).await;
     h23_hpersist(&cluster, late_hpersist).await;
     cluster.down().await;
 }
 
 /// Checks that compaction accepts harmless differences in a replica. PFCOUNT caches its result in the key, even on a replica, and a vector
 /// set's graph is random.
-async fn folds_though_no_two_servers_write_the_same(
+async fn check_compaction_accepts_harmless_differences(
     cluster: &DevCluster,
     version: &str,
     replica: &mut MultiplexedConnection,
@@ -192,26 +192,26 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
     let known = command(&mut proxy, &expires).await;
     assert_eq!(known.is_err(), late == LateHpersist::NoSuchCommand, "{known:?}");
     let persist = ["HPERSIST", "h23", "FIELDS", "1", "f"];
-    let told = command(&mut proxy, &persist).await;
-    let is_refused = |told: &redis::RedisResult<redis::Value>| {
-        let error = told.as_ref().err().map(ToString::to_string);
+    let reply = command(&mut proxy, &persist).await;
+    let is_refused = |reply: &redis::RedisResult<redis::Value>| {
+        let error = reply.as_ref().err().map(ToString::to_string);
         error.is_some_and(|text| text.contains("is refused by Redoubt: replayed later"))
     };
     match late {
         LateHpersist::NoSuchCommand => {
-            let error = told.expect_err("no such command").to_string();
+            let error = reply.expect_err("no such command").to_string();
             return assert!(error.contains("unknown command"), "{error}");
         }
-        LateHpersist::KeepsTheField => assert!(told.is_ok(), "{told:?}"),
+        LateHpersist::KeepsTheField => assert!(reply.is_ok(), "{reply:?}"),
         LateHpersist::LosesTheField => {
-            assert!(is_refused(&told), "{told:?}");
+            assert!(is_refused(&reply), "{reply:?}");
             // HGETEX with PERSIST has the same effect.
             for persist_and_get in [
                 &["HGETEX", "h23", "PERSIST", "FIELDS", "1", "f"],
                 &["HGETEX", "h23", "FIELDS", "1", "f", "PERSIST"],
             ] {
-                let told = command(&mut proxy, persist_and_get).await;
-                assert!(is_refused(&told), "{told:?}");
+                let reply = command(&mut proxy, persist_and_get).await;
+                assert!(is_refused(&reply), "{reply:?}");
             }
             // Bypass the proxy.
             let mut master = connect(cluster.port("master-1")).await;
@@ -226,7 +226,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
         has
     };
     assert!(has(&mut proxy).await, "the master itself lost the field");
-    let rebuilt = cluster.rebuilt().await;
+    let rebuilt = cluster.rebuild_new_server().await;
     let kept = has(&mut rebuilt.connect().await).await;
     assert_eq!(
         kept,
@@ -239,7 +239,7 @@ async fn h23_hpersist(cluster: &DevCluster, late: LateHpersist) {
 /// Checks that the proxy warns if, and only if, this version's HINCRBYFLOAT makes replicas forget the field's time to live.
 async fn h23_hincrbyfloat(cluster: &DevCluster) {
     let mut proxy = connect(cluster.port("proxy-1")).await;
-    run(
+    run_commands(
         &mut proxy,
         "HSET float f 1|HPEXPIRE float 1000000 FIELDS 1 f|HINCRBYFLOAT float f 1.5",
     )
@@ -269,9 +269,9 @@ async fn command(conn: &mut MultiplexedConnection, args: &[&str]) -> redis::Redi
 }
 
 #[test]
-fn catches_fences_from_before_the_reply() {
+fn catches_barriers_from_before_the_reply() {
     assert_catches(
-        "versions::redis_7_0::a_fence_covers_what_was_replied_before_it",
+        "versions::redis_7_0::a_barrier_covers_every_earlier_reply",
         "fence_from_before_the_reply",
     );
 }

@@ -38,7 +38,7 @@ async fn an_open_port_a_local_setting_and_an_unknown_rdb_version_are_reported() 
         has_all.then_some(()).ok_or(status)
     })
     .await;
-    let metrics = Scrape::of(&cluster.component("proxy-1").metrics.unwrap())
+    let metrics = Scrape::fetch(&cluster.component("proxy-1").metrics.unwrap())
         .await
         .unwrap();
     for (words, metric) in warnings {

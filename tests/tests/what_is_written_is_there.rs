@@ -56,7 +56,7 @@ async fn after_every_redis_benchmark_master_replica_and_journal_are_equal() {
     )
     .await;
     // A server rebuilt from the journal alone is equal too.
-    let fresh = cluster.rebuilt().await;
+    let fresh = cluster.rebuild_new_server().await;
     wait_equal(&mut master, &mut fresh.connect().await).await;
     cluster.down().await;
 }

@@ -2,7 +2,8 @@
 //! affected.
 
 use crate::asked::{
-    Asked, OTHER_CLUSTER, OTHER_ID, SET, append, assert_refused, entry, pay, refusal_of, spoiled,
+    OTHER_CLUSTER, OTHER_ID, RawJournal, SET, append, assert_refused, entry, refusal_of,
+    send_modified_append, set_payload,
 };
 use redoubt_proto::v1;
 use redoubt_proto::v1::Reason;
@@ -10,16 +11,16 @@ use redoubt_tests::assert_catches;
 use redoubt_types::Chain;
 use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_ACCEPTED;
 
-type Spoil = Box<dyn Fn(&mut v1::AppendRequest)>;
+type Corruption = Box<dyn Fn(&mut v1::AppendRequest)>;
 
 /// Returns ways to make an append invalid. Each stays invalid even though the background load keeps writing.
-fn wrong_appends() -> Vec<(&'static str, Reason, Spoil)> {
+fn wrong_appends() -> Vec<(&'static str, Reason, Corruption)> {
     fn wrong(
-        what: &'static str,
+        case: &'static str,
         reason: Reason,
-        spoil: impl Fn(&mut v1::AppendRequest) + 'static,
-    ) -> (&'static str, Reason, Spoil) {
-        (what, reason, Box::new(spoil))
+        corrupt: impl Fn(&mut v1::AppendRequest) + 'static,
+    ) -> (&'static str, Reason, Corruption) {
+        (case, reason, Box::new(corrupt))
     }
     vec![
         wrong("another cluster", Reason::WrongCluster, |r| {
@@ -61,19 +62,19 @@ fn wrong_appends() -> Vec<(&'static str, Reason, Spoil)> {
             entry(r).start = u64::MAX
         }),
         wrong("a payload that is too large", Reason::Invalid, |r| {
-            pay(r, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED + 1]);
+            set_payload(r, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED + 1]);
         }),
     ]
 }
 
 #[tokio::test]
-async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
-    let mut asked = Asked::start().await;
-    for (what, reason, spoil) in wrong_appends() {
-        let answer = spoiled(&mut asked, spoil).await;
-        assert_refused(what, refusal_of(&answer), reason);
+async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
+    let mut raw_journal = RawJournal::start().await;
+    for (case, reason, corrupt) in wrong_appends() {
+        let response = send_modified_append(&mut raw_journal, corrupt).await;
+        assert_refused(case, refusal_of(&response), reason);
         if reason == Reason::Mismatch {
-            let at = refusal_of(&answer)
+            let at = refusal_of(&response)
                 .and_then(|r| r.position)
                 .expect("a mismatch names the position");
             assert!(at.pending_end > 0 && at.tail <= at.pending_end);
@@ -81,7 +82,7 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
     }
     // The journal detects bad framing only in an append that starts exactly at its end. The load keeps moving that end, so retry after a
     // mismatch.
-    let no_stream: [(&str, &[u8]); 6] = [
+    let bad_payloads: [(&str, &[u8]); 6] = [
         ("an empty payload", b""),
         ("garbage", b"\x00\xff\x16\x03\x01garbage"),
         ("an inline command", b"SET evil! v\r\n"),
@@ -92,29 +93,29 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             b"*2\r\n$3\r\nSET\r\n$9999999999\r\nx",
         ),
     ];
-    for (what, payload) in no_stream {
-        let answer = loop {
-            let answer = spoiled(&mut asked, |r| pay(r, payload.to_vec())).await;
-            if refusal_of(&answer).is_none_or(|r| r.reason() != Reason::Mismatch) {
-                break answer;
+    for (case, payload) in bad_payloads {
+        let response = loop {
+            let response = send_modified_append(&mut raw_journal, |r| set_payload(r, payload.to_vec())).await;
+            if refusal_of(&response).is_none_or(|r| r.reason() != Reason::Mismatch) {
+                break response;
             }
         };
-        assert_refused(what, refusal_of(&answer), Reason::Framing);
+        assert_refused(case, refusal_of(&response), Reason::Framing);
     }
     // A follower refuses an append.
-    let request = asked.right().await;
-    let answers = append(&mut asked.follower, vec![request]).await;
+    let request = raw_journal.valid_append().await;
+    let responses = append(&mut raw_journal.follower, vec![request]).await;
     assert_refused(
         "an append to a follower",
-        refusal_of(&answers[0]),
+        refusal_of(&responses[0]),
         Reason::NotLeader,
     );
     // An invalid append does not end the stream for later appends.
-    let (mut wrong, mut old) = (asked.right().await, asked.right().await);
+    let (mut wrong, mut old) = (raw_journal.valid_append().await, raw_journal.valid_append().await);
     entry(&mut wrong).payload_crc ^= 1;
     entry(&mut old).epoch = 1;
-    let answers = append(&mut asked.leader, vec![wrong.clone(), old, wrong]).await;
-    let reasons: Vec<_> = answers
+    let responses = append(&mut raw_journal.leader, vec![wrong.clone(), old, wrong]).await;
+    let reasons: Vec<_> = responses
         .iter()
         .map(|a| refusal_of(a).map(v1::Refusal::reason))
         .collect();
@@ -126,29 +127,29 @@ async fn an_append_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             Some(Reason::Checksum)
         ]
     );
-    asked.unhurt().await;
+    raw_journal.assert_unaffected().await;
 }
 
 #[test]
-fn catches_a_checksum_that_nobody_looks_at() {
+fn catches_an_unchecked_checksum() {
     assert_catches(
-        "an_append_that_is_wrong_in_one_thing_is_refused_by_its_name",
+        "an_append_with_an_invalid_field_gets_the_matching_refusal",
         "admit_any_checksum",
     );
 }
 
 #[test]
-fn catches_an_offset_that_nobody_looks_at() {
+fn catches_an_unchecked_offset() {
     assert_catches(
-        "an_append_that_is_wrong_in_one_thing_is_refused_by_its_name",
+        "an_append_with_an_invalid_field_gets_the_matching_refusal",
         "h01_admit_at_proposal",
     );
 }
 
 #[tokio::test]
-async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
-    let mut asked = Asked::start().await;
-    let d = asked.described().await;
+async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
+    let mut raw_journal = RawJournal::start().await;
+    let d = raw_journal.describe().await;
     let (cluster, epoch) = (d.cluster.to_string(), d.writer.epoch.unwrap().get());
     let holder = d.writer.holder.unwrap().get();
     let long = "x".repeat(1 << 20);
@@ -213,17 +214,22 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             },
         ),
     ];
-    for (what, reason, request) in acquires {
+    for (case, reason, request) in acquires {
         use v1::acquire_writer_response::Outcome;
-        let answer = asked.leader.acquire_writer(request).await.unwrap().into_inner();
-        let refused = match &answer.outcome {
+        let response = raw_journal
+            .leader
+            .acquire_writer(request)
+            .await
+            .unwrap()
+            .into_inner();
+        let refused = match &response.outcome {
             Some(Outcome::Refused(refused)) => Some(refused),
             _ => None,
         };
-        assert_refused(&format!("acquire, {what}"), refused, reason);
+        assert_refused(&format!("acquire, {case}"), refused, reason);
     }
 
-    for (what, reason, epoch, holder) in [
+    for (case, reason, epoch, holder) in [
         ("an old epoch", Reason::Fenced, 1, holder),
         ("another holder", Reason::Fenced, epoch, 77),
         ("an epoch to come", Reason::Invalid, epoch + 1, holder),
@@ -239,13 +245,13 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             sent_wall_ms: 1,
             only_confirm: false,
         };
-        let answer = asked
+        let response = raw_journal
             .leader
             .renew_writer(renew.clone())
             .await
             .unwrap()
             .into_inner();
-        assert_refused(&format!("renew, {what}"), answer.refused.as_ref(), reason);
+        assert_refused(&format!("renew, {case}"), response.refused.as_ref(), reason);
         let release = v1::ReleaseWriterRequest {
             ended_wall_ms: 0,
             cluster_id: renew.cluster_id,
@@ -253,8 +259,13 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             epoch,
             holder,
         };
-        let answer = asked.leader.release_writer(release).await.unwrap().into_inner();
-        assert_refused(&format!("release, {what}"), answer.refused.as_ref(), reason);
+        let response = raw_journal
+            .leader
+            .release_writer(release)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_refused(&format!("release, {case}"), response.refused.as_ref(), reason);
     }
 
     let session = v1::Session {
@@ -263,7 +274,7 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
         at: 1 << 50,
         server: "redis".into(),
     };
-    for (what, reason, session) in [
+    for (case, reason, session) in [
         ("missing", Reason::Invalid, None),
         (
             "an old epoch",
@@ -297,10 +308,15 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             journal,
             session,
         };
-        let answer = asked.leader.record_session(request).await.unwrap().into_inner();
+        let response = raw_journal
+            .leader
+            .record_session(request)
+            .await
+            .unwrap()
+            .into_inner();
         assert_refused(
-            &format!("session record, {what}"),
-            answer.refused.as_ref(),
+            &format!("session record, {case}"),
+            response.refused.as_ref(),
             reason,
         );
     }
@@ -310,7 +326,7 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
         from: 1 << 50,
         epoch,
     };
-    for (what, reason, step) in [
+    for (case, reason, step) in [
         ("missing", Reason::Invalid, None),
         (
             "an old epoch",
@@ -344,10 +360,15 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             journal,
             step,
         };
-        let answer = asked.leader.record_lineage(request).await.unwrap().into_inner();
+        let response = raw_journal
+            .leader
+            .record_lineage(request)
+            .await
+            .unwrap()
+            .into_inner();
         assert_refused(
-            &format!("lineage record, {what}"),
-            answer.refused.as_ref(),
+            &format!("lineage record, {case}"),
+            response.refused.as_ref(),
             reason,
         );
     }
@@ -356,7 +377,7 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
         address: long.clone(),
         ..Default::default()
     };
-    for (what, replay, replicas) in [
+    for (case, replay, replicas) in [
         ("a long name", long.clone(), Vec::new()),
         ("a long address", "r".to_owned(), vec![report]),
         (
@@ -373,17 +394,22 @@ async fn a_writers_request_that_is_wrong_in_one_thing_is_refused_by_its_name() {
             replicas,
             ..Default::default()
         };
-        let answer = asked.leader.report_replicas(request).await.unwrap().into_inner();
+        let response = raw_journal
+            .leader
+            .report_replicas(request)
+            .await
+            .unwrap()
+            .into_inner();
         assert_refused(
-            &format!("report, {what}"),
-            answer.refused.as_ref(),
+            &format!("report, {case}"),
+            response.refused.as_ref(),
             Reason::Invalid,
         );
     }
     assert_eq!(
-        asked.described().await.writer.epoch.unwrap().get(),
+        raw_journal.describe().await.writer.epoch.unwrap().get(),
         epoch,
         "the writer was disturbed"
     );
-    asked.unhurt().await;
+    raw_journal.assert_unaffected().await;
 }

@@ -76,7 +76,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_changes_it(mut a in prop::collection::vec(any::<u8>(), 1..600), at in any::<prop::sample::Index>(), bit in 0u8..8) {
+        fn a_flipped_bit_changes_the_chain(mut a in prop::collection::vec(any::<u8>(), 1..600), at in any::<prop::sample::Index>(), bit in 0u8..8) {
             let before = Chain::EMPTY.extend(&a);
             let i = at.index(a.len());
             a[i] ^= 1 << bit;

@@ -5,17 +5,17 @@ use std::str::FromStr;
 
 /// An identifier that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} must be {want}, not {got:?}")]
+#[error("{id_kind} must be {expected}, not {got:?}")]
 pub struct ParseIdError {
-    what: &'static str,
-    want: &'static str,
+    id_kind: &'static str,
+    expected: &'static str,
     got: String,
 }
 
-fn hex40(what: &'static str, s: &[u8]) -> Result<[u8; 40], ParseIdError> {
+fn parse_hex40(id_kind: &'static str, s: &[u8]) -> Result<[u8; 40], ParseIdError> {
     let fail = || ParseIdError {
-        what,
-        want: "40 lower-case hexadecimal digits",
+        id_kind,
+        expected: "40 lower-case hexadecimal digits",
         got: String::from_utf8_lossy(&s[..s.len().min(80)]).into_owned(),
     };
     let id: [u8; 40] = s.try_into().map_err(|_| fail())?;
@@ -47,7 +47,7 @@ macro_rules! hex40_id {
             /// # Errors
             /// When `s` is anything else.
             pub fn parse(s: &[u8]) -> Result<Self, ParseIdError> {
-                hex40($what, s).map($name)
+                parse_hex40($what, s).map($name)
             }
 
             /// Creates an id from 20 random bytes.
@@ -128,8 +128,8 @@ impl FromStr for ClusterId {
     type Err = ParseIdError;
     fn from_str(s: &str) -> Result<Self, ParseIdError> {
         let fail = || ParseIdError {
-            what: "a cluster id",
-            want: "32 hexadecimal digits",
+            id_kind: "a cluster id",
+            expected: "32 hexadecimal digits",
             got: s.chars().take(80).collect(),
         };
         if s.len() != 32 || !s.is_ascii() {
@@ -197,8 +197,8 @@ impl JournalName {
                 .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
         if !ok {
             return Err(ParseIdError {
-                what: "a journal name",
-                want: "1 to 64 of a-z, 0-9 and -",
+                id_kind: "a journal name",
+                expected: "1 to 64 of a-z, 0-9 and -",
                 got: s.chars().take(80).collect(),
             });
         }
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_print_what_they_parse() {
+    fn ids_survive_parsing_and_printing() {
         let s = "0123456789abcdef0123456789abcdef01234567";
         assert_eq!(s.parse::<ReplId>().unwrap().to_string(), s);
         assert!("0123".parse::<ReplId>().is_err());
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_plain() {
+    fn journal_names_allow_only_a_few_characters() {
         assert!(JournalName::parse("default").is_ok());
         for bad in ["", "a/b", "Ä", &"x".repeat(65)] {
             assert!(JournalName::parse(bad).is_err(), "{bad}");

@@ -109,10 +109,10 @@ pub const TCP_KEEPALIVE_EVERY: Duration = Duration::from_secs(5);
 /// The number of unanswered TCP keepalive probes after which the connection fails.
 pub const TCP_KEEPALIVE_PROBES: u32 = 3;
 /// How long a client backs off from a node after its first failure. It doubles with each further failure.
-pub const MASK_MIN: Duration = Duration::from_millis(50);
+pub const NODE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest backoff from a failing node. It is short, because a recovered node may be needed for the quorum, and connections wait until
 /// the backoff ends.
-pub const MASK_MAX: Duration = Duration::from_secs(2);
+pub const NODE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The first pause between two rounds of trying every node. It doubles with each further round.
 pub const ROUND_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest pause between two rounds of trying every node.
@@ -122,7 +122,7 @@ pub const ROUND_PAUSE_MAX: Duration = Duration::from_millis(250);
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_millis(2000);
 /// How long a tail may make no progress before the reader asks a quorum whether its node is cut off from the other nodes. The check is then
 /// rare enough to cost almost nothing on an idle journal.
-pub const TAIL_DOUBT_AFTER: Duration = Duration::from_secs(5);
+pub const TAIL_STALL_CHECK_AFTER: Duration = Duration::from_secs(5);
 /// The maximum number of verified bytes that a tail reads ahead of its consumer.
 pub const TAIL_PREFETCH_BYTES: usize = 1024 * 1024;
 /// The HTTP/2 window of a tail's connection. A stalled consumer costs this much memory plus [`TAIL_PREFETCH_BYTES`]. At 2 MB per round
@@ -142,7 +142,7 @@ pub const HOLD_BATCHES_MAX: usize = 4096;
 pub const REDACTED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long a client's later requests wait for the reply to its `CLIENT PAUSE`. That reply starts the pause, and always takes less time. No
 /// such reply arrives if the client has turned replies off, or has no permission to pause.
-pub const PAUSE_ANSWER_MAX: Duration = Duration::from_millis(200);
+pub const PAUSE_REPLY_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How many rounds of reads and writes one client gets before the proxy serves other clients. With the read sizes in this file, these
 /// rounds take about a millisecond.
 pub const CLIENT_ROUNDS_MAX: usize = 8;
@@ -156,22 +156,22 @@ pub const CLIENT_READ_BYTES_MAX: usize = 128 * 1024;
 /// and lose the text.
 pub const CLIENT_LINGER: Duration = Duration::from_millis(250);
 /// The size at which a pipeline batch on a shared connection is full. Further commands wait for the next batch.
-pub const FLIGHT_BYTES_MAX: usize = 256 * 1024;
+pub const PIPELINE_BATCH_BYTES_MAX: usize = 256 * 1024;
 /// The maximum number of pipeline batches whose barrier is unanswered. With two, the server has work while replies are distributed. More
 /// would make the batches smaller, and each would cost another barrier.
-pub const FLIGHTS_IN_THE_AIR_MAX: usize = 2;
+pub const BATCHES_IN_FLIGHT_MAX: usize = 2;
 /// The number of hash slots that record which keys uncommitted effects have touched. It must be a power of two. With a thousand uncommitted
 /// effects of three arguments each, one read in twenty waits needlessly. The slots take 512 KiB.
-pub const TOUCHED_SLOTS: usize = 64 * 1024;
+pub const DIRTY_KEY_SLOTS: usize = 64 * 1024;
 /// The initial limit on a shared client's unanswered commands. It is low because the size of the client's replies is still unknown, and
 /// each reply must be buffered until its pipeline batch is complete.
-pub const GUEST_UNANSWERED_FIRST: usize = 8;
+pub const SHARED_CLIENT_IN_FLIGHT_INITIAL: usize = 8;
 /// The highest limit on a shared client's unanswered commands, enough for a few pipeline batches. The limit grows by one with each small
 /// reply. The proxy must be able to buffer this many replies, even if they all turn out to be large.
-pub const GUEST_UNANSWERED_MAX: usize = 256;
+pub const SHARED_CLIENT_IN_FLIGHT_MAX: usize = 256;
 /// The largest reply after which a client stays on a shared connection. After a larger reply the client moves to a dedicated connection,
 /// where the proxy reads from the server no faster than the client reads.
-pub const GUEST_ANSWER_BYTES_MAX: usize = 64 * 1024;
+pub const SHARED_CLIENT_REPLY_BYTES_MAX: usize = 64 * 1024;
 /// The default budget for the unread replies of all of a proxy's clients, in bytes. It is half of the memory that a cell needs in addition
 /// to its server's memory.
 pub const REPLY_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -182,7 +182,7 @@ pub const OUTBOXES_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// takes less time, and a person who wants to kill a script hardly notices the delay.
 pub const STALL_AFTER: Duration = Duration::from_millis(20);
 /// The interval between barriers on an idle shared connection, so that a server's `timeout` does not close it.
-pub const SHARED_FENCE_EVERY: Duration = Duration::from_secs(3);
+pub const SHARED_BARRIER_EVERY: Duration = Duration::from_secs(3);
 /// The number of spare server connections for clients that will need a dedicated connection. The proxy keeps several, because it can't open
 /// any while a script keeps the server busy. The last spare is reserved for a client that wants to kill the script.
 pub const SPARES_MAX: usize = 3;
@@ -202,11 +202,11 @@ pub const PROVE_DEADLINE: Duration = Duration::from_secs(2);
 pub const UPSTREAM_RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a barrier may stay unanswered before its connection is abandoned. It is longer than ordinary slow commands, which delay all
 /// connections equally.
-pub const FENCE_ANSWER_MAX: Duration = Duration::from_secs(5);
+pub const BARRIER_REPLY_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The maximum size of a password file. It far exceeds any real password, so a larger file indicates a wrong path.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
 /// The minimum interval between log messages that the server refuses the proxy's login. Otherwise each new connection would log it.
-pub const REFUSED_LOGIN_TOLD_EVERY: Duration = Duration::from_secs(10);
+pub const REFUSED_LOGIN_LOG_EVERY: Duration = Duration::from_secs(10);
 /// How long clients may take to receive their outstanding replies when the proxy is asked to stop. It exceeds a commit and an ordinary slow
 /// command. Even with the later steps (the last captured bytes, the lease), it is well below the time that supervisors give a process to
 /// exit.
@@ -230,7 +230,7 @@ pub const BASE_CHUNK_BYTES: usize = 256 * 1024;
 /// disk.
 pub const BASE_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The interval at which a replay offers the leader to compact, or reports its progress.
-pub const FOLD_OFFER_EVERY: Duration = Duration::from_millis(1000);
+pub const COMPACTION_OFFER_EVERY: Duration = Duration::from_millis(1000);
 
 /// The maximum number of metrics pages that are built at once. Further requests wait. Each monitoring system needs one.
 pub const METRICS_CONNECTIONS_MAX: usize = 16;

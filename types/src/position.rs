@@ -72,10 +72,10 @@ impl Txid {
         self.0
     }
 
-    /// Returns the txid that lies `groups` transactions later.
+    /// Returns the txid that lies `transactions` transactions later.
     #[must_use]
-    pub const fn advance(self, groups: u64) -> Self {
-        Txid(self.0 + groups)
+    pub const fn advance(self, transactions: u64) -> Self {
+        Txid(self.0 + transactions)
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn psync_asks_for_the_byte_after_what_is_held() {
+    fn psync_asks_for_the_byte_after_the_offset() {
         assert_eq!(Offset::new(134).psync(), 135);
         assert_eq!(Offset::from_psync(135), Some(Offset::new(134)));
         assert_eq!(Offset::from_psync(1), Some(Offset::ZERO));

@@ -2,35 +2,35 @@ use super::*;
 use crate::tests::{base, entries, gathered};
 use proptest::prelude::*;
 
-fn whole(parts: &[Bytes]) -> Bytes {
+fn concat_parts(parts: &[Bytes]) -> Bytes {
     parts.concat().into()
 }
 
 fn object(seed: &[(u8, u16)]) -> (Span, Vec<v1::TailEntry>, Bytes) {
     let (span, sealed) = gathered(&entries(seed));
-    let object = whole(&seal_span(&span, sealed));
+    let object = concat_parts(&seal_span(&span, sealed));
     let entries = open_span(&object).unwrap().entries;
     (span, entries, object)
 }
 
-fn groups() -> impl Strategy<Value = Vec<(u8, u16)>> {
+fn transaction_seeds() -> impl Strategy<Value = Vec<(u8, u16)>> {
     prop::collection::vec((any::<u8>(), 0u16..400), 1..12)
 }
 
 proptest! {
     #[test]
-    fn what_is_read_is_what_was_written(seed in groups()) {
+    fn a_span_survives_a_round_trip(seed in transaction_seeds()) {
         let (span, entries, object) = object(&seed);
         let read = open_span(&object).unwrap();
         prop_assert_eq!(&read.span, &span);
-        prop_assert_eq!(span_of(&object).unwrap(), span);
+        prop_assert_eq!(decode_span_header(&object).unwrap(), span);
         let bytes: Vec<u8> = entries.iter().flat_map(|e| e.entry.as_ref().unwrap().payload.to_vec()).collect();
         let written: Vec<u8> = crate::tests::entries(&seed).iter().flat_map(|e| e.bytes.to_vec()).collect();
         prop_assert_eq!(bytes, written);
     }
 
     #[test]
-    fn damage_of_any_bit_is_found(seed in groups(), at in any::<prop::sample::Index>(), bit in 0u8..8) {
+    fn damage_of_any_bit_is_found(seed in transaction_seeds(), at in any::<prop::sample::Index>(), bit in 0u8..8) {
         let (_, _, object) = object(&seed);
         let mut damaged = object.to_vec();
         damaged[at.index(object.len())] ^= 1 << bit;
@@ -38,22 +38,22 @@ proptest! {
     }
 
     #[test]
-    fn a_part_is_not_the_whole(seed in groups(), len in any::<prop::sample::Index>()) {
+    fn a_truncated_or_extended_object_is_rejected(seed in transaction_seeds(), len in any::<prop::sample::Index>()) {
         let (span, _, object) = object(&seed);
         let len = len.index(object.len());
         prop_assert!(open_span(&object.slice(..len)).is_err());
         // The header can be decoded alone. If it is cut short, the error says how many bytes are needed.
-        match span_of(&object[..len]) {
+        match decode_span_header(&object[..len]) {
             Ok(read) => prop_assert_eq!(read, span),
-            Err(FormatError::Short { len: had, wanted }) => prop_assert!(had == len && wanted > len),
+            Err(FormatError::Short { len: available, wanted }) => prop_assert!(available == len && wanted > len),
             Err(e) => prop_assert!(false, "{}", e),
         }
         prop_assert!(open_span(&[object.as_ref(), b"x"].concat().into()).is_err());
     }
 
     #[test]
-    fn a_manifest_too(at in any::<prop::sample::Index>(), bit in 0u8..8) {
-        let object = whole(&seal_base(&base(77)));
+    fn a_manifest_survives_a_round_trip_and_detects_damage(at in any::<prop::sample::Index>(), bit in 0u8..8) {
+        let object = concat_parts(&seal_base(&base(77)));
         prop_assert_eq!(open_base(&object), Ok(base(77)));
         let mut damaged = object.to_vec();
         damaged[at.index(object.len())] ^= 1 << bit;
@@ -62,8 +62,8 @@ proptest! {
 }
 
 #[test]
-fn what_is_something_else_is_told_as_that() {
-    let manifest = whole(&seal_base(&base(77)));
+fn a_wrong_kind_or_version_has_its_own_error() {
+    let manifest = concat_parts(&seal_base(&base(77)));
     assert!(matches!(open_span(&manifest), Err(FormatError::Foreign)));
     let mut newer = manifest.to_vec();
     newer[8] = 2;
@@ -72,8 +72,8 @@ fn what_is_something_else_is_told_as_that() {
 
 /// Every later version must read existing archives. The expected bytes follow the table in the documentation.
 #[test]
-fn the_bytes_are_those_that_are_documented() {
-    let object = whole(&seal_base(&base(77)));
+fn the_encoding_matches_the_documentation() {
+    let object = concat_parts(&seal_base(&base(77)));
     let message = redoubt_proto::base(&base(77)).encode_to_vec();
     let mut expected = b"redoubtB\x01\0\0\0".to_vec();
     expected.extend((message.len() as u32).to_le_bytes());
@@ -89,7 +89,7 @@ fn crc(bytes: &[u8]) -> u32 {
 
 /// Existing archives hold objects that the first version wrote.
 #[test]
-fn what_the_first_version_wrote_is_read() {
+fn objects_of_the_first_version_are_readable() {
     let golden = |name: &str| -> Bytes {
         let lines = include_str!("golden.txt")
             .lines()
@@ -98,7 +98,7 @@ fn what_the_first_version_wrote_is_read() {
         let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
         (0..digits.len()).step_by(2).map(byte).collect()
     };
-    let Stretch { span, entries } = open_span(&golden("span")).unwrap();
+    let StreamChunk { span, entries } = open_span(&golden("span")).unwrap();
     assert_eq!(
         (span.start, span.end.at.get(), span.end.groups),
         (crate::Place::BEGINNING, 143, 4)

@@ -3,9 +3,9 @@
 //! A reader that waits too long for an object reconnects, as it does when a node is silent. The download continues meanwhile, so a slow
 //! connection only delays the reader. Readers at almost the same offset share downloads.
 
-use crate::format::Stretch;
+use crate::format::StreamChunk;
 use crate::limits::RECENT_OBJECTS;
-use crate::store::{ArchiveError, Shelf};
+use crate::store::{ArchiveError, JournalArchive};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use redoubt_env::Env;
@@ -14,49 +14,49 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// A download that yields an object, or `None` if its task panicked.
-pub(super) type Fetched = Shared<BoxFuture<'static, Option<Result<Arc<Stretch>, ArchiveError>>>>;
+pub(super) type Download = Shared<BoxFuture<'static, Option<Result<Arc<StreamChunk>, ArchiveError>>>>;
 
 /// An object's name and the wanted offset in it. If the object is split into pieces, the offset selects the piece.
-pub(super) type Wanted = (Offset, Offset);
+pub(super) type ChunkAddress = (Offset, Offset);
 
 /// Starts downloads and caches the most recent ones.
 pub(super) struct Fetcher {
     env: Env,
-    shelf: Shelf,
+    journal_archive: JournalArchive,
     /// The most recently requested download is at the back.
-    recent: Mutex<VecDeque<(Wanted, Fetched)>>,
+    recent: Mutex<VecDeque<(ChunkAddress, Download)>>,
 }
 
 impl Fetcher {
-    pub(super) fn new(env: Env, shelf: Shelf) -> Self {
+    pub(super) fn new(env: Env, journal_archive: JournalArchive) -> Self {
         Fetcher {
             env,
-            shelf,
+            journal_archive,
             recent: Mutex::default(),
         }
     }
 
     /// Returns the download for `wanted`, and starts it unless it is cached.
-    pub(super) fn fetch(&self, wanted: Wanted) -> Fetched {
+    pub(super) fn fetch(&self, wanted: ChunkAddress) -> Download {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        let had = recent.iter().position(|(of, _)| *of == wanted);
-        let had = had.and_then(|i| recent.remove(i));
+        let cached = recent.iter().position(|(address, _)| *address == wanted);
+        let cached = cached.and_then(|i| recent.remove(i));
         // A failed download is started again.
-        let good = |fetched: &Fetched| !matches!(fetched.peek(), Some(None | Some(Err(_))));
-        let fetched = match had {
-            Some((_, fetched)) if good(&fetched) => fetched,
+        let is_usable = |download: &Download| !matches!(download.peek(), Some(None | Some(Err(_))));
+        let download = match cached {
+            Some((_, download)) if is_usable(&download) => download,
             _ => {
-                let shelf = self.shelf.clone();
+                let journal_archive = self.journal_archive.clone();
                 let task = self
                     .env
-                    .spawn(async move { shelf.stretch(wanted.0, wanted.1).await.map(Arc::new) });
+                    .spawn(async move { journal_archive.read_chunk(wanted.0, wanted.1).await.map(Arc::new) });
                 task.boxed().shared()
             }
         };
-        recent.push_back((wanted, fetched.clone()));
+        recent.push_back((wanted, download.clone()));
         if recent.len() > RECENT_OBJECTS {
             recent.pop_front();
         }
-        fetched
+        download
     }
 }

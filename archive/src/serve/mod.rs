@@ -10,8 +10,8 @@ mod service;
 mod tail;
 
 use crate::contents::Contents;
-use crate::format::Stretch;
-use crate::store::{ArchiveError, Shelf};
+use crate::format::StreamChunk;
+use crate::store::{ArchiveError, JournalArchive};
 use fetch::Fetcher;
 use open::OpenObjects;
 use pipe::Pipe;
@@ -24,18 +24,18 @@ use tokio::sync::watch;
 pub const ENDPOINT: &str = "archive:1";
 
 /// The state that all readers of an archive share.
-struct View {
+struct ArchiveView {
     env: Env,
     /// The contents at the last listing.
-    known: watch::Receiver<Arc<Contents>>,
+    contents: watch::Receiver<Arc<Contents>>,
     fetcher: Fetcher,
-    open: OpenObjects<Stretch>,
-    shelf: Shelf,
+    open: OpenObjects<StreamChunk>,
+    journal_archive: JournalArchive,
 }
 
-impl View {
-    fn known(&self) -> Arc<Contents> {
-        self.known.borrow().clone()
+impl ArchiveView {
+    fn contents(&self) -> Arc<Contents> {
+        self.contents.borrow().clone()
     }
 }
 
@@ -43,19 +43,19 @@ impl View {
 ///
 /// # Errors
 /// When the archive is empty or can't be read.
-pub fn serve(env: &Env, shelf: Shelf) -> BoxFuture<'_, Result<Env, ArchiveError>> {
-    Box::pin(serve_shelf(env, shelf))
+pub fn serve(env: &Env, journal_archive: JournalArchive) -> BoxFuture<'_, Result<Env, ArchiveError>> {
+    Box::pin(serve_archive(env, journal_archive))
 }
 
-async fn serve_shelf(env: &Env, shelf: Shelf) -> Result<Env, ArchiveError> {
-    let (known, looking) = Contents::follow(env, &shelf).await?;
-    let view = View {
+async fn serve_archive(env: &Env, journal_archive: JournalArchive) -> Result<Env, ArchiveError> {
+    let (contents, refresh_task) = Contents::follow(env, &journal_archive).await?;
+    let view = ArchiveView {
         env: env.clone(),
-        known,
-        fetcher: Fetcher::new(env.clone(), shelf.clone()),
+        contents,
+        fetcher: Fetcher::new(env.clone(), journal_archive.clone()),
         open: OpenObjects::new(),
-        shelf,
+        journal_archive,
     };
-    let pipe = Pipe::open(env, service::ArchiveService::new(view), looking);
+    let pipe = Pipe::open(env, service::ArchiveService::new(view), refresh_task);
     Ok(env.clone().with_net(Arc::new(pipe)))
 }

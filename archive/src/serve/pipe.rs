@@ -21,15 +21,15 @@ const CONNECTIONS_AHEAD: usize = 16;
 
 /// A network that connects the archive's address to an in-process server, and passes on all other addresses. Dropping it stops the server.
 pub(super) struct Pipe {
-    below: Arc<dyn Net>,
+    inner: Arc<dyn Net>,
     connections: mpsc::Sender<DuplexStream>,
     _server: Task<()>,
     /// The task that keeps the server's list of objects up to date.
-    _looking: Task<()>,
+    _refresh_task: Task<()>,
 }
 
 impl Pipe {
-    pub(super) fn open(env: &Env, service: ArchiveService, looking: Task<()>) -> Self {
+    pub(super) fn open(env: &Env, service: ArchiveService, refresh_task: Task<()>) -> Self {
         let (connections, accepted) = mpsc::channel(CONNECTIONS_AHEAD);
         let incoming = stream::unfold(
             accepted,
@@ -51,10 +51,10 @@ impl Pipe {
             }
         });
         Pipe {
-            below: env.net().clone(),
+            inner: env.net().clone(),
             connections,
             _server: server,
-            _looking: looking,
+            _refresh_task: refresh_task,
         }
     }
 }
@@ -62,17 +62,17 @@ impl Pipe {
 impl Net for Pipe {
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Conn>>> {
         if addr != ENDPOINT {
-            return self.below.connect(addr);
+            return self.inner.connect(addr);
         }
         Box::pin(async {
-            let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-            let sent = self.connections.send(theirs).await;
+            let (client_end, server_end) = tokio::io::duplex(PIPE_BYTES);
+            let sent = self.connections.send(server_end).await;
             sent.map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
-            Ok(Box::new(ours) as Box<dyn Conn>)
+            Ok(Box::new(client_end) as Box<dyn Conn>)
         })
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.below.listen(addr)
+        self.inner.listen(addr)
     }
 }

@@ -1,7 +1,7 @@
 //! Implements `redoubt.v1.Journal` for an archive. It answers reads and refuses all changes.
 
-use super::View;
-use super::tail::{Tailed, not_read, tail};
+use super::ArchiveView;
+use super::tail::{TailStream, read_error_refusal, tail};
 use crate::convert;
 use crate::store::ArchiveError;
 use bytes::{Bytes, BytesMut};
@@ -23,44 +23,47 @@ pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal
 }
 
 /// Returns the refusal for any request that would change the journal.
-fn only_read() -> v1::Refusal {
+fn read_only_refusal() -> v1::Refusal {
     refusal(Reason::Invalid, "this is an archive: it can only be read")
 }
 
 /// The read-only journal service of one archive.
 pub(super) struct ArchiveService {
-    view: Arc<View>,
+    view: Arc<ArchiveView>,
 }
 
 impl ArchiveService {
-    pub(super) fn new(view: View) -> Self {
+    pub(super) fn new(view: ArchiveView) -> Self {
         ArchiveService { view: Arc::new(view) }
     }
 
     /// Refuses a request that is meant for another cluster or journal.
-    fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
-        let known = self.view.known();
+    fn check_target(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
+        let contents = self.view.contents();
         let journal = if journal.is_empty() {
             redoubt_types::JournalName::DEFAULT
         } else {
             journal
         };
-        if journal != known.last.journal.as_str() {
-            let why = format!("this is an archive of journal {:?}", known.last.journal.as_str());
+        if journal != contents.last.journal.as_str() {
+            let why = format!(
+                "this is an archive of journal {:?}",
+                contents.last.journal.as_str()
+            );
             return Err(refusal(Reason::UnknownJournal, why));
         }
-        let ours = known.last.cluster.to_string();
-        if !cluster.is_empty() && cluster != ours {
-            let why = format!("the request is for cluster {cluster:?}, this archive is of {ours}");
+        let archive_cluster = contents.last.cluster.to_string();
+        if !cluster.is_empty() && cluster != archive_cluster {
+            let why = format!("the request is for cluster {cluster:?}, this archive is of {archive_cluster}");
             return Err(refusal(Reason::WrongCluster, why));
         }
         Ok(())
     }
 
     fn description(&self) -> v1::Description {
-        let known = self.view.known();
-        let (last, end) = (&known.last, known.last.end);
-        let base = known.bases.last().map(redoubt_proto::base);
+        let contents = self.view.contents();
+        let (last, end) = (&contents.last, contents.last.end);
+        let base = contents.bases.last().map(redoubt_proto::base);
         v1::Description {
             cluster_id: last.cluster.to_string(),
             node_name: "archive".to_owned(),
@@ -81,7 +84,7 @@ impl ArchiveService {
                 ..v1::Writer::default()
             }),
             leader: None,
-            beginning: known.beginning.at.get(),
+            beginning: contents.beginning.at.get(),
             holds_base: base.is_some(),
             base,
         }
@@ -89,42 +92,42 @@ impl ArchiveService {
 }
 
 /// Reads a base's RDB from a given byte, in chunks of the size that nodes send.
-struct Rdb {
+struct RdbChunker {
     chunks: BoxStream<'static, Result<Bytes, ArchiveError>>,
-    held: BytesMut,
+    buffer: BytesMut,
     at: u64,
 }
 
-impl Rdb {
-    async fn open(view: &View, name: Option<&v1::BaseName>, from: u64) -> Result<Self, v1::Refusal> {
+impl RdbChunker {
+    async fn open(view: &ArchiveView, name: Option<&v1::BaseName>, from: u64) -> Result<Self, v1::Refusal> {
         let name: BaseName = name.map(redoubt_proto::base_name_from).ok_or_else(|| {
             refusal(
                 Reason::Invalid,
                 InvalidField::new("name", "is missing").to_string(),
             )
         })?;
-        if !view.known().bases.iter().any(|base| base.name == name) {
+        if !view.contents().bases.iter().any(|base| base.name == name) {
             return Err(refusal(Reason::NoBase, format!("the archive has no base {name}")));
         }
-        let chunks = view.shelf.rdb(&name, from).await;
-        Ok(Rdb {
-            chunks: chunks.map_err(|e| not_read(&e))?,
-            held: BytesMut::new(),
+        let chunks = view.journal_archive.rdb(&name, from).await;
+        Ok(RdbChunker {
+            chunks: chunks.map_err(|e| read_error_refusal(&e))?,
+            buffer: BytesMut::new(),
             at: from,
         })
     }
 
     /// Returns the next chunk, or `None` at the end.
     async fn next(&mut self) -> Result<Option<v1::BaseChunk>, v1::Refusal> {
-        while self.held.len() < BASE_CHUNK_BYTES {
+        while self.buffer.len() < BASE_CHUNK_BYTES {
             match self.chunks.next().await {
-                Some(Ok(bytes)) => self.held.extend_from_slice(&bytes),
-                Some(Err(e)) => return Err(not_read(&e)),
+                Some(Ok(bytes)) => self.buffer.extend_from_slice(&bytes),
+                Some(Err(e)) => return Err(read_error_refusal(&e)),
                 None => break,
             }
         }
-        let len = self.held.len().min(BASE_CHUNK_BYTES);
-        let bytes = self.held.split_to(len).freeze();
+        let len = self.buffer.len().min(BASE_CHUNK_BYTES);
+        let bytes = self.buffer.split_to(len).freeze();
         let from = self.at;
         self.at += len as u64;
         Ok((len > 0).then(|| v1::BaseChunk {
@@ -144,7 +147,7 @@ impl Journal for ArchiveService {
     type AppendStream = BoxStream<'static, Result<v1::AppendResponse, Status>>;
     type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
     type PutBaseStream = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
-    type TailStream = Tailed;
+    type TailStream = TailStream;
     type WatchWriterStream = futures_util::stream::Pending<Result<v1::WatchWriterResponse, Status>>;
     type WatchEventsStream = futures_util::stream::Pending<Result<v1::WatchEventsResponse, Status>>;
 
@@ -154,7 +157,7 @@ impl Journal for ArchiveService {
     ) -> Result<Response<v1::DescribeResponse>, Status> {
         use v1::describe_response::Outcome;
         let r = request.into_inner();
-        let outcome = match self.check(&r.cluster_id, &r.journal) {
+        let outcome = match self.check_target(&r.cluster_id, &r.journal) {
             Ok(()) => Outcome::Description(self.description()),
             Err(refused) => Outcome::Refused(refused),
         };
@@ -163,9 +166,9 @@ impl Journal for ArchiveService {
         }))
     }
 
-    async fn tail(&self, request: Request<v1::TailRequest>) -> Result<Response<Tailed>, Status> {
+    async fn tail(&self, request: Request<v1::TailRequest>) -> Result<Response<TailStream>, Status> {
         let r = request.into_inner();
-        let events = match self.check(&r.cluster_id, &r.journal) {
+        let events = match self.check_target(&r.cluster_id, &r.journal) {
             Ok(()) => tail(self.view.clone(), Offset::new(r.from), r.follow),
             Err(refused) => {
                 let event = Some(v1::tail_response::Event::Refused(refused));
@@ -181,8 +184,8 @@ impl Journal for ArchiveService {
     ) -> Result<Response<Self::GetBaseStream>, Status> {
         use v1::get_base_response::Event;
         let r = request.into_inner();
-        let opened = match self.check(&r.cluster_id, &r.journal) {
-            Ok(()) => Rdb::open(&self.view, r.name.as_ref(), r.from).await,
+        let opened = match self.check_target(&r.cluster_id, &r.journal) {
+            Ok(()) => RdbChunker::open(&self.view, r.name.as_ref(), r.from).await,
             Err(refused) => Err(refused),
         };
         let rdb = match opened {
@@ -208,11 +211,11 @@ impl Journal for ArchiveService {
         request: Request<v1::ListBasesRequest>,
     ) -> Result<Response<v1::ListBasesResponse>, Status> {
         let r = request.into_inner();
-        let refused = self.check(&r.cluster_id, &r.journal).err();
-        let known = self.view.known();
+        let refused = self.check_target(&r.cluster_id, &r.journal).err();
+        let contents = self.view.contents();
         Ok(Response::new(v1::ListBasesResponse {
-            bases: known.bases.iter().map(redoubt_proto::base).collect(),
-            beginning: known.beginning.at.get(),
+            bases: contents.bases.iter().map(redoubt_proto::base).collect(),
+            beginning: contents.beginning.at.get(),
             refused,
         }))
     }
@@ -229,7 +232,7 @@ impl Journal for ArchiveService {
         &self,
         _: Request<v1::AcquireWriterRequest>,
     ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
-        let outcome = Some(v1::acquire_writer_response::Outcome::Refused(only_read()));
+        let outcome = Some(v1::acquire_writer_response::Outcome::Refused(read_only_refusal()));
         Ok(Response::new(v1::AcquireWriterResponse { outcome }))
     }
 
@@ -237,7 +240,7 @@ impl Journal for ArchiveService {
         &self,
         _: Request<v1::RenewWriterRequest>,
     ) -> Result<Response<v1::RenewWriterResponse>, Status> {
-        let refused = Some(only_read());
+        let refused = Some(read_only_refusal());
         Ok(Response::new(v1::RenewWriterResponse { refused }))
     }
 
@@ -245,7 +248,7 @@ impl Journal for ArchiveService {
         &self,
         _: Request<v1::ReleaseWriterRequest>,
     ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
-        let refused = Some(only_read());
+        let refused = Some(read_only_refusal());
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))
     }
 
@@ -253,7 +256,7 @@ impl Journal for ArchiveService {
         &self,
         _: Request<v1::RecordSessionRequest>,
     ) -> Result<Response<v1::RecordSessionResponse>, Status> {
-        let refused = Some(only_read());
+        let refused = Some(read_only_refusal());
         Ok(Response::new(v1::RecordSessionResponse { refused }))
     }
 
@@ -261,7 +264,7 @@ impl Journal for ArchiveService {
         &self,
         _: Request<v1::RecordLineageRequest>,
     ) -> Result<Response<v1::RecordLineageResponse>, Status> {
-        let refused = Some(only_read());
+        let refused = Some(read_only_refusal());
         Ok(Response::new(v1::RecordLineageResponse { refused }))
     }
 
@@ -269,23 +272,23 @@ impl Journal for ArchiveService {
         &self,
         _: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        Err(Status::unimplemented(only_read().message))
+        Err(Status::unimplemented(read_only_refusal().message))
     }
 
     async fn put_base(
         &self,
         _: Request<Streaming<v1::PutBaseRequest>>,
     ) -> Result<Response<Self::PutBaseStream>, Status> {
-        let outcome = Some(v1::put_base_response::Outcome::Refused(only_read()));
-        let answer = Ok(v1::PutBaseResponse { outcome });
-        Ok(Response::new(stream::iter([answer]).boxed()))
+        let outcome = Some(v1::put_base_response::Outcome::Refused(read_only_refusal()));
+        let response = Ok(v1::PutBaseResponse { outcome });
+        Ok(Response::new(stream::iter([response]).boxed()))
     }
 
     async fn commit_base(
         &self,
         _: Request<v1::CommitBaseRequest>,
     ) -> Result<Response<v1::CommitBaseResponse>, Status> {
-        let refused = Some(only_read());
+        let refused = Some(read_only_refusal());
         Ok(Response::new(v1::CommitBaseResponse { refused }))
     }
 
@@ -293,7 +296,7 @@ impl Journal for ArchiveService {
         &self,
         _: Request<v1::OfferFoldRequest>,
     ) -> Result<Response<v1::OfferFoldResponse>, Status> {
-        let outcome = Some(v1::offer_fold_response::Outcome::Refused(only_read()));
+        let outcome = Some(v1::offer_fold_response::Outcome::Refused(read_only_refusal()));
         Ok(Response::new(v1::OfferFoldResponse { outcome }))
     }
 
@@ -326,7 +329,7 @@ impl Journal for ArchiveService {
     }
 
     async fn compact(&self, _: Request<v1::CompactRequest>) -> Result<Response<v1::CompactResponse>, Status> {
-        let refused = Some(only_read());
+        let refused = Some(read_only_refusal());
         Ok(Response::new(v1::CompactResponse { refused }))
     }
 }

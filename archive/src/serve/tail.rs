@@ -1,9 +1,9 @@
 //! Serves the archived stream to a reader, with the same events that a journal node sends.
 
-use super::View;
-use super::fetch::{Fetched, Wanted};
+use super::ArchiveView;
+use super::fetch::{ChunkAddress, Download};
 use super::service::refusal;
-use crate::format::Stretch;
+use crate::format::StreamChunk;
 use crate::store::ArchiveError;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::v1::tail_response::Event;
@@ -14,7 +14,7 @@ use redoubt_types::limits::TAIL_MARK_EVERY;
 use std::sync::{Arc, Weak};
 use tonic::Status;
 
-pub(super) type Tailed = BoxStream<'static, Result<v1::TailResponse, Status>>;
+pub(super) type TailStream = BoxStream<'static, Result<v1::TailResponse, Status>>;
 
 fn response(event: Event) -> Result<v1::TailResponse, Status> {
     Ok(v1::TailResponse { event: Some(event) })
@@ -22,16 +22,16 @@ fn response(event: Event) -> Result<v1::TailResponse, Status> {
 
 /// Streams entries, starting with the entry that holds the byte after `from`. With `follow`, it also streams entries that are archived
 /// later.
-pub(super) fn tail(view: Arc<View>, from: Offset, follow: bool) -> Tailed {
-    let known = view.known();
-    let tail = known.last.end.at;
+pub(super) fn tail(view: Arc<ArchiveView>, from: Offset, follow: bool) -> TailStream {
+    let contents = view.contents();
+    let tail = contents.last.end.at;
     let refused = if from > tail {
         let why = format!("offset {from} lies beyond the archive's end {tail}");
         Some(refusal(Reason::BeyondEnd, why))
-    } else if from < known.beginning.at {
+    } else if from < contents.beginning.at {
         let why = format!(
             "offset {from} lies before the archive's beginning {}",
-            known.beginning.at
+            contents.beginning.at
         );
         Some(refusal(Reason::BeforeBeginning, why))
     } else {
@@ -41,19 +41,19 @@ pub(super) fn tail(view: Arc<View>, from: Offset, follow: bool) -> Tailed {
         return stream::iter([response(Event::Refused(refused))]).boxed();
     }
     let start = v1::TailStart {
-        cluster_id: known.last.cluster.to_string(),
+        cluster_id: contents.last.cluster.to_string(),
         node_name: "archive".to_owned(),
-        lineage: lineage_to(&known.last.lineage),
+        lineage: lineage_to(&contents.last.lineage),
         tail: tail.get(),
     };
     let cursor = Cursor {
         view,
         at: from,
-        replids: known.last.lineage.len(),
+        steps_sent: contents.last.lineage.len(),
         until: (!follow).then_some(tail),
         open: None,
-        coming: None,
-        marked: None,
+        pending_download: None,
+        last_mark: None,
     };
     let events = stream::unfold(Some(cursor), |cursor| async move {
         let mut cursor = cursor?;
@@ -69,28 +69,28 @@ pub(super) fn tail(view: Arc<View>, from: Offset, follow: bool) -> Tailed {
 
 /// One reader's position.
 struct Cursor {
-    view: Arc<View>,
+    view: Arc<ArchiveView>,
     at: Offset,
     /// The number of lineage steps that the reader has received.
-    replids: usize,
+    steps_sent: usize,
     /// The offset at which the stream ends, if the reader does not follow.
     until: Option<Offset>,
     /// The object that is being read, and the index of its next entry.
-    open: Option<(Weak<Stretch>, usize)>,
-    coming: Option<(Wanted, Fetched)>,
+    open: Option<(Weak<StreamChunk>, usize)>,
+    pending_download: Option<(ChunkAddress, Download)>,
     /// The offset of the last mark. A mark is the event that tells the reader that it has reached the end.
-    marked: Option<Offset>,
+    last_mark: Option<Offset>,
 }
 
 impl Cursor {
     /// Returns the next event, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Event>, v1::Refusal> {
         loop {
-            let known = self.view.known();
-            if let Some(step) = known.last.lineage.steps().nth(self.replids)
+            let contents = self.view.contents();
+            if let Some(step) = contents.last.lineage.steps().nth(self.steps_sent)
                 && step.from <= self.at
             {
-                self.replids += 1;
+                self.steps_sent += 1;
                 return Ok(Some(Event::Lineage(lineage_step(step))));
             }
             if self.until.is_some_and(|until| self.at >= until) {
@@ -99,22 +99,22 @@ impl Cursor {
             if let Some(entry) = self.entry() {
                 return Ok(Some(Event::Entry(entry)));
             }
-            if self.at >= known.last.end.at {
+            if self.at >= contents.last.end.at {
                 // Send a mark at once, and repeat it as a heartbeat, like a node whose journal is idle.
-                if self.marked.replace(self.at) == Some(self.at) {
+                if self.last_mark.replace(self.at) == Some(self.at) {
                     self.view.env.sleep(TAIL_MARK_EVERY).await;
-                    if self.at < self.view.known().last.end.at {
+                    if self.at < self.view.contents().last.end.at {
                         continue;
                     }
                 }
                 return Ok(Some(Event::Mark(v1::TailMark {
                     tail: self.at.get(),
-                    tail_chain: known.last.end.chain.get(),
+                    tail_chain: contents.last.end.chain.get(),
                 })));
             }
             if !self.fetch().await? {
                 // Repeat the first lineage step as a heartbeat. The reader already has it, so it changes nothing.
-                let first = known.last.lineage.steps().next().map(lineage_step);
+                let first = contents.last.lineage.steps().next().map(lineage_step);
                 return Ok(first.map(Event::Lineage));
             }
         }
@@ -123,8 +123,8 @@ impl Cursor {
     /// Returns the next entry of the open object.
     fn entry(&mut self) -> Option<v1::TailEntry> {
         let (kept, next) = self.open.as_mut()?;
-        let stretch = self.view.open.read(kept);
-        while let Some(tailed) = stretch.as_ref().and_then(|stretch| stretch.entries.get(*next)) {
+        let chunk = self.view.open.read(kept);
+        while let Some(tailed) = chunk.as_ref().and_then(|chunk| chunk.entries.get(*next)) {
             *next += 1;
             let end = tailed.entry.as_ref().map(|e| e.start + e.payload.len() as u64);
             if let Some(end) = end.map(Offset::new).filter(|end| *end > self.at) {
@@ -138,28 +138,33 @@ impl Cursor {
 
     /// Opens the object that continues from the reader's position. Returns `false` if it is still being downloaded.
     async fn fetch(&mut self) -> Result<bool, v1::Refusal> {
-        let known = self.view.known();
-        let missing = |what: String| refusal(Reason::Damaged, what);
-        let (wanted, coming) = match self.coming.take() {
-            Some(coming) => coming,
+        let contents = self.view.contents();
+        let missing = |message: String| refusal(Reason::Damaged, message);
+        let (wanted, pending_download) = match self.pending_download.take() {
+            Some(pending_download) => pending_download,
             None => {
-                let name = known.holder(self.at);
+                let name = contents.span_containing(self.at);
                 let name =
                     name.ok_or_else(|| missing(format!("the archive has nothing that holds {}", self.at)))?;
                 let wanted = (name, self.at);
                 (wanted, self.view.fetcher.fetch(wanted))
             }
         };
-        let Ok(fetched) = self.view.env.timeout(TAIL_MARK_EVERY, coming.clone()).await else {
-            self.coming = Some((wanted, coming));
+        let Ok(fetched) = self
+            .view
+            .env
+            .timeout(TAIL_MARK_EVERY, pending_download.clone())
+            .await
+        else {
+            self.pending_download = Some((wanted, pending_download));
             return Ok(false);
         };
-        let stretch = match fetched {
-            Some(Ok(stretch)) => stretch,
-            Some(Err(e)) => return Err(not_read(&e)),
+        let chunk = match fetched {
+            Some(Ok(chunk)) => chunk,
+            Some(Err(e)) => return Err(read_error_refusal(&e)),
             None => return Err(refusal(Reason::NotReady, "reading the archive panicked")),
         };
-        let (start, end) = (stretch.span.start.at, stretch.end());
+        let (start, end) = (chunk.span.start.at, chunk.end());
         if self.at < start {
             return Err(missing(format!(
                 "the archive lacks what lies between {} and {start}: the journal was trimmed before it was archived",
@@ -173,18 +178,18 @@ impl Cursor {
             )));
         }
         // Prefetch the next piece or object.
-        if end < stretch.span.end.at {
+        if end < chunk.span.end.at {
             drop(self.view.fetcher.fetch((wanted.0, end)));
-        } else if known.spans.contains(&end) {
+        } else if contents.spans.contains(&end) {
             drop(self.view.fetcher.fetch((end, end)));
         }
-        self.open = Some((self.view.open.keep(&stretch), 0));
+        self.open = Some((self.view.open.keep(&chunk), 0));
         Ok(true)
     }
 }
 
 /// Converts a read error to a refusal. Damage is permanent, but a store that fails may answer later.
-pub(super) fn not_read(e: &ArchiveError) -> v1::Refusal {
+pub(super) fn read_error_refusal(e: &ArchiveError) -> v1::Refusal {
     let reason = if e.is_damage() {
         Reason::Damaged
     } else {

@@ -1,6 +1,6 @@
 //! Finds one journal's archive among all that share a URL.
 
-use super::{Archive, ArchiveError, Shelf, failed};
+use super::{Archive, ArchiveError, JournalArchive, store_error};
 use futures_util::StreamExt;
 use object_store::path::Path;
 use redoubt_types::{ClusterId, JournalName};
@@ -18,14 +18,14 @@ impl Archive {
         &self,
         cluster: Option<ClusterId>,
         journal: &JournalName,
-    ) -> Result<Shelf, ArchiveError> {
+    ) -> Result<JournalArchive, ArchiveError> {
         let clusters = match cluster {
             Some(cluster) => vec![cluster],
             None => self.clusters_of(journal).await?,
         };
         match clusters[..] {
             [] => Err(ArchiveError::Nothing(self.url.clone())),
-            [one] => Ok(self.of(one, journal)),
+            [only_cluster] => Ok(self.journal_archive(only_cluster, journal)),
             _ => {
                 let names: Vec<_> = clusters.iter().map(ToString::to_string).collect();
                 Err(ArchiveError::Several(names.join(", ")))
@@ -36,13 +36,13 @@ impl Archive {
     /// Returns the clusters that have archived a journal of this name. Every named journal has its own cluster id.
     async fn clusters_of(&self, journal: &JournalName) -> Result<Vec<ClusterId>, ArchiveError> {
         let listings = self.clusters().await?.into_iter().map(|cluster| async move {
-            let of = self.root.clone().join(cluster.to_string());
-            (cluster, self.store.list_with_delimiter(Some(&of)).await)
+            let directory = self.root.clone().join(cluster.to_string());
+            (cluster, self.store.list_with_delimiter(Some(&directory)).await)
         });
         let mut listings = futures_util::stream::iter(listings).buffered(LISTINGS_MAX);
         let (mut found, mut others) = (Vec::new(), BTreeSet::new());
         while let Some((cluster, listed)) = listings.next().await {
-            let listed = listed.map_err(failed(format!("list {}", self.url)))?;
+            let listed = listed.map_err(store_error(format!("list {}", self.url)))?;
             for name in listed.common_prefixes.iter().filter_map(Path::filename) {
                 if name == journal.as_str() {
                     found.push(cluster);
@@ -62,7 +62,7 @@ impl Archive {
 
     async fn clusters(&self) -> Result<Vec<ClusterId>, ArchiveError> {
         let listed = self.store.list_with_delimiter(Some(&self.root)).await;
-        let listed = listed.map_err(failed(format!("list {}", self.url)))?;
+        let listed = listed.map_err(store_error(format!("list {}", self.url)))?;
         let named = |path: &Path| path.filename().and_then(|name| name.parse().ok());
         Ok(listed.common_prefixes.iter().filter_map(named).collect())
     }

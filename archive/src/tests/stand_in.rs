@@ -1,9 +1,9 @@
 //! A mock store on loopback that implements enough of S3 to write and read an object. A test can make it slow or faulty.
 
-use super::{Put, SOON, cluster, entries, gathered, seed};
+use super::{DEADLINE, PutPolicy, cluster, entries, gathered, seed};
 use crate::locate::store_at;
-use crate::patient::Patient;
-use crate::{Archive, Shelf, format};
+use crate::patient::TimeoutConnector;
+use crate::{Archive, JournalArchive, format};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::ObjectStoreScheme;
@@ -16,26 +16,26 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// The behaviour of the mock store.
 #[derive(Clone, Copy, Debug)]
-struct Ways {
+struct StoreBehaviour {
     /// The upload and download rate, in bytes per second.
     rate: usize,
     /// The store stops reading an upload after this many bytes.
-    taken_max: usize,
-    condition: Condition,
+    upload_bytes_max: usize,
+    condition: ConditionalPut,
 }
 
 /// How the store treats `If-None-Match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
-    Kept,
-    PassedOver,
+enum ConditionalPut {
+    Honoured,
+    Ignored,
     Refused,
 }
 
-const GOOD: Ways = Ways {
+const GOOD: StoreBehaviour = StoreBehaviour {
     rate: usize::MAX,
-    taken_max: usize::MAX,
-    condition: Condition::Kept,
+    upload_bytes_max: usize::MAX,
+    condition: ConditionalPut::Honoured,
 };
 
 /// The bytes that the store reads or writes at a time.
@@ -43,9 +43,9 @@ const CHUNK: usize = 64 * 1024;
 
 type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// Starts a mock store and returns an archive in it. The client times out after `patience` of silence, and expects at least `line_min`
+/// Starts a mock store and returns an archive in it. The client times out after `timeout` of silence, and expects at least `bytes_per_second_min`
 /// bytes per second.
-async fn store(ways: Ways, patience: Duration, line_min: usize) -> Shelf {
+async fn store(behaviour: StoreBehaviour, timeout: Duration, bytes_per_second_min: usize) -> JournalArchive {
     let socket = TcpSocket::new_v4().unwrap();
     // A small buffer keeps the operating system from accepting bytes ahead of the store.
     socket.set_recv_buffer_size(CHUNK as u32).unwrap();
@@ -55,7 +55,7 @@ async fn store(ways: Ways, patience: Duration, line_min: usize) -> Shelf {
     let objects = Objects::default();
     tokio::spawn(async move {
         while let Ok((conn, _)) = listener.accept().await {
-            tokio::spawn(serve(conn, objects.clone(), ways));
+            tokio::spawn(serve(conn, objects.clone(), behaviour));
         }
     });
     let variables = [
@@ -66,25 +66,25 @@ async fn store(ways: Ways, patience: Duration, line_min: usize) -> Shelf {
         ("AWS_REGION", "us-east-1".to_owned()),
     ];
     let variables = variables.map(|(name, value)| (name.to_owned(), value));
-    let patient = Patient {
-        answer_max: patience,
-        sending_max: patience,
-        line_min,
+    let connector = TimeoutConnector {
+        silence_max: timeout,
+        upload_grace: timeout,
+        bytes_per_second_min,
     };
     let url = "s3://bucket".parse().unwrap();
-    let store = store_at(&url, &ObjectStoreScheme::AmazonS3, variables.into(), patient).unwrap();
-    Archive::within(store).of(cluster(), &JournalName::default())
+    let store = store_at(&url, &ObjectStoreScheme::AmazonS3, variables.into(), connector).unwrap();
+    Archive::in_store(store).journal_archive(cluster(), &JournalName::default())
 }
 
-async fn pace(ways: Ways, bytes: usize) {
-    let due = Duration::from_secs_f64(bytes as f64 / ways.rate as f64);
+async fn throttle(behaviour: StoreBehaviour, bytes: usize) {
+    let due = Duration::from_secs_f64(bytes as f64 / behaviour.rate as f64);
     if due > Duration::from_millis(1) {
         tokio::time::sleep(due).await;
     }
 }
 
 /// Answers requests in order until the connection closes.
-async fn serve(conn: TcpStream, objects: Objects, ways: Ways) -> Option<()> {
+async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> Option<()> {
     let mut conn = BufReader::new(conn);
     loop {
         let mut head = Vec::new();
@@ -96,28 +96,30 @@ async fn serve(conn: TcpStream, objects: Objects, ways: Ways) -> Option<()> {
         let name = rest.split_once(' ')?.0.to_owned();
         let header = |name: &str| {
             let lines = head.lines().filter_map(|line| line.split_once(": "));
-            let found = lines.into_iter().find(|(of, _)| of.eq_ignore_ascii_case(name));
+            let found = lines
+                .into_iter()
+                .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
             found.map(|(_, value)| value.to_owned())
         };
         let len: usize = header("content-length").and_then(|n| n.parse().ok()).unwrap_or(0);
         let mut body = Vec::with_capacity(len);
         while body.len() < len {
-            if body.len() > ways.taken_max {
+            if body.len() > behaviour.upload_bytes_max {
                 std::future::pending::<()>().await;
             }
             let mut chunk = vec![0; CHUNK.min(len - body.len())];
             conn.read_exact(&mut chunk).await.ok()?;
-            pace(ways, chunk.len()).await;
+            throttle(behaviour, chunk.len()).await;
             body.extend(chunk);
         }
-        let condition = header("if-none-match").map(|_| ways.condition);
-        let (status, more, body) = {
+        let condition = header("if-none-match").map(|_| behaviour.condition);
+        let (status, extra_headers, body) = {
             let mut objects = objects.lock().unwrap();
             match (method, objects.get(&name)) {
-                ("PUT", _) if condition == Some(Condition::Refused) => {
+                ("PUT", _) if condition == Some(ConditionalPut::Refused) => {
                     ("400 Bad Request", String::new(), Vec::new())
                 }
-                ("PUT", Some(_)) if condition == Some(Condition::Kept) => {
+                ("PUT", Some(_)) if condition == Some(ConditionalPut::Honoured) => {
                     ("412 Precondition Failed", String::new(), Vec::new())
                 }
                 ("PUT", _) => {
@@ -129,20 +131,20 @@ async fn serve(conn: TcpStream, objects: Objects, ways: Ways) -> Option<()> {
                     let (from, to) = range.strip_prefix("bytes=")?.split_once('-')?;
                     let (from, size) = (from.parse::<usize>().ok()?, object.len());
                     let to = to.parse::<usize>().ok()?.min(size - 1);
-                    let more = format!("Content-Range: bytes {from}-{to}/{size}\r\n");
-                    ("206 Partial Content", more, object[from..=to].to_vec())
+                    let extra_headers = format!("Content-Range: bytes {from}-{to}/{size}\r\n");
+                    ("206 Partial Content", extra_headers, object[from..=to].to_vec())
                 }
                 _ => ("404 Not Found", String::new(), Vec::new()),
             }
         };
         let head = format!(
-            "HTTP/1.1 {status}\r\nETag: \"x\"\r\nLast-Modified: Sat, 19 Dec 2026 00:00:00 GMT\r\n{more}Content-Length: {}\r\n\r\n",
+            "HTTP/1.1 {status}\r\nETag: \"x\"\r\nLast-Modified: Sat, 19 Dec 2026 00:00:00 GMT\r\n{extra_headers}Content-Length: {}\r\n\r\n",
             body.len()
         );
         conn.write_all(head.as_bytes()).await.ok()?;
         for chunk in body.chunks(CHUNK) {
             conn.write_all(chunk).await.ok()?;
-            pace(ways, chunk.len()).await;
+            throttle(behaviour, chunk.len()).await;
         }
     }
 }
@@ -153,32 +155,47 @@ fn large() -> [Bytes; 2] {
 }
 
 #[tokio::test]
-async fn a_request_may_take_as_long_as_its_line_needs() {
-    let (patience, begun) = (Duration::from_secs(2), Instant::now());
-    let ways = Ways {
+async fn a_request_may_take_as_long_as_a_slow_connection_needs() {
+    let (timeout, started_at) = (Duration::from_secs(2), Instant::now());
+    let behaviour = StoreBehaviour {
         rate: 6 << 20,
         ..GOOD
     };
-    let shelf = store(ways, patience, 1 << 20).await;
-    assert!(shelf.put_span(Offset::ZERO, &large(), Put::Once).await.unwrap());
-    assert!(begun.elapsed() > patience, "it was too quick to show anything");
-    let begun = Instant::now();
+    let journal_archive = store(behaviour, timeout, 1 << 20).await;
+    assert!(
+        journal_archive
+            .put_span(Offset::ZERO, &large(), PutPolicy::CreateOnly)
+            .await
+            .unwrap()
+    );
+    assert!(
+        started_at.elapsed() > timeout,
+        "it was too quick to show anything"
+    );
+    let started_at = Instant::now();
     // The object is invalid. The reader finds that out only after it has read all of it, in several requests.
-    let read = tokio::time::timeout(SOON, shelf.stretch(Offset::ZERO, Offset::ZERO))
+    let read = tokio::time::timeout(DEADLINE, journal_archive.read_chunk(Offset::ZERO, Offset::ZERO))
         .await
         .unwrap();
     assert!(matches!(read, Err(e) if e.is_damage()));
-    assert!(begun.elapsed() > patience, "it was too quick to show anything");
+    assert!(
+        started_at.elapsed() > timeout,
+        "it was too quick to show anything"
+    );
 }
 
 #[tokio::test]
-async fn a_store_that_takes_nothing_more_is_given_up() {
-    let ways = Ways {
-        taken_max: 1 << 20,
+async fn a_stalled_upload_times_out() {
+    let behaviour = StoreBehaviour {
+        upload_bytes_max: 1 << 20,
         ..GOOD
     };
-    let shelf = store(ways, Duration::from_millis(500), 64 << 20).await;
-    let put = tokio::time::timeout(SOON, shelf.put_span(Offset::ZERO, &large(), Put::Once)).await;
+    let journal_archive = store(behaviour, Duration::from_millis(500), 64 << 20).await;
+    let put = tokio::time::timeout(
+        DEADLINE,
+        journal_archive.put_span(Offset::ZERO, &large(), PutPolicy::CreateOnly),
+    )
+    .await;
     let error = put.unwrap().unwrap_err();
     assert!(
         format!("{error:?}").contains("were not taken within"),
@@ -187,33 +204,55 @@ async fn a_store_that_takes_nothing_more_is_given_up() {
 }
 
 #[tokio::test]
-async fn it_is_found_out_whether_a_store_overwrites_what_is_there() {
-    for condition in [Condition::Kept, Condition::PassedOver, Condition::Refused] {
-        let shelf = store(Ways { condition, ..GOOD }, SOON, 1 << 20).await;
+async fn support_for_conditional_writes_is_detected() {
+    for condition in [
+        ConditionalPut::Honoured,
+        ConditionalPut::Ignored,
+        ConditionalPut::Refused,
+    ] {
+        let journal_archive = store(StoreBehaviour { condition, ..GOOD }, DEADLINE, 1 << 20).await;
         for _ in 0..2 {
-            let can = shelf.can_put_once().await.unwrap();
-            assert_eq!(can, condition == Condition::Kept, "{condition:?}");
+            let is_supported = journal_archive.can_put_once().await.unwrap();
+            assert_eq!(
+                is_supported,
+                condition == ConditionalPut::Honoured,
+                "{condition:?}"
+            );
         }
     }
 }
 
 #[tokio::test]
-async fn what_was_put_is_read() {
-    let shelf = store(GOOD, SOON, 1 << 20).await;
+async fn a_written_object_can_be_read_back() {
+    let journal_archive = store(GOOD, DEADLINE, 1 << 20).await;
     let (span, sealed) = gathered(&entries(&seed(30)));
     let object = format::seal_span(&span, sealed);
-    assert!(shelf.put_span(Offset::ZERO, &object, Put::Once).await.unwrap());
-    assert!(!shelf.put_span(Offset::ZERO, &object, Put::Once).await.unwrap());
-    assert_eq!(shelf.span(Offset::ZERO).await.unwrap(), span);
+    assert!(
+        journal_archive
+            .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
+            .await
+            .unwrap()
+    );
+    assert!(
+        !journal_archive
+            .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
+            .await
+            .unwrap()
+    );
+    assert_eq!(journal_archive.span(Offset::ZERO).await.unwrap(), span);
     assert_eq!(
-        shelf.stretch(Offset::ZERO, span.end.at).await.unwrap().end(),
+        journal_archive
+            .read_chunk(Offset::ZERO, span.end.at)
+            .await
+            .unwrap()
+            .end(),
         span.end.at
     );
     let missing = BaseName {
         at: Offset::ZERO,
         checksum: 1,
     };
-    let read = shelf.rdb(&missing, 0).await;
+    let read = journal_archive.rdb(&missing, 0).await;
     let read = match read {
         Ok(chunks) => chunks.try_collect::<Vec<_>>().await.map(drop),
         Err(e) => Err(e),

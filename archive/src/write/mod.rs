@@ -9,17 +9,17 @@ mod bases;
 mod next;
 
 use crate::format;
-use crate::gather::{GatherError, Gathered, Gathering};
+use crate::gather::{FinishedSpan, GatherError, SpanBuilder};
 use crate::limits::{
-    CONFIRM_DEADLINE, GAP_PATIENCE, PIECE_SPANS, REPORT_EVERY, RETRY_PAUSE, STANDBY_PAUSE,
+    CONFIRM_DEADLINE, GAP_WAIT_MAX, PIECE_SPANS, REPORT_EVERY, RETRY_PAUSE, STANDBY_PAUSE,
     VERIFY_BYTES_PER_SECOND,
 };
 use crate::span::{Piece, Span};
-use crate::store::{Archive, ArchiveError, Put, Shelf};
+use crate::store::{Archive, ArchiveError, JournalArchive, PutPolicy};
 use crate::verify::verify;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use next::Next;
+use next::NextSpan;
 use redoubt_client::{Client, ClientError, ReplicaReport, TailError, TailEvent, Tailer};
 use redoubt_env::Env;
 use redoubt_env::net::BoxFuture;
@@ -71,7 +71,7 @@ const STANDBY: &str = "standby";
 
 /// The writer's progress.
 #[derive(Clone, Debug, Default)]
-struct State {
+struct WriterProgress {
     /// The newest object's header.
     last: Option<Span>,
     /// Whether archiving is failing. The log has the reason.
@@ -99,19 +99,19 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
         }
         env.sleep(RETRY_PAUSE).await;
     };
-    let shelf = archive.of(cluster, &config.journal);
+    let journal_archive = archive.journal_archive(cluster, &config.journal);
     tracing::info!(url = archive.url(), %cluster, "archiving the journal");
-    let state = watch::Sender::new(State::default());
-    let _bases = env.spawn(bases::care(
+    let state = watch::Sender::new(WriterProgress::default());
+    let _bases = env.spawn(bases::archive_bases(
         env.clone(),
         client.clone(),
-        shelf.clone(),
+        journal_archive.clone(),
         config.keep,
         state.subscribe(),
     ));
     let _verifying = config
         .verify_every
-        .map(|every| env.spawn(verify_often(env.clone(), shelf.clone(), every)));
+        .map(|every| env.spawn(verify_periodically(env.clone(), journal_archive.clone(), every)));
     let _reporting = env.spawn(report(
         env.clone(),
         client.clone(),
@@ -119,53 +119,53 @@ async fn write_for_ever(env: Env, client: Client, archive: Archive, config: Arch
         archive.url().to_owned(),
         state.subscribe(),
     ));
-    let writer = Writer {
+    let writer = ArchiveWriter {
         env,
         client,
-        shelf,
+        journal_archive,
         url: archive.url().to_owned(),
         cluster,
         config,
         state,
         newest: None,
-        second: false,
-        trimmed: None,
+        lost_last_race: false,
+        trimmed_since: None,
         put: None,
-        swept: Offset::ZERO,
+        swept_to: Offset::ZERO,
     };
     writer.run().await
 }
 
-struct Writer {
+struct ArchiveWriter {
     env: Env,
     client: Client,
-    shelf: Shelf,
+    journal_archive: JournalArchive,
     url: String,
     cluster: ClusterId,
     config: ArchiveConfig,
-    state: watch::Sender<State>,
+    state: watch::Sender<WriterProgress>,
     /// The name of the newest known object.
     newest: Option<Offset>,
     /// Whether another writer won the race for the last object.
-    second: bool,
+    lost_last_race: bool,
     /// When the writer first found that all responding nodes had trimmed the next bytes to archive.
-    trimmed: Option<BootTime>,
+    trimmed_since: Option<BootTime>,
     /// The write mode, once the store has been tested.
-    put: Option<Put>,
+    put: Option<PutPolicy>,
     /// Orphaned pieces before this offset have been removed.
-    swept: Offset,
+    swept_to: Offset,
 }
 
-impl Writer {
+impl ArchiveWriter {
     async fn run(mut self) -> Infallible {
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             let Err(error) = self.write().await;
             // Log once per reason, not once per attempt.
             let text = error.to_string();
-            if text != told || !self.state.borrow().failing {
+            if text != last_logged || !self.state.borrow().failing {
                 tracing::error!("the journal is not archived for now: {text}");
-                told = text;
+                last_logged = text;
             }
             self.state.send_modify(|state| state.failing = true);
             self.env.sleep(RETRY_PAUSE).await;
@@ -173,21 +173,21 @@ impl Writer {
     }
 
     async fn write(&mut self) -> Result<Infallible, WriteError> {
-        let put = self.how().await?;
+        let put = self.put_policy().await?;
         loop {
-            let next = self.next().await?;
-            self.sweep(next.name).await?;
-            self.line(next, put).await?;
+            let next = self.find_next_span().await?;
+            self.remove_orphaned_pieces(next.name).await?;
+            self.write_until_race_lost(next, put).await?;
         }
     }
 
     /// Returns the write mode for this store. If the store has no conditional writes, first waits until no other replay archives there.
-    async fn how(&mut self) -> Result<Put, WriteError> {
+    async fn put_policy(&mut self) -> Result<PutPolicy, WriteError> {
         if let Some(put) = self.put {
             return Ok(put);
         }
-        let put = if self.shelf.can_put_once().await? {
-            Put::Once
+        let put = if self.journal_archive.can_put_once().await? {
+            PutPolicy::CreateOnly
         } else {
             tracing::warn!(
                 "the store overwrites objects that are to be made only if there are none (If-None-Match): so one replay archives there at a \
@@ -196,7 +196,7 @@ impl Writer {
             self.state.send_modify(|state| state.standby = true);
             self.stand_by().await;
             self.state.send_modify(|state| state.standby = false);
-            Put::Over
+            PutPolicy::Overwrite
         };
         self.put = Some(put);
         Ok(put)
@@ -204,66 +204,68 @@ impl Writer {
 
     /// Waits until the journal's nodes report no other replay that archives to the same URL.
     async fn stand_by(&self) {
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             // The pause gives a replay that started at the same time a chance to report, and lets the last uploads of a stopped replay
             // arrive.
             self.env.sleep(STANDBY_PAUSE).await;
-            let answers = self.client.status().await;
-            let heard: Vec<_> = answers
+            let responses = self.client.status().await;
+            let statuses: Vec<_> = responses
                 .iter()
                 .filter_map(|(_, node)| node.as_ref().ok())
                 .collect();
-            if 2 * heard.len() <= answers.len() {
+            if 2 * statuses.len() <= responses.len() {
                 continue;
             }
-            let reports = heard.iter().flat_map(|node| &node.replicas);
-            let here = reports.filter(|(_, report, _)| report.address == self.url);
-            let own = &self.config.name;
-            let first = |replay: &String, report: &ReplicaReport| report.state != STANDBY || replay < own;
-            let mut others = here.filter(|(replay, report, _)| replay != own && first(replay, report));
+            let reports = statuses.iter().flat_map(|node| &node.replicas);
+            let same_url = reports.filter(|(_, report, _)| report.address == self.url);
+            let own_name = &self.config.name;
+            let has_priority =
+                |replay: &String, report: &ReplicaReport| report.state != STANDBY || replay < own_name;
+            let mut others =
+                same_url.filter(|(replay, report, _)| replay != own_name && has_priority(replay, report));
             let Some((other, ..)) = others.next() else {
                 return;
             };
-            if *other != told {
+            if *other != last_logged {
                 tracing::info!(other, "standing by: another replay archives there");
-                told.clone_from(other);
+                last_logged.clone_from(other);
             }
         }
     }
 
     /// Removes orphaned pieces, left by a writer that was killed or lost a race. Keeps the pieces from `end` on, because their span may
     /// still be written.
-    async fn sweep(&mut self, end: Offset) -> Result<(), WriteError> {
-        for (name, mut pieces) in self.shelf.pieces(self.swept).await? {
+    async fn remove_orphaned_pieces(&mut self, end: Offset) -> Result<(), WriteError> {
+        for (name, mut pieces) in self.journal_archive.pieces(self.swept_to).await? {
             if name >= end {
                 break;
             }
-            match self.shelf.span(name).await {
+            match self.journal_archive.span(name).await {
                 Ok(span) => pieces.retain(|name| span.pieces.iter().all(|piece| piece.name != *name)),
                 Err(e) if e.is_not_found() => {}
                 Err(e) => return Err(e.into()),
             }
             for name in pieces {
-                self.shelf.remove_piece(&name).await?;
+                self.journal_archive.remove_piece(&name).await?;
             }
         }
-        self.swept = self.swept.max(end);
+        self.swept_to = self.swept_to.max(end);
         Ok(())
     }
 
     /// Finds where the archive continues.
-    async fn next(&mut self) -> Result<Next, WriteError> {
-        if let Some(newest) = self.shelf.spans(self.newest).await?.last() {
-            let last = self.shelf.span(*newest).await?;
+    async fn find_next_span(&mut self) -> Result<NextSpan, WriteError> {
+        if let Some(newest) = self.journal_archive.spans(self.newest).await?.last() {
+            let last = self.journal_archive.span(*newest).await?;
             self.newest = Some(*newest);
             self.state.send_modify(|state| state.last = Some(last));
         }
         let mut next = self.choose().await?;
         if next.leaves_gap() {
             // A gap is permanent. A node that is briefly away may still have the bytes that the others have trimmed.
-            let since = *self.trimmed.get_or_insert(self.env.now());
-            if self.env.now().since(since) < GAP_PATIENCE && !self.all_answer().await {
+            let since = *self.trimmed_since.get_or_insert(self.env.now());
+            if self.env.now().since(since) < GAP_WAIT_MAX && !self.all_nodes_respond().await {
                 return Err(WriteError::Trimmed);
             }
             // Choose again, because a node that missed the first request may have come back since then, and may have the bytes.
@@ -276,36 +278,36 @@ impl Writer {
                 "the journal was trimmed before it was archived: what lies between can't be restored from the archive"
             );
         } else {
-            self.trimmed = None;
+            self.trimmed_since = None;
         }
         Ok(next)
     }
 
-    async fn choose(&self) -> Result<Next, WriteError> {
+    async fn choose(&self) -> Result<NextSpan, WriteError> {
         let (bases, beginning) = self.client.bases().await?;
         let last = self.state.borrow().last.clone();
-        Next::choose(last.as_ref(), beginning, &bases).ok_or(WriteError::NoBase(beginning))
+        NextSpan::choose(last.as_ref(), beginning, &bases).ok_or(WriteError::NoBase(beginning))
     }
 
-    async fn all_answer(&self) -> bool {
-        let asked = self.config.endpoints.iter();
-        let answers = join_all(asked.map(|endpoint| self.client.describe_node(endpoint, false))).await;
-        answers.iter().all(Result::is_ok)
+    async fn all_nodes_respond(&self) -> bool {
+        let endpoints = self.config.endpoints.iter();
+        let responses = join_all(endpoints.map(|endpoint| self.client.describe_node(endpoint, false))).await;
+        responses.iter().all(Result::is_ok)
     }
 
     /// Writes consecutive objects until another writer wins a race.
-    async fn line(&mut self, mut next: Next, put: Put) -> Result<(), WriteError> {
+    async fn write_until_race_lost(&mut self, mut next: NextSpan, put: PutPolicy) -> Result<(), WriteError> {
         let mut tail = self.client.tail(next.start.at, true);
         loop {
             let Some((gathered, pieces)) = self.gather(&mut tail, &next).await? else {
-                self.second = true;
+                self.lost_last_race = true;
                 return Ok(());
             };
             // Check first whether another writer has won, to avoid uploading a whole object in vain.
-            if !self.shelf.spans(self.newest).await?.is_empty()
-                || (put == Put::Over && self.is_lost().await?)
+            if !self.journal_archive.spans(self.newest).await?.is_empty()
+                || (put == PutPolicy::Overwrite && self.is_overwritten().await?)
             {
-                self.second = true;
+                self.lost_last_race = true;
                 return Ok(());
             }
             // A restore needs to know which server version wrote the stream. Record the newest session, or else the last known session.
@@ -325,44 +327,49 @@ impl Writer {
                 pieces,
             };
             let object = format::seal_span(&span, gathered.entries);
-            self.second = !self.make(next.name, &object, put).await?;
-            if self.second {
+            self.lost_last_race = !self.put_with_retry(next.name, &object, put).await?;
+            if self.lost_last_race {
                 return Ok(());
             }
             tracing::debug!(from = %span.start.at, to = %span.end.at, "archived");
             self.newest = Some(next.name);
-            next = Next::after(&span);
-            self.state.send_replace(State {
+            next = NextSpan::after(&span);
+            self.state.send_replace(WriterProgress {
                 last: Some(span),
-                ..State::default()
+                ..WriterProgress::default()
             });
         }
     }
 
     /// Whether another writer has overwritten the newest object. If so, the next listing looks for the newest object again.
-    async fn is_lost(&mut self) -> Result<bool, WriteError> {
+    async fn is_overwritten(&mut self) -> Result<bool, WriteError> {
         let last = self.state.borrow().last.clone();
         let Some((newest, last)) = self.newest.zip(last) else {
             return Ok(false);
         };
-        let is_lost = self.shelf.span(newest).await? != last;
-        if is_lost {
+        let is_overwritten = self.journal_archive.span(newest).await? != last;
+        if is_overwritten {
             self.newest = None;
         }
-        Ok(is_lost)
+        Ok(is_overwritten)
     }
 
     /// Writes an object. Returns `false` if the store refused it because it exists.
-    async fn make(&self, name: Offset, object: &[Bytes], put: Put) -> Result<bool, WriteError> {
+    async fn put_with_retry(
+        &self,
+        name: Offset,
+        object: &[Bytes],
+        put: PutPolicy,
+    ) -> Result<bool, WriteError> {
         loop {
-            match self.shelf.put_span(name, object, put).await {
+            match self.journal_archive.put_span(name, object, put).await {
                 // The failed write may still arrive later and replace the object. So the retry must write the same bytes.
-                Err(e) if put == Put::Over => {
+                Err(e) if put == PutPolicy::Overwrite => {
                     tracing::error!("the journal is not archived for now: {e}");
                     self.state.send_modify(|state| state.failing = true);
                     self.env.sleep(RETRY_PAUSE).await;
                 }
-                made => return Ok(made?),
+                result => return Ok(result?),
             }
         }
     }
@@ -372,29 +379,33 @@ impl Writer {
     async fn gather(
         &self,
         tail: &mut Tailer,
-        next: &Next,
-    ) -> Result<Option<(Gathered, Vec<Piece>)>, WriteError> {
+        next: &NextSpan,
+    ) -> Result<Option<(FinishedSpan, Vec<Piece>)>, WriteError> {
         let (mut bytes_max, mut age_max) = (self.config.bytes_max, self.config.age_max);
-        if self.second {
+        if self.lost_last_race {
             // Raise the limits, so that the other writer keeps winning for as long as it runs.
             bytes_max += bytes_max / 4;
             age_max += age_max / 4;
         }
-        let mut gathering = Gathering::new(next.start, next.captured);
+        let mut builder = SpanBuilder::new(next.start, next.captured);
         let (writer, mut pieces) = (self.env.random_nonzero(), Vec::new());
         let piece_bytes = PIECE_SPANS * self.config.bytes_max;
         let mut due = None;
         loop {
             let event = match due {
-                Some(due) if gathering.is_whole() => {
-                    let left = BootTime::since(due, self.env.now());
-                    if left.is_zero() || gathering.bytes() >= bytes_max {
+                Some(due) if builder.ends_at_boundary() => {
+                    let remaining = BootTime::since(due, self.env.now());
+                    if remaining.is_zero() || builder.bytes() >= bytes_max {
                         if !pieces.is_empty() {
-                            pieces.push(self.shelf.put_piece(next.name, writer, gathering.take()).await?);
+                            pieces.push(
+                                self.journal_archive
+                                    .put_piece(next.name, writer, builder.take_piece())
+                                    .await?,
+                            );
                         }
-                        return Ok(Some((gathering.finish(), pieces)));
+                        return Ok(Some((builder.finish(), pieces)));
                     }
-                    match self.env.timeout(left, tail.next()).await {
+                    match self.env.timeout(remaining, tail.next()).await {
                         Ok(event) => event?,
                         Err(_due) => continue,
                     }
@@ -402,11 +413,15 @@ impl Writer {
                 _ => tail.next().await?,
             };
             if let TailEvent::Entry(entry) = event {
-                gathering.push(&entry)?;
+                builder.push(&entry)?;
                 due.get_or_insert_with(|| self.env.now().plus(age_max));
-                if gathering.overflows(piece_bytes) {
-                    pieces.push(self.shelf.put_piece(next.name, writer, gathering.take()).await?);
-                    if !self.shelf.spans(self.newest).await?.is_empty() {
+                if builder.overflows(piece_bytes) {
+                    pieces.push(
+                        self.journal_archive
+                            .put_piece(next.name, writer, builder.take_piece())
+                            .await?,
+                    );
+                    if !self.journal_archive.spans(self.newest).await?.is_empty() {
                         return Ok(None);
                     }
                 }
@@ -416,11 +431,18 @@ impl Writer {
 }
 
 /// Verifies the whole archive periodically and logs the result.
-async fn verify_often(env: Env, shelf: Shelf, every: Duration) {
+async fn verify_periodically(env: Env, journal_archive: JournalArchive, every: Duration) {
     // Start early. Otherwise a replay that restarts every day would never verify.
     env.sleep(every / 24).await;
     loop {
-        match verify(&env, &shelf, NonZeroU64::new(VERIFY_BYTES_PER_SECOND), |_| ()).await {
+        match verify(
+            &env,
+            &journal_archive,
+            NonZeroU64::new(VERIFY_BYTES_PER_SECOND),
+            |_| (),
+        )
+        .await
+        {
             Ok(found) if found.damage.is_empty() => tracing::info!(
                 bytes = found.bytes,
                 bases = found.bases,
@@ -428,8 +450,8 @@ async fn verify_often(env: Env, shelf: Shelf, every: Duration) {
                 "the archive was read again, and is whole"
             ),
             Ok(found) => {
-                for what in &found.damage {
-                    tracing::error!("the archive is damaged: {what}");
+                for problem in &found.damage {
+                    tracing::error!("the archive is damaged: {problem}");
                 }
             }
             Err(e) => tracing::warn!("the archive could not be verified: {e}"),
@@ -439,10 +461,10 @@ async fn verify_often(env: Env, shelf: Shelf, every: Duration) {
 }
 
 /// Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas.
-async fn report(env: Env, client: Client, name: String, url: String, state: watch::Receiver<State>) {
+async fn report(env: Env, client: Client, name: String, url: String, state: watch::Receiver<WriterProgress>) {
     loop {
         env.sleep(REPORT_EVERY).await;
-        let State {
+        let WriterProgress {
             last,
             failing,
             standby,
@@ -470,7 +492,7 @@ async fn report(env: Env, client: Client, name: String, url: String, state: watc
             },
             full_syncs: 0,
         };
-        let _late = env
+        let _timed_out = env
             .timeout(RPC_DEADLINE, client.report_replicas(&name, &[report], &[]))
             .await;
     }

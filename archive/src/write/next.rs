@@ -6,7 +6,7 @@ use redoubt_types::{Base, Offset, WallTime};
 
 /// The values of the next object that are known before it has any entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Next {
+pub(super) struct NextSpan {
     /// The object's name, which is the current end of the archive.
     pub(super) name: Offset,
     /// The object's start. It is at `name`, unless the journal has been trimmed past that offset.
@@ -17,10 +17,10 @@ pub(super) struct Next {
     pub(super) gaps: Vec<Gap>,
 }
 
-impl Next {
+impl NextSpan {
     /// Returns the object that directly follows `last`.
     pub(super) fn after(last: &Span) -> Self {
-        Next {
+        NextSpan {
             name: last.end.at,
             start: last.end,
             captured: last.captured,
@@ -32,7 +32,7 @@ impl Next {
     /// Chooses the object that follows `last`, the newest object. The journal begins at `beginning`, and its nodes hold `bases`, oldest
     /// first. Returns `None` if the journal was trimmed and has no base to start from.
     pub(super) fn choose(last: Option<&Span>, beginning: Offset, bases: &[Base]) -> Option<Self> {
-        let mut next = last.map_or_else(Next::first, Next::after);
+        let mut next = last.map_or_else(NextSpan::first, NextSpan::after);
         if next.start.at >= beginning {
             return Some(next);
         }
@@ -45,7 +45,7 @@ impl Next {
                 to: base.at(),
             });
         }
-        next.start = Place::of(base);
+        next.start = Place::at_base(base);
         next.captured = next.captured.max(base.captured);
         Some(next)
     }
@@ -56,7 +56,7 @@ impl Next {
     }
 
     fn first() -> Self {
-        Next {
+        NextSpan {
             name: Offset::ZERO,
             start: Place::BEGINNING,
             captured: WallTime::default(),
@@ -72,35 +72,35 @@ mod tests {
     use crate::tests::{base, span};
 
     #[test]
-    fn it_goes_on_where_the_archive_ends() {
+    fn the_next_object_starts_where_the_archive_ends() {
         let last = span(0, 100);
-        let next = Next::choose(Some(&last), Offset::new(50), &[base(50)]).unwrap();
+        let next = NextSpan::choose(Some(&last), Offset::new(50), &[base(50)]).unwrap();
         assert_eq!(
             (next.name, next.start, next.gaps.len()),
             (last.end.at, last.end, 0)
         );
-        let first = Next::choose(None, Offset::ZERO, &[base(50)]).unwrap();
+        let first = NextSpan::choose(None, Offset::ZERO, &[base(50)]).unwrap();
         assert_eq!((first.name, first.start), (Offset::ZERO, Place::BEGINNING));
     }
 
     #[test]
-    fn what_the_journal_has_no_more_is_a_gap_up_to_its_oldest_base() {
+    fn trimmed_bytes_become_a_gap_up_to_the_oldest_usable_base() {
         let last = span(0, 100);
         let bases = [base(90), base(150), base(200)];
-        let next = Next::choose(Some(&last), Offset::new(120), &bases).unwrap();
+        let next = NextSpan::choose(Some(&last), Offset::new(120), &bases).unwrap();
         // The object's name does not depend on its content, so two writers that find different bases can't both write their object.
-        assert_eq!((next.name, next.start), (last.end.at, Place::of(&bases[1])));
+        assert_eq!((next.name, next.start), (last.end.at, Place::at_base(&bases[1])));
         let gap = Gap {
             from: Offset::new(100),
             to: Offset::new(150),
         };
         assert_eq!(next.gaps, [gap]);
         assert!(gap.holds(Offset::new(100)) && !gap.holds(Offset::new(150)));
-        let late = Next::choose(None, Offset::new(120), &bases).unwrap();
+        let late = NextSpan::choose(None, Offset::new(120), &bases).unwrap();
         assert_eq!(
             (late.name, late.start.at, late.gaps.len()),
             (Offset::ZERO, Offset::new(150), 0)
         );
-        assert_eq!(Next::choose(None, Offset::new(300), &bases), None);
+        assert_eq!(NextSpan::choose(None, Offset::new(300), &bases), None);
     }
 }

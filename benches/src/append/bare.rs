@@ -52,7 +52,7 @@ fn connect(port: u16) -> io::Result<TcpStream> {
 
 struct Disk {
     file: File,
-    at: u64,
+    position: u64,
 }
 
 impl Disk {
@@ -63,15 +63,15 @@ impl Disk {
             file.write_all(&zeros)?;
         }
         file.sync_all()?;
-        Ok(Disk { file, at: 0 })
+        Ok(Disk { file, position: 0 })
     }
 
     fn append(&mut self, batch: &[u8]) -> io::Result<()> {
-        if self.at + batch.len() as u64 > FILE_BYTES {
-            self.at = 0;
+        if self.position + batch.len() as u64 > FILE_BYTES {
+            self.position = 0;
         }
-        self.file.write_all_at(batch, self.at)?;
-        self.at += batch.len() as u64;
+        self.file.write_all_at(batch, self.position)?;
+        self.position += batch.len() as u64;
         self.file.sync_data()
     }
 }
@@ -89,11 +89,11 @@ fn read_frame(stream: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
 }
 
 fn follow(disk: &mut Disk, leader: TcpStream) -> io::Result<()> {
-    let mut answers = leader.try_clone()?;
+    let mut acks = leader.try_clone()?;
     let mut batches = io::BufReader::new(leader);
     while let Some(batch) = read_frame(&mut batches)? {
         disk.append(&batch)?;
-        answers.write_all(&[1])?;
+        acks.write_all(&[1])?;
     }
     Ok(())
 }
@@ -110,12 +110,12 @@ struct Shared {
 }
 
 #[derive(Default)]
-struct Board {
+struct LeaderState {
     shared: Mutex<Shared>,
     changed: Condvar,
 }
 
-impl Board {
+impl LeaderState {
     fn lock(&self) -> MutexGuard<'_, Shared> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -137,12 +137,12 @@ impl Board {
 }
 
 fn lead(disk: &mut Disk, caller: TcpStream, followers: Vec<TcpStream>) -> io::Result<()> {
-    let board = Arc::new(Board::default());
+    let state = Arc::new(LeaderState::default());
     let mut batches = Vec::new();
     for (i, stream) in followers.into_iter().enumerate() {
         let (to_send, sending) = mpsc::channel::<Arc<Vec<u8>>>();
         batches.push(to_send);
-        let mut answers = stream.try_clone()?;
+        let mut acks = stream.try_clone()?;
         let mut stream = stream;
         std::thread::spawn(move || {
             for batch in sending {
@@ -153,40 +153,40 @@ fn lead(disk: &mut Disk, caller: TcpStream, followers: Vec<TcpStream>) -> io::Re
                     .expect("a follower reads");
             }
         });
-        let board = board.clone();
+        let state = state.clone();
         std::thread::spawn(move || {
-            let mut answered = [0; 64];
-            while let Ok(n @ 1..) = answers.read(&mut answered) {
-                board.change(|s| s.on_disk[i + 1] += n);
+            let mut ack_bytes = [0; 64];
+            while let Ok(n @ 1..) = acks.read(&mut ack_bytes) {
+                state.change(|s| s.on_disk[i + 1] += n);
             }
         });
     }
-    let (mut entries, reading) = (io::BufReader::new(caller.try_clone()?), board.clone());
+    let (mut entries, reader_state) = (io::BufReader::new(caller.try_clone()?), state.clone());
     std::thread::spawn(move || {
         while let Ok(Some(entry)) = read_frame(&mut entries) {
-            reading.change(|s| s.entries.push_back(entry));
+            reader_state.change(|s| s.entries.push_back(entry));
         }
-        reading.change(|s| s.ended = true);
+        reader_state.change(|s| s.ended = true);
     });
-    let (mut caller, answering) = (caller, board.clone());
+    let (mut caller, ack_state) = (caller, state.clone());
     std::thread::spawn(move || {
-        let mut told = 0;
+        let mut acknowledged = 0;
         loop {
-            let committed = answering.wait(|s| {
+            let committed = ack_state.wait(|s| {
                 let mut on_disk = s.on_disk;
                 on_disk.sort_unstable();
                 let entries = on_disk[1].checked_sub(1).map(|last| s.counts[last])?;
-                (entries > told).then_some(entries)
+                (entries > acknowledged).then_some(entries)
             });
             if caller.write_all(&committed.to_le_bytes()).is_err() {
                 return;
             }
-            told = committed;
+            acknowledged = committed;
         }
     });
     let mut count = 0;
     loop {
-        let batch = board.wait(|s| {
+        let batch = state.wait(|s| {
             let mut batch = Vec::new();
             while batch.len() < BATCH_BYTES {
                 let Some(entry) = s.entries.pop_front() else { break };
@@ -204,6 +204,6 @@ fn lead(disk: &mut Disk, caller: TcpStream, followers: Vec<TcpStream>) -> io::Re
             follower.send(batch.clone()).expect("a follower's thread runs");
         }
         disk.append(&batch)?;
-        board.change(|s| s.on_disk[0] += 1);
+        state.change(|s| s.on_disk[0] += 1);
     }
 }

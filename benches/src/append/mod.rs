@@ -6,7 +6,7 @@
 pub(crate) mod bare;
 
 use crate::cpu;
-use crate::nodes::{Nodes, Ran, Target, Writer, drive, entry};
+use crate::nodes::{AppendStats, Nodes, Target, Writer, drive, entry};
 use comfy_table::Table;
 use comfy_table::presets::ASCII_MARKDOWN;
 use redoubt_tests::{Program, free_base};
@@ -27,7 +27,7 @@ pub(crate) const DEPTHS: [usize; 3] = [1, 16, 256];
 /// The processes of the bare quorum append, and a connection to their leader.
 pub(crate) struct Bare {
     stream: TcpStream,
-    answered: u64,
+    acknowledged: u64,
     nodes: [Program; 3],
     _dir: tempfile::TempDir,
 }
@@ -58,7 +58,7 @@ impl Bare {
         stream.set_nodelay(true).expect("a socket option");
         Bare {
             stream,
-            answered: 0,
+            acknowledged: 0,
             nodes,
             _dir: dir,
         }
@@ -83,30 +83,30 @@ impl Target for Bare {
             .expect("the bare leader reads");
     }
 
-    async fn answered(&mut self) -> u64 {
+    async fn acknowledged(&mut self) -> u64 {
         let answered = self.stream.read_u64_le().await.expect("the bare leader answers");
-        let more = answered - self.answered;
-        self.answered = answered;
+        let more = answered - self.acknowledged;
+        self.acknowledged = answered;
         more
     }
 }
 
 /// One run of one system, and the CPU time of its processes in µs per entry.
 struct Row {
-    ran: Ran,
+    result: AppendStats,
     cpu: BTreeMap<String, f64>,
 }
 
-async fn measured(target: &mut impl Target, bytes: usize, depth: usize, processes: &[(String, u32)]) -> Row {
+async fn measure(target: &mut impl Target, bytes: usize, depth: usize, processes: &[(String, u32)]) -> Row {
     tokio::time::sleep(SETTLE).await;
     let before = cpu::times(processes);
-    let ran = drive(target, &entry(bytes), depth, |_, passed| passed >= RUN).await;
-    let cpu = cpu::per_operation(&before, &cpu::times(processes), ran.entries);
-    Row { ran, cpu }
+    let result = drive(target, &entry(bytes), depth, |_, passed| passed >= RUN).await;
+    let cpu = cpu::per_operation(&before, &cpu::times(processes), result.entries);
+    Row { result, cpu }
 }
 
 fn per_second(row: &Row) -> f64 {
-    row.ran.entries as f64 / row.ran.seconds
+    row.result.entries as f64 / row.result.seconds
 }
 
 fn median(mut rows: Vec<Row>) -> Row {
@@ -129,7 +129,7 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
     let rounds = rounds.unwrap_or(ROUNDS);
     let base = free_base();
     let mut bare = Bare::start(base).await;
-    let theirs = bare.processes();
+    let bare_processes = bare.processes();
 
     let mut table = Table::new();
     table.load_preset(ASCII_MARKDOWN);
@@ -150,21 +150,21 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
             // Each row gets new nodes. Otherwise their data would fill the disk before the last row.
             let nodes = Nodes::start(3, base).await;
             let mut writer = nodes.writer().await;
-            let ours = processes(&nodes, &writer);
-            let (mut of_bare, mut of_ours) = (Vec::new(), Vec::new());
+            let redoubt_processes = processes(&nodes, &writer);
+            let (mut bare_rows, mut redoubt_rows) = (Vec::new(), Vec::new());
             for round in 1..=rounds {
-                of_bare.push(measured(&mut bare, bytes, depth, &theirs).await);
-                of_ours.push(measured(&mut writer, bytes, depth, &ours).await);
+                bare_rows.push(measure(&mut bare, bytes, depth, &bare_processes).await);
+                redoubt_rows.push(measure(&mut writer, bytes, depth, &redoubt_processes).await);
                 let last = |rows: &[Row]| rows.last().map_or(0.0, per_second);
                 eprintln!(
                     "{bytes} bytes, depth {depth}, round {round} of {rounds}: bare {:.0}/s, redoubt {:.0}/s",
-                    last(&of_bare),
-                    last(&of_ours)
+                    last(&bare_rows),
+                    last(&redoubt_rows)
                 );
             }
-            let (of_bare, of_ours) = (median(of_bare), median(of_ours));
-            let base = (per_second(&of_bare), of_bare.ran.p50_ms);
-            for (system, row) in [("bare", &of_bare), ("redoubt", &of_ours)] {
+            let (bare_rows, redoubt_rows) = (median(bare_rows), median(redoubt_rows));
+            let base = (per_second(&bare_rows), bare_rows.result.p50_ms);
+            for (system, row) in [("bare", &bare_rows), ("redoubt", &redoubt_rows)] {
                 let cpu: Vec<String> = row
                     .cpu
                     .iter()
@@ -177,9 +177,9 @@ pub(crate) async fn run(rounds: Option<usize>, payloads: &[usize], depths: &[usi
                     format!("{:.0}", per_second(row)),
                     format!("{:.1}", per_second(row) * bytes as f64 / 1e6),
                     format!("{:.2}", per_second(row) / base.0),
-                    format!("{:.2}", row.ran.p50_ms),
-                    format!("{:.2}", row.ran.p50_ms / base.1),
-                    format!("{:.2}", row.ran.p99_ms),
+                    format!("{:.2}", row.result.p50_ms),
+                    format!("{:.2}", row.result.p50_ms / base.1),
+                    format!("{:.2}", row.result.p99_ms),
                     cpu.join(", "),
                 ]);
             }

@@ -24,11 +24,11 @@ pub(super) struct Activity {
 pub(super) async fn watch(pids: &[u32], period: Duration) -> Activity {
     let processes: Vec<(String, u32)> = pids.iter().map(|pid| (pid.to_string(), *pid)).collect();
     let cpu_seconds = || cpu::times(&processes).values().sum::<f64>();
-    let before = Threads::of(&processes);
+    let before = Threads::sample(&processes);
     let (began, used, flushed, (idle, total)) = (Instant::now(), cpu_seconds(), flushes(), ticks());
     tokio::time::sleep(period).await;
     let (seconds, (idle_now, total_now)) = (began.elapsed().as_secs_f64(), ticks());
-    let threads = Threads::of(&processes).per_operation(&before, 1);
+    let threads = Threads::sample(&processes).per_operation(&before, 1);
     Activity {
         cpu_percent: 100.0 * (cpu_seconds() - used) / seconds,
         machine_percent: 100.0 * (1.0 - (idle_now - idle) / (total_now - total)),

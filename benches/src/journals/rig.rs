@@ -67,25 +67,25 @@ impl Rig {
     /// Gives an empty rig `count` journals, or as many as fit on the machine.
     pub(super) async fn add_journals(&mut self, count: usize) {
         // Nodes preallocate disk space in the background, so compute how many journals fit before the first node starts.
-        let fit = (disk_to_spare() / JOURNAL_BYTES) as usize;
-        assert!(fit >= count.min(2), "the disk is nearly full");
-        if fit < count {
+        let journals_max = (disk_to_spare() / JOURNAL_BYTES) as usize;
+        assert!(journals_max >= count.min(2), "the disk is nearly full");
+        if journals_max < count {
             self.limits
-                .push(format!("the disk has room for only {fit} journals"));
+                .push(format!("the disk has room for only {journals_max} journals"));
         }
-        let count = count.min(fit);
+        let count = count.min(journals_max);
         match self.layout {
             Layout::Shared => {
                 let names: Vec<String> = (0..count).map(|n| format!("shop-{n}")).collect();
                 self.sets.push(NodeSet::start(FLAGS).await);
                 self.sets[0].create(&names).await;
-                self.sets[0].spread().await;
+                self.sets[0].wait_for_spread_leaders().await;
                 self.journals = names.into_iter().map(|name| (0, name)).collect();
             }
             Layout::Separate => {
                 let began = Instant::now();
                 while self.sets.len() < count
-                    && (self.sets.is_empty() || self.has_room("sets of nodes", began).await)
+                    && (self.sets.is_empty() || self.can_add_more("sets of nodes", began).await)
                 {
                     let more = (self.sets.len()..count).take(STEP).map(|_| NodeSet::start(FLAGS));
                     self.sets.extend(join_all(more).await);
@@ -105,14 +105,14 @@ impl Rig {
     pub(super) async fn add_cells(&mut self, count: usize) {
         let next = self.journals.iter().skip(self.cells.len()).take(count);
         let cells = join_all(next.map(|(set, name)| Cell::start(&self.sets[*set], name))).await;
-        join_all(cells.iter().map(Cell::serves)).await;
+        join_all(cells.iter().map(Cell::wait_until_serving)).await;
         self.cells.extend(cells);
     }
 
     /// Starts a cell on every journal, or on as many as fit on the machine.
     pub(super) async fn fill_with_cells(&mut self) {
         let began = Instant::now();
-        while self.cells.len() < self.journals() && self.has_room("cells", began).await {
+        while self.cells.len() < self.journals() && self.can_add_more("cells", began).await {
             self.add_cells(STEP).await;
         }
     }
@@ -122,12 +122,12 @@ impl Rig {
         self.sets[*set].set_quota(name, None, bytes_per_second).await;
     }
 
-    async fn has_room(&mut self, what: &str, began: Instant) -> bool {
+    async fn can_add_more(&mut self, kind: &str, began: Instant) -> bool {
         let late = (began.elapsed() > GROWTH_MAX).then(|| format!("starting them took over {GROWTH_MAX:?}"));
         let Some(why) = shortage().await.or(late) else {
             return true;
         };
-        self.limits.push(format!("no more {what}, because {why}"));
+        self.limits.push(format!("no more {kind}, because {why}"));
         false
     }
 }

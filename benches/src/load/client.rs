@@ -1,7 +1,7 @@
 //! One client of the load generator.
 
 use super::commands::Requests;
-use super::{Load, Tally, Target};
+use super::{LatencyRecorder, Load, Target};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,9 +14,9 @@ const READ_BYTES: usize = 16 << 10;
 const FILL_BYTES: usize = 64 << 10;
 
 /// The schedule of a client that sends at a fixed rate.
-pub(super) struct Pace {
+pub(super) struct SendSchedule {
     pub(super) next: Instant,
-    pub(super) every: Duration,
+    pub(super) interval: Duration,
 }
 
 /// A connection, and a source of random numbers.
@@ -34,12 +34,12 @@ impl Client {
         let mut stream = stream.unwrap_or_else(|e| panic!("client {seed} can't connect: {e}"));
         stream.set_nodelay(true).expect("a socket's option");
         let served = async {
-            let mut answer = [0; 7];
+            let mut reply = [0; 7];
             stream.write_all(b"*1\r\n$4\r\nPING\r\n").await?;
-            stream.read_exact(&mut answer).await.map(|_| answer)
+            stream.read_exact(&mut reply).await.map(|_| reply)
         };
         match served.await {
-            Ok(answer) => assert_eq!(answer.escape_ascii().to_string(), "+PONG\\r\\n"),
+            Ok(reply) => assert_eq!(reply.escape_ascii().to_string(), "+PONG\\r\\n"),
             Err(e) => panic!("client {seed} is not served: {e}"),
         }
         Client {
@@ -53,30 +53,30 @@ impl Client {
 
     /// Runs `load` until `end`, and returns the client still connected. A client with a fixed rate may finish well before `end`. Closing
     /// hundreds of connections at that time would delay the requests of the other clients.
-    pub(super) async fn work(
+    pub(super) async fn run_load(
         mut self,
         load: Load,
         target: Target,
-        mut pace: Option<Pace>,
+        mut schedule: Option<SendSchedule>,
         end: Instant,
-        tally: Arc<Mutex<Tally>>,
+        recorder: Arc<Mutex<LatencyRecorder>>,
     ) -> Self {
         let mut requests = Requests::new(load.bytes, target.waits);
         loop {
             let mut began = Instant::now();
-            if let Some(pace) = &mut pace {
-                if pace.next >= end {
+            if let Some(schedule) = &mut schedule {
+                if schedule.next >= end {
                     break;
                 }
                 // If the previous reply made this request late, the system under test caused the delay, so it counts as latency. If the
                 // client itself woke up too late, the delay does not count.
-                if began < pace.next {
-                    tokio::time::sleep_until(pace.next.into()).await;
+                if began < schedule.next {
+                    tokio::time::sleep_until(schedule.next.into()).await;
                     began = Instant::now();
                 } else {
-                    began = pace.next;
+                    began = schedule.next;
                 }
-                pace.next += pace.every;
+                schedule.next += schedule.interval;
             } else if began >= end {
                 break;
             }
@@ -86,8 +86,8 @@ impl Client {
                     (false, key) => requests.get(key, &mut self.out),
                 }
             }
-            if let Err(error) = self.ask(&mut requests, began, Some(&tally)).await {
-                tally.lock().expect("no client has failed").wrong(error);
+            if let Err(error) = self.exchange(&mut requests, began, Some(&recorder)).await {
+                recorder.lock().expect("no client has failed").wrong(error);
                 break;
             }
         }
@@ -102,17 +102,17 @@ impl Client {
             (first..keys)
                 .take(at_once)
                 .for_each(|key| requests.set(key, &mut self.out));
-            self.ask(&mut requests, Instant::now(), None).await?;
+            self.exchange(&mut requests, Instant::now(), None).await?;
         }
         Ok(())
     }
 
     /// Sends the buffered requests and waits for all their replies.
-    async fn ask(
+    async fn exchange(
         &mut self,
         requests: &mut Requests,
         began: Instant,
-        tally: Option<&Mutex<Tally>>,
+        recorder: Option<&Mutex<LatencyRecorder>>,
     ) -> Result<(), String> {
         let sent = self.stream.write_all(&self.out).await;
         sent.map_err(|e| format!("a request can't be sent: {e}"))?;
@@ -125,10 +125,10 @@ impl Client {
                 Err(e) => return Err(format!("an answer can't be read: {e}")),
             }
             let took = began.elapsed();
-            let mut tally = tally.map(|t| t.lock().expect("no client has failed"));
-            let taken = requests.take(&self.input, |kind| {
-                if let Some(tally) = &mut tally {
-                    tally.answered(kind, took);
+            let mut recorder = recorder.map(|t| t.lock().expect("no client has failed"));
+            let taken = requests.consume_replies(&self.input, |kind| {
+                if let Some(recorder) = &mut recorder {
+                    recorder.record_latency(kind, took);
                 }
             })?;
             self.input.drain(..taken);

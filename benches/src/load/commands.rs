@@ -94,36 +94,40 @@ impl Requests {
         self.expected.is_empty()
     }
 
-    /// Consumes the whole replies at the start of `input`, and calls `answered` for each complete operation. Returns the number of bytes
+    /// Consumes the whole replies at the start of `input`, and calls `on_complete` for each complete operation. Returns the number of bytes
     /// consumed.
     ///
     /// # Errors
     /// When a reply does not match its request.
-    pub(crate) fn take(&mut self, input: &[u8], mut answered: impl FnMut(Kind)) -> Result<usize, String> {
+    pub(crate) fn consume_replies(
+        &mut self,
+        input: &[u8],
+        mut on_complete: impl FnMut(Kind),
+    ) -> Result<usize, String> {
         let mut at = 0;
         while at < input.len() {
             let Some(expected) = self.expected.front() else {
-                return Err(format!("an answer to nothing: {}", shown(&input[at..])));
+                return Err(format!("an answer to nothing: {}", format_excerpt(&input[at..])));
             };
             let rest = &input[at..];
             let (length, kind) = match expected {
-                Expected::Stored { counts } => (exactly(rest, b"+OK\r\n")?, counts.then_some(Kind::Set)),
-                Expected::Replicas => (replicas(rest)?, Some(Kind::Set)),
-                Expected::Value(key) => (self.value(rest, *key)?, Some(Kind::Get)),
+                Expected::Stored { counts } => (check_prefix(rest, b"+OK\r\n")?, counts.then_some(Kind::Set)),
+                Expected::Replicas => (check_wait_reply(rest)?, Some(Kind::Set)),
+                Expected::Value(key) => (self.check_value(rest, *key)?, Some(Kind::Get)),
             };
             let Some(length) = length else {
                 break;
             };
             at += length;
             self.expected.pop_front();
-            kind.into_iter().for_each(&mut answered);
+            kind.into_iter().for_each(&mut on_complete);
         }
         Ok(at)
     }
 
     /// Checks the reply to a GET of `key`. Returns its length once it is complete.
-    fn value(&self, input: &[u8], key: u64) -> Result<Option<usize>, String> {
-        let Some(head) = exactly(input, &self.head)? else {
+    fn check_value(&self, input: &[u8], key: u64) -> Result<Option<usize>, String> {
+        let Some(head) = check_prefix(input, &self.head)? else {
             return Ok(None);
         };
         let end = head + self.bytes + 2;
@@ -131,29 +135,33 @@ impl Requests {
             return Ok(None);
         }
         if input[head..head + DIGITS] != digits(key) || input[end - 2..end] != *b"\r\n" {
-            return Err(format!("the value of key {key} is {}", shown(input)));
+            return Err(format!("the value of key {key} is {}", format_excerpt(input)));
         }
         Ok(Some(end))
     }
 }
 
 /// Checks that `input` begins with `wanted`. Returns the length of `wanted`, or `None` if more input is needed.
-fn exactly(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
-    let there = input.len().min(wanted.len());
-    if input[..there] != wanted[..there] {
-        return Err(format!("{} instead of {}", shown(input), shown(wanted)));
+fn check_prefix(input: &[u8], wanted: &[u8]) -> Result<Option<usize>, String> {
+    let available = input.len().min(wanted.len());
+    if input[..available] != wanted[..available] {
+        return Err(format!(
+            "{} instead of {}",
+            format_excerpt(input),
+            format_excerpt(wanted)
+        ));
     }
-    Ok((there == wanted.len()).then_some(there))
+    Ok((available == wanted.len()).then_some(available))
 }
 
 /// Checks for an integer reply above zero. Returns its length once it is complete.
-fn replicas(input: &[u8]) -> Result<Option<usize>, String> {
+fn check_wait_reply(input: &[u8]) -> Result<Option<usize>, String> {
     let Some(end) = input.iter().position(|b| *b == b'\n') else {
-        return exactly(&input[..1], b":").map(|_| None);
+        return check_prefix(&input[..1], b":").map(|_| None);
     };
     match std::str::from_utf8(&input[..end]).map(str::trim_end) {
         Ok(text) if text.starts_with(':') && text != ":0" => Ok(Some(end + 1)),
-        _ => Err(format!("WAIT was answered with {}", shown(input))),
+        _ => Err(format!("WAIT was answered with {}", format_excerpt(input))),
     }
 }
 
@@ -168,7 +176,7 @@ fn digits(mut number: u64) -> [u8; DIGITS] {
 }
 
 /// Formats the start of a reply for an error message.
-fn shown(bytes: &[u8]) -> String {
+fn format_excerpt(bytes: &[u8]) -> String {
     let text = bytes[..bytes.len().min(80)].escape_ascii();
     format!("\"{text}\"")
 }
@@ -179,7 +187,7 @@ mod tests {
 
     fn all(requests: &mut Requests, input: &[u8]) -> Result<(usize, Vec<Kind>), String> {
         let mut kinds = Vec::new();
-        let taken = requests.take(input, |kind| kinds.push(kind))?;
+        let taken = requests.consume_replies(input, |kind| kinds.push(kind))?;
         Ok((taken, kinds))
     }
 
@@ -194,18 +202,18 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_taken_wherever_they_are_cut() {
-        let answers = b"+OK\r\n$14\r\n000000000007xx\r\n+OK\r\n";
-        for cut in 0..=answers.len() {
+    fn replies_are_parsed_when_split_at_any_byte() {
+        let replies = b"+OK\r\n$14\r\n000000000007xx\r\n+OK\r\n";
+        for cut in 0..=replies.len() {
             let mut requests = Requests::new(14, false);
             let mut out = Vec::new();
             requests.set(1, &mut out);
             requests.get(7, &mut out);
             requests.set(2, &mut out);
-            let (taken, mut kinds) = all(&mut requests, &answers[..cut]).unwrap();
-            let (rest, more) = all(&mut requests, &answers[taken..]).unwrap();
+            let (taken, mut kinds) = all(&mut requests, &replies[..cut]).unwrap();
+            let (rest, more) = all(&mut requests, &replies[taken..]).unwrap();
             kinds.extend(more);
-            assert_eq!(taken + rest, answers.len());
+            assert_eq!(taken + rest, replies.len());
             assert_eq!(kinds, [Kind::Set, Kind::Get, Kind::Set]);
             assert!(requests.is_done());
         }
@@ -223,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_answer_is_an_error() {
+    fn a_wrong_reply_is_an_error() {
         for wrong in [
             &b"$-1\r\n"[..],
             b"-ERR no\r\n",
@@ -234,7 +242,7 @@ mod tests {
         ] {
             let mut requests = Requests::new(14, false);
             requests.get(7, &mut Vec::new());
-            assert!(all(&mut requests, wrong).is_err(), "{}", shown(wrong));
+            assert!(all(&mut requests, wrong).is_err(), "{}", format_excerpt(wrong));
         }
         let mut requests = Requests::new(14, false);
         requests.set(7, &mut Vec::new());

@@ -10,7 +10,7 @@ pub(crate) mod redis_benchmark;
 
 use crate::cpu::{self, Times};
 use crate::threads::{ThreadUse, Threads};
-use client::{Client, Pace};
+use client::{Client, SendSchedule};
 use commands::Kind;
 use hdrhistogram::Histogram;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 /// The number of clients that connect at a time. It is below the accept backlog of every server.
 const CONNECT_AT_ONCE: usize = 100;
 /// How long all clients may take to connect, or to stop.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long clients continue after the measurement, so that it ends under load.
 const OVERTIME: Duration = Duration::from_millis(50);
 /// The significant digits of a recorded latency.
@@ -43,8 +43,8 @@ pub(crate) enum Test {
 impl Test {
     /// Picks the next operation by a random number. Returns whether it is a write, and a key below `keys`.
     fn draw(self, random: u64, keys: u64) -> (bool, u64) {
-        let (what, key) = (random >> 40, random % keys);
-        let writes = what % 10 < WRITES_OF_TEN;
+        let (selector, key) = (random >> 40, random % keys);
+        let writes = selector % 10 < WRITES_OF_TEN;
         match self {
             Test::Set => (true, key),
             Test::Get => (false, key),
@@ -104,7 +104,7 @@ pub(crate) fn local(port: u16) -> SocketAddr {
 
 /// The duration of a load.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spell {
+pub(crate) struct Timing {
     /// The time before the measurement begins.
     pub(crate) warm_up: Duration,
     pub(crate) measured: Duration,
@@ -143,17 +143,17 @@ pub(crate) fn ms(histogram: &Histogram<u64>, quantile: f64) -> f64 {
 }
 
 /// The latencies and failures of all clients of a run.
-struct Tally {
+struct LatencyRecorder {
     sets: Histogram<u64>,
     gets: Histogram<u64>,
     wrong: u64,
     first_wrong: Option<String>,
 }
 
-impl Tally {
+impl LatencyRecorder {
     fn new() -> Self {
         let histogram = || Histogram::new(DIGITS).expect("a number of digits that there is");
-        Tally {
+        LatencyRecorder {
             sets: histogram(),
             gets: histogram(),
             wrong: 0,
@@ -161,7 +161,7 @@ impl Tally {
         }
     }
 
-    fn answered(&mut self, kind: Kind, took: Duration) {
+    fn record_latency(&mut self, kind: Kind, took: Duration) {
         let histogram = match kind {
             Kind::Set => &mut self.sets,
             Kind::Get => &mut self.gets,
@@ -169,18 +169,18 @@ impl Tally {
         *histogram += took.as_nanos() as u64;
     }
 
-    fn wrong(&mut self, what: String) {
+    fn wrong(&mut self, description: String) {
         self.wrong += 1;
-        self.first_wrong.get_or_insert(what);
+        self.first_wrong.get_or_insert(description);
     }
 }
 
 /// A set of connected clients.
-pub(crate) struct Crowd(Vec<Client>);
+pub(crate) struct ClientSet(Vec<Client>);
 
-impl Crowd {
+impl ClientSet {
     /// Connects `count` clients, and checks that each is served.
-    pub(crate) async fn connect(address: SocketAddr, count: usize) -> Crowd {
+    pub(crate) async fn connect(address: SocketAddr, count: usize) -> ClientSet {
         let all = async {
             let (mut clients, mut connecting) = (Vec::with_capacity(count), JoinSet::new());
             for n in 0..count {
@@ -194,56 +194,58 @@ impl Crowd {
             clients.extend(connecting.join_all().await);
             clients
         };
-        let clients = tokio::time::timeout(PATIENCE, all).await;
-        Crowd(clients.unwrap_or_else(|_| panic!("{count} clients are not served within {PATIENCE:?}")))
+        let clients = tokio::time::timeout(CLIENT_TIMEOUT, all).await;
+        ClientSet(
+            clients.unwrap_or_else(|_| panic!("{count} clients are not served within {CLIENT_TIMEOUT:?}")),
+        )
     }
 
     /// Splits off the clients from index `at` on.
-    pub(crate) fn split_off(&mut self, at: usize) -> Crowd {
-        Crowd(self.0.split_off(at))
+    pub(crate) fn split_off(&mut self, at: usize) -> ClientSet {
+        ClientSet(self.0.split_off(at))
     }
 
-    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement. Calls `now` when the
+    /// Runs `load` on all clients, and then closes them. Records the CPU time of `processes` during the measurement. Calls `at_end` when the
     /// measurement ends, and returns its result too.
-    pub(crate) async fn work<T>(
+    pub(crate) async fn run_load<T>(
         self,
         load: Load,
         target: Target,
-        spell: Spell,
+        timing: Timing,
         processes: &[(String, u32)],
-        now: impl FnOnce() -> T,
+        at_end: impl FnOnce() -> T,
     ) -> (Run, T) {
         assert_eq!(self.0.len(), load.clients, "the load has as many clients");
-        let tally = Arc::new(Mutex::new(Tally::new()));
+        let recorder = Arc::new(Mutex::new(LatencyRecorder::new()));
         let began = Instant::now();
-        let end = began + spell.warm_up + spell.measured;
+        let end = began + timing.warm_up + timing.measured;
         let mut working = JoinSet::new();
         for (n, client) in self.0.into_iter().enumerate() {
-            let share = |rate: u32| Pace {
+            let share = |rate: u32| SendSchedule {
                 next: began + Duration::from_secs_f64(n as f64 / f64::from(rate)),
-                every: Duration::from_secs_f64((load.clients * load.pipeline) as f64 / f64::from(rate)),
+                interval: Duration::from_secs_f64((load.clients * load.pipeline) as f64 / f64::from(rate)),
             };
-            let pace = load.rate.map(share);
-            working.spawn(client.work(load, target, pace, end + OVERTIME, Arc::clone(&tally)));
+            let schedule = load.rate.map(share);
+            working.spawn(client.run_load(load, target, schedule, end + OVERTIME, Arc::clone(&recorder)));
         }
-        tokio::time::sleep(spell.warm_up).await;
-        let lock = || tally.lock().expect("no client has failed");
-        let threads = Threads::of(processes);
+        tokio::time::sleep(timing.warm_up).await;
+        let lock = || recorder.lock().expect("no client has failed");
+        let threads = Threads::sample(processes);
         let (before, first) = (cpu::times(processes), Instant::now());
-        let warm = std::mem::replace(&mut *lock(), Tally::new());
+        let warm = std::mem::replace(&mut *lock(), LatencyRecorder::new());
         tokio::time::sleep_until(end.into()).await;
-        let Tally {
+        let LatencyRecorder {
             sets,
             gets,
             wrong,
             first_wrong,
-        } = std::mem::replace(&mut *lock(), Tally::new());
-        let (seconds, after, seen) = (first.elapsed().as_secs_f64(), cpu::times(processes), now());
+        } = std::mem::replace(&mut *lock(), LatencyRecorder::new());
+        let (seconds, after, end_sample) = (first.elapsed().as_secs_f64(), cpu::times(processes), at_end());
         let operations = sets.len() + gets.len();
-        let threads = Threads::of(processes).per_operation(&threads, operations);
-        let ended = tokio::time::timeout(PATIENCE, working.join_all()).await;
-        ended.unwrap_or_else(|_| panic!("{}: clients wait for answers for {PATIENCE:?}", load.name()));
-        let late = std::mem::replace(&mut *lock(), Tally::new());
+        let threads = Threads::sample(processes).per_operation(&threads, operations);
+        let ended = tokio::time::timeout(CLIENT_TIMEOUT, working.join_all()).await;
+        ended.unwrap_or_else(|_| panic!("{}: clients wait for answers for {CLIENT_TIMEOUT:?}", load.name()));
+        let late = std::mem::replace(&mut *lock(), LatencyRecorder::new());
         let run = Run {
             operations,
             seconds,
@@ -254,7 +256,7 @@ impl Crowd {
             cpu: cpu::per_operation(&before, &after, operations),
             threads,
         };
-        (run, seen)
+        (run, end_sample)
     }
 }
 
@@ -278,13 +280,13 @@ mod tests {
         while let Ok((mut client, _)) = listener.accept().await {
             let closed = Arc::clone(&closed);
             tokio::spawn(async move {
-                let mut answer = "+PONG\r\n";
+                let mut reply = "+PONG\r\n";
                 while let Ok(1..) = client.read(&mut [0; 1024]).await {
                     client
-                        .write_all(answer.as_bytes())
+                        .write_all(reply.as_bytes())
                         .await
                         .expect("the client reads");
-                    answer = "+OK\r\n";
+                    reply = "+OK\r\n";
                 }
                 closed.fetch_add(1, Ordering::Relaxed);
             });
@@ -309,18 +311,18 @@ mod tests {
             bytes: 100,
             rate: Some(1),
         };
-        let spell = Spell {
+        let timing = Timing {
             warm_up: Duration::ZERO,
             measured: Duration::from_millis(200),
         };
-        let crowd = Crowd::connect(target.address, load.clients).await;
+        let client_set = ClientSet::connect(target.address, load.clients).await;
         let count = || closed.load(Ordering::Relaxed);
-        let (run, closed) = crowd.work(load, target, spell, &[], count).await;
+        let (run, closed) = client_set.run_load(load, target, timing, &[], count).await;
         assert_eq!((run.first_wrong, closed), (None, 0));
     }
 
     #[test]
-    fn clean_keys_are_written_by_nobody() {
+    fn the_clean_test_never_writes_the_keys_that_it_reads() {
         let mut writes = 0;
         for i in 0..10_000_u64 {
             let random = i.wrapping_mul(0x9E37_79B9_7F4A_7C15);

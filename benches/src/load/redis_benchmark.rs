@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_redis_benchmark_prints() {
+    fn parses_the_rate_from_the_csv_output() {
         let header = "\"test\",\"rps\",\"avg_latency_ms\"\n";
         assert_eq!(
             parse(&format!("{header}\"SET\",\"83333.33\",\"0.3\"\n")),

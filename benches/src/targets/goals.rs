@@ -10,27 +10,27 @@ impl Goals {
         Goals(markdown(["what", "figure", "goal", "reached"]))
     }
 
-    pub(super) fn at_least(&mut self, what: &str, figure: f64, goal: f64) {
+    pub(super) fn at_least(&mut self, label: &str, figure: f64, goal: f64) {
         self.add(
-            what,
+            label,
             &format!("{figure:.2}"),
             &format!("≥ {goal}"),
             figure >= goal,
         );
     }
 
-    pub(super) fn at_most(&mut self, what: &str, figure: f64, goal: f64) {
+    pub(super) fn at_most(&mut self, label: &str, figure: f64, goal: f64) {
         self.add(
-            what,
+            label,
             &format!("{figure:.2}"),
             &format!("≤ {goal}"),
             figure <= goal,
         );
     }
 
-    pub(super) fn add(&mut self, what: &str, figure: &str, goal: &str, reached: bool) {
+    pub(super) fn add(&mut self, label: &str, figure: &str, goal: &str, reached: bool) {
         self.0
-            .add_row([what, figure, goal, if reached { "yes" } else { "no" }]);
+            .add_row([label, figure, goal, if reached { "yes" } else { "no" }]);
     }
 
     pub(super) fn print(&self) {

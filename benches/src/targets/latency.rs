@@ -3,7 +3,7 @@
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
 use super::throughput::{appends_row, appends_table, costs_row, costs_table};
-use super::{Kind, Part, System, Wanted, markdown, median};
+use super::{Kind, Part, System, TargetsArgs, markdown, median};
 use crate::append::Bare;
 use crate::load::{Run, ms};
 use crate::nodes::{drive, entry};
@@ -12,23 +12,23 @@ use redoubt_tests::free_base;
 /// The goal for one client's SET, as a multiple of a bare quorum append plus a plain SET.
 const SET_MULTIPLE_MAX: f64 = 1.3;
 /// The goal for clean GETs: how many µs their p99 may exceed twemproxy's. A clean GET reads a key with no uncommitted write.
-const CLEAN_LATER_US_MAX: f64 = 100.0;
+const CLEAN_EXTRA_US_MAX: f64 = 100.0;
 /// The bytes that the generator's SET takes in the replication stream, besides its value.
 pub(super) const SET_OVERHEAD_BYTES: usize = 44;
 
-pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+pub(super) async fn one_client(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
     let mut bare = Bare::start(free_base()).await;
-    let mut lineup = Lineup::start(wanted.rounds.get(), &[Kind::Stock, Kind::Shared], Vec::new()).await;
-    for load in wanted.loads(Part::OneClient) {
+    let mut lineup = Lineup::start(args.rounds.get(), &[Kind::Stock, Kind::Shared], Vec::new()).await;
+    for load in args.loads(Part::OneClient) {
         let (payload, mut appends) = (entry(load.bytes + SET_OVERHEAD_BYTES), Vec::new());
         let round = async |system: &mut System| {
             if system.kind == Kind::Stock {
-                appends.push(drive(&mut bare, &payload, 1, |_, passed| passed >= wanted.seconds).await);
+                appends.push(drive(&mut bare, &payload, 1, |_, passed| passed >= args.seconds).await);
             }
-            measure(system, load, wanted.spell(load)).await
+            measure(system, load, args.timing(load)).await
         };
         let runs = lineup.medians(load, round, |run| ms(&run.sets, 0.5)).await?;
-        let append = median(appends, |ran| ran.p50_ms).p50_ms;
+        let append = median(appends, |stats| stats.p50_ms).p50_ms;
         let [plain, redoubt] = [Kind::Stock, Kind::Shared].map(|kind| ms(&runs[&kind].sets, 0.5));
         let mut table = markdown(["bare quorum append", "plain SET", "their sum", "Redoubt's SET"]);
         table.add_row([append, plain, append + plain, redoubt].map(|ms| format!("{ms:.3}")));
@@ -39,29 +39,29 @@ pub(super) async fn one_client(wanted: &Wanted, goals: &mut Goals) -> Result<(),
             "Per append:\n\n{}\n",
             appends_table().add_row(appends_row(load, run, 1.0))
         );
-        let what = "one client's median SET: × (bare quorum append + plain SET)";
-        goals.at_most(what, redoubt / (append + plain), SET_MULTIPLE_MAX);
+        let label = "one client's median SET: × (bare quorum append + plain SET)";
+        goals.at_most(label, redoubt / (append + plain), SET_MULTIPLE_MAX);
     }
     Ok(())
 }
 
-pub(super) async fn clean_reads(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+pub(super) async fn clean_reads(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
     let kinds = [Kind::Twemproxy, Kind::Shared];
-    let mut lineup = Lineup::start(wanted.rounds.get(), &kinds, Vec::new()).await;
+    let mut lineup = Lineup::start(args.rounds.get(), &kinds, Vec::new()).await;
     let mut table = markdown(["load", "twemproxy", "Redoubt"]);
     let p99 = |run: &Run| ms(&run.gets, 0.99);
-    for load in wanted.loads(Part::Clean) {
-        let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;
+    for load in args.loads(Part::Clean) {
+        let round = async |system: &mut System| measure(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, p99).await?;
         let [twemproxy, redoubt] = kinds.map(|kind| &runs[&kind]);
         let cell = |run: &Run| format!("{:.3} / {:.3}", ms(&run.gets, 0.5), p99(run));
         table.add_row([load.name(), cell(twemproxy), cell(redoubt)]);
-        let later_us = (p99(redoubt) - p99(twemproxy)) * 1e3;
+        let extra_us = (p99(redoubt) - p99(twemproxy)) * 1e3;
         goals.add(
             &format!("clean GETs, {} clients: p99 beyond twemproxy's, µs", load.clients),
-            &format!("{later_us:+.0}"),
-            &format!("≤ {CLEAN_LATER_US_MAX}"),
-            !redoubt.gets.is_empty() && later_us <= CLEAN_LATER_US_MAX,
+            &format!("{extra_us:+.0}"),
+            &format!("≤ {CLEAN_EXTRA_US_MAX}"),
+            !redoubt.gets.is_empty() && extra_us <= CLEAN_EXTRA_US_MAX,
         );
     }
     println!("Latency of clean GETs (median / p99 in ms):\n\n{table}\n");

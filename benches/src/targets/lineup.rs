@@ -2,7 +2,7 @@
 //! affects all of them.
 
 use super::{Kind, System, median};
-use crate::load::{Crowd, Load, Run, Spell, Test};
+use crate::load::{ClientSet, Load, Run, Test, Timing};
 use futures_util::future::join_all;
 use redoubt_client::Client;
 use redoubt_types::Offset;
@@ -72,8 +72,8 @@ fn is_measured(kind: Kind, load: Load) -> bool {
 }
 
 /// Runs one round of the built-in generator.
-pub(super) async fn measure(system: &mut System, load: Load, spell: Spell) -> Result<Run, String> {
-    let run = measure_unchecked(system, load, spell).await;
+pub(super) async fn measure(system: &mut System, load: Load, timing: Timing) -> Result<Run, String> {
+    let run = measure_unchecked(system, load, timing).await;
     match &run.first_wrong {
         Some(wrong) => Err(format!("{}: {}: {wrong}", system.kind.name(), load.name())),
         None => Ok(run),
@@ -81,11 +81,13 @@ pub(super) async fn measure(system: &mut System, load: Load, spell: Spell) -> Re
 }
 
 /// Like [`measure`], but leaves wrong replies to the caller.
-pub(super) async fn measure_unchecked(system: &mut System, load: Load, spell: Spell) -> Run {
+pub(super) async fn measure_unchecked(system: &mut System, load: Load, timing: Timing) -> Run {
     let target = system.target(load.bytes).await;
-    let crowd = Crowd::connect(target.address, load.clients).await;
+    let client_set = ClientSet::connect(target.address, load.clients).await;
     tokio::time::sleep(SETTLE).await;
-    let (run, ()) = crowd.work(load, target, spell, &system.processes(), || ()).await;
+    let (run, ()) = client_set
+        .run_load(load, target, timing, &system.processes(), || ())
+        .await;
     run
 }
 

@@ -5,7 +5,7 @@
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure};
-use super::{GENERATOR, Kind, Part, System, Wanted, markdown};
+use super::{GENERATOR, Kind, Part, System, TargetsArgs, markdown};
 use crate::load::Run;
 use crate::threads::ThreadUse;
 
@@ -13,13 +13,13 @@ const PROXY_THREADS: usize = 4;
 /// The goal for the proxy's busiest thread, per operation.
 const PROXY_US_MAX: f64 = 6.0;
 /// The goal for the throughput at which the first thread saturates, as a multiple of the same figure for a plain server.
-const FULL_AT_MIN: f64 = 2.0;
+const SATURATION_MULTIPLE_MIN: f64 = 2.0;
 /// The table leaves out threads that use less CPU time per operation than this.
 const SHOWN_US_MIN: f64 = 0.05;
 
-pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+pub(super) async fn run(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
     let env = vec![("REDOUBT_PROXY_THREADS", PROXY_THREADS.to_string())];
-    let mut lineup = Lineup::start(wanted.rounds.get(), &[Kind::Stock, Kind::Shared], env).await;
+    let mut lineup = Lineup::start(args.rounds.get(), &[Kind::Stock, Kind::Shared], env).await;
     let mut table = markdown([
         "load",
         "system",
@@ -27,8 +27,8 @@ pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String
         "CPU µs per operation",
         "full at operations/s",
     ]);
-    for load in wanted.loads(Part::Threads) {
-        let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;
+    for load in args.loads(Part::Threads) {
+        let round = async |system: &mut System| measure(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, Run::per_second).await?;
         let (plain, redoubt, name) = (&runs[&Kind::Stock], &runs[&Kind::Shared], load.name());
         for (system, run) in [("plain Redis", plain), ("Redoubt", redoubt)] {
@@ -61,7 +61,7 @@ pub(super) async fn run(wanted: &Wanted, goals: &mut Goals) -> Result<(), String
         goals.at_least(
             &format!("{name}: it is full at × plain Redis's limit"),
             multiple,
-            FULL_AT_MIN,
+            SATURATION_MULTIPLE_MIN,
         );
     }
     println!("Threads, with {PROXY_THREADS} in the proxy:\n\n{table}\n");

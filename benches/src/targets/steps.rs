@@ -2,12 +2,12 @@
 
 use super::latency::SET_OVERHEAD_BYTES;
 use super::lineup::measure;
-use super::{Kind, Part, System, Wanted, markdown, median};
+use super::{Kind, Part, System, TargetsArgs, markdown, median};
 use crate::load::{Load, Test, ms};
 use crate::nodes::{Nodes, drive, entry};
 use redoubt_tests::free_base;
 
-pub(super) async fn run(wanted: &Wanted) -> Result<(), String> {
+pub(super) async fn run(args: &TargetsArgs) -> Result<(), String> {
     let (mut plain, mut redoubt) = (
         System::start(Kind::Stock).await,
         System::start(Kind::Shared).await,
@@ -17,22 +17,22 @@ pub(super) async fn run(wanted: &Wanted) -> Result<(), String> {
         Nodes::start(3, free_base()).await,
     );
     let (mut to_one, mut to_three) = (one.writer().await, three.writer().await);
-    for set in wanted.loads(Part::Steps) {
+    for set in args.loads(Part::Steps) {
         eprintln!("measuring the steps of {}", set.name());
         let get = Load {
             test: Test::Get,
             ..set
         };
-        let (spell, payload) = (wanted.spell(set), entry(set.bytes + SET_OVERHEAD_BYTES));
-        let is_over = |_, passed| passed >= wanted.seconds;
+        let (timing, payload) = (args.timing(set), entry(set.bytes + SET_OVERHEAD_BYTES));
+        let should_stop = |_, passed| passed >= args.seconds;
         let mut rounds = Vec::new();
-        for _ in 0..wanted.rounds.get() {
+        for _ in 0..args.rounds.get() {
             rounds.push([
-                ms(&measure(&mut plain, set, spell).await?.sets, 0.5),
-                ms(&measure(&mut redoubt, get, spell).await?.gets, 0.5),
-                drive(&mut to_one, &payload, 1, is_over).await.p50_ms,
-                drive(&mut to_three, &payload, 1, is_over).await.p50_ms,
-                ms(&measure(&mut redoubt, set, spell).await?.sets, 0.5),
+                ms(&measure(&mut plain, set, timing).await?.sets, 0.5),
+                ms(&measure(&mut redoubt, get, timing).await?.gets, 0.5),
+                drive(&mut to_one, &payload, 1, should_stop).await.p50_ms,
+                drive(&mut to_three, &payload, 1, should_stop).await.p50_ms,
+                ms(&measure(&mut redoubt, set, timing).await?.sets, 0.5),
             ]);
         }
         let [server, proxied, alone, quorum, whole] =

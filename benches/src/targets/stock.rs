@@ -7,8 +7,8 @@
 mod report;
 
 use super::lineup::{Lineup, measure_unchecked};
-use super::{Kind, RATE, Rows, System, among, combinations};
-use crate::load::{Load, Run, Spell, Test};
+use super::{Kind, RATE, Rows, System, combinations, is_selected};
+use crate::load::{Load, Run, Test, Timing};
 use std::time::{Duration, Instant};
 
 /// The default number of rounds. The report shows the median.
@@ -20,7 +20,7 @@ const WARM_UP: Duration = Duration::from_millis(200);
 
 /// What is to be measured; of lists, what is not empty.
 #[derive(clap::Args)]
-pub(crate) struct Wanted {
+pub(crate) struct StockArgs {
     /// Rounds; the median is told.
     #[arg(default_value_t = ROUNDS)]
     rounds: usize,
@@ -37,7 +37,7 @@ pub(crate) struct Wanted {
     seconds: Option<f64>,
 }
 
-impl Wanted {
+impl StockArgs {
     fn systems(&self) -> Vec<Kind> {
         let all = [
             Kind::Stock,
@@ -48,10 +48,10 @@ impl Wanted {
             Kind::Shared,
         ];
         // The systems that confirm reads by lease or quorum are measured only on request.
-        let further = [Kind::Lease, Kind::Quorum];
-        let further = further.into_iter().filter(|kind| self.only.contains(kind));
-        let all = all.into_iter().filter(|kind| among(&self.only, kind));
-        all.chain(further).collect()
+        let optional = [Kind::Lease, Kind::Quorum];
+        let optional = optional.into_iter().filter(|kind| self.only.contains(kind));
+        let all = all.into_iter().filter(|kind| is_selected(&self.only, kind));
+        all.chain(optional).collect()
     }
 
     /// Returns the loads in the order of the report. They are sorted by value size, because each system is refilled for a new size.
@@ -72,7 +72,7 @@ impl Wanted {
         // Keep the clean-read loads only for small values and several clients. A single client does not reach the rate, and no other
         // client's writes can delay it.
         loads.retain(|load| load.test != Test::Clean || (load.clients > 1 && load.bytes == 100));
-        loads.retain(|load| self.rows.selects(load) && among(&self.bytes, &load.bytes));
+        loads.retain(|load| self.rows.selects(load) && is_selected(&self.bytes, &load.bytes));
         loads
     }
 }
@@ -81,18 +81,18 @@ impl Wanted {
 ///
 /// # Errors
 /// When a reply was wrong.
-pub(crate) async fn run(wanted: Wanted) -> Result<(), String> {
-    let (kinds, loads) = (wanted.systems(), wanted.loads());
-    let mut lineup = Lineup::start(wanted.rounds, &kinds, Vec::new()).await;
-    let spell = Spell {
+pub(crate) async fn run(args: StockArgs) -> Result<(), String> {
+    let (kinds, loads) = (args.systems(), args.loads());
+    let mut lineup = Lineup::start(args.rounds, &kinds, Vec::new()).await;
+    let timing = Timing {
         warm_up: WARM_UP,
-        measured: wanted.seconds.map_or(MEASURED, Duration::from_secs_f64),
+        measured: args.seconds.map_or(MEASURED, Duration::from_secs_f64),
     };
     let (began, mut measured, mut errors) = (Instant::now(), Vec::new(), Vec::new());
     for (n, &load) in loads.iter().enumerate() {
         let round = async |system: &mut System| {
-            let run = measure_unchecked(system, load, spell).await;
-            errors.extend(report::wrong(system.kind, load, &run).err());
+            let run = measure_unchecked(system, load, timing).await;
+            errors.extend(report::check_replies(system.kind, load, &run).err());
             Ok(run)
         };
         measured.push((load, lineup.medians(load, round, Run::per_second).await?));
@@ -114,16 +114,16 @@ mod tests {
     #[derive(Parser)]
     struct Line {
         #[command(flatten)]
-        wanted: Wanted,
+        wanted: StockArgs,
     }
 
-    fn wanted(line: &str) -> Wanted {
+    fn args(line: &str) -> StockArgs {
         Line::parse_from(["x"].into_iter().chain(line.split_whitespace())).wanted
     }
 
     #[test]
-    fn without_a_word_all_is_measured() {
-        let all = wanted("");
+    fn without_options_everything_is_measured() {
+        let all = args("");
         assert_eq!(
             (all.systems().len(), all.loads().len(), all.rounds),
             (6, 40, ROUNDS)
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn single_rows_can_be_asked_for() {
-        let one = wanted("7 --only twemproxy,shared --test set --clients 50 --pipeline 1 --bytes 100");
-        assert_eq!(one.systems(), [Kind::Twemproxy, Kind::Shared]);
-        let names: Vec<String> = one.loads().into_iter().map(Load::name).collect();
+        let item = args("7 --only twemproxy,shared --test set --clients 50 --pipeline 1 --bytes 100");
+        assert_eq!(item.systems(), [Kind::Twemproxy, Kind::Shared]);
+        let names: Vec<String> = item.loads().into_iter().map(Load::name).collect();
         assert_eq!(names, ["SET, 100 B, 50 clients, pipeline 1"]);
-        assert_eq!(one.rounds, 7);
+        assert_eq!(item.rounds, 7);
     }
 }

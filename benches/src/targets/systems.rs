@@ -17,7 +17,7 @@ pub(crate) const GENERATOR: &str = "load";
 /// How long replicas may take to come online.
 const FOLLOW_MAX: Duration = Duration::from_secs(30);
 /// The flags of a server that syncs each write before it replies. AOF rewrites are off, because they would slow it down.
-const ALWAYS: [&str; 6] = [
+const FSYNC_ALWAYS_FLAGS: [&str; 6] = [
     "--appendonly",
     "yes",
     "--appendfsync",
@@ -73,11 +73,11 @@ impl Kind {
 }
 
 /// The handles that keep a system running.
-enum Runs {
+enum Handles {
     Servers(Vec<Server>),
-    Behind(Server, Twemproxy),
+    Proxied(Server, Twemproxy),
     Cluster(DevCluster),
-    Elsewhere,
+    External,
 }
 
 /// A running system.
@@ -86,7 +86,7 @@ pub(crate) struct System {
     address: SocketAddr,
     /// The name and id of each process.
     processes: Vec<(String, u32)>,
-    runs: Runs,
+    handles: Handles,
     /// The size of the values that the system currently holds.
     filled: Option<usize>,
 }
@@ -107,22 +107,26 @@ impl System {
             let all = servers.iter().enumerate();
             all.map(|(i, server)| (name(i), server.pid())).collect()
         };
-        let (address, processes, runs) = match kind {
-            Kind::Other(address) => (address, Vec::new(), Runs::Elsewhere),
+        let (address, processes, handles) = match kind {
+            Kind::Other(address) => (address, Vec::new(), Handles::External),
             Kind::Stock | Kind::Always => {
-                let args: &[&str] = if kind == Kind::Always { &ALWAYS } else { &[] };
+                let args: &[&str] = if kind == Kind::Always {
+                    &FSYNC_ALWAYS_FLAGS
+                } else {
+                    &[]
+                };
                 let servers = vec![Server::start(args).await];
-                (local(servers[0].port), named(&servers), Runs::Servers(servers))
+                (local(servers[0].port), named(&servers), Handles::Servers(servers))
             }
             Kind::Wait => {
-                let servers = replicated().await;
-                (local(servers[0].port), named(&servers), Runs::Servers(servers))
+                let servers = start_with_replicas().await;
+                (local(servers[0].port), named(&servers), Handles::Servers(servers))
             }
             Kind::Twemproxy => {
                 let server = Server::start(&[]).await;
                 let proxy = Twemproxy::start(server.port).await;
                 let processes = vec![("server".into(), server.pid()), ("proxy".into(), proxy.pid())];
-                (local(proxy.port), processes, Runs::Behind(server, proxy))
+                (local(proxy.port), processes, Handles::Proxied(server, proxy))
             }
             Kind::Dedicated | Kind::Shared | Kind::Lease | Kind::Quorum => {
                 let arg = match kind {
@@ -143,7 +147,7 @@ impl System {
                 (
                     local(cluster.port("proxy-1")),
                     processes.collect(),
-                    Runs::Cluster(cluster),
+                    Handles::Cluster(cluster),
                 )
             }
         };
@@ -151,7 +155,7 @@ impl System {
             kind,
             address,
             processes,
-            runs,
+            handles,
             filled: None,
         }
     }
@@ -172,35 +176,35 @@ impl System {
 
     /// Returns the system's processes and the load generator.
     pub(crate) fn processes(&self) -> Vec<(String, u32)> {
-        let own = (GENERATOR.to_owned(), std::process::id());
-        self.processes.iter().cloned().chain([own]).collect()
+        let generator = (GENERATOR.to_owned(), std::process::id());
+        self.processes.iter().cloned().chain([generator]).collect()
     }
 
     /// Returns a client of the system's journal, if it has one.
     pub(crate) fn journal(&self) -> Option<Client> {
-        match &self.runs {
-            Runs::Cluster(cluster) => Some(cluster.journal()),
+        match &self.handles {
+            Handles::Cluster(cluster) => Some(cluster.journal()),
             _ => None,
         }
     }
 
     pub(crate) async fn stop(self) {
-        match self.runs {
-            Runs::Servers(servers) => drop(servers),
-            Runs::Behind(server, proxy) => drop((proxy, server)),
-            Runs::Cluster(mut cluster) => cluster.down().await,
-            Runs::Elsewhere => {}
+        match self.handles {
+            Handles::Servers(servers) => drop(servers),
+            Handles::Proxied(server, proxy) => drop((proxy, server)),
+            Handles::Cluster(mut cluster) => cluster.down().await,
+            Handles::External => {}
         }
     }
 }
 
 /// Starts a server and two replicas, and waits until both are online.
-async fn replicated() -> Vec<Server> {
-    let args = [&ALWAYS[..], &["--repl-diskless-sync-delay", "0"]].concat();
+async fn start_with_replicas() -> Vec<Server> {
+    let args = [&FSYNC_ALWAYS_FLAGS[..], &["--repl-diskless-sync-delay", "0"]].concat();
     let mut servers = vec![Server::start(&args).await];
     let port = servers[0].port.to_string();
     for _ in 0..2 {
-        let args = [&ALWAYS[..], &["--replicaof", "127.0.0.1", &port]].concat();
+        let args = [&FSYNC_ALWAYS_FLAGS[..], &["--replicaof", "127.0.0.1", &port]].concat();
         servers.push(Server::start(&args).await);
     }
     let conn = servers[0].connect().await;

@@ -2,8 +2,8 @@
 
 use super::goals::Goals;
 use super::lineup::{Lineup, measure, tail};
-use super::{GENERATOR, Kind, Part, System, Wanted, markdown};
-use crate::load::{Load, Run, Spell, Test, ms, redis_benchmark};
+use super::{GENERATOR, Kind, Part, System, TargetsArgs, markdown};
+use crate::load::{Load, Run, Test, Timing, ms, redis_benchmark};
 use crate::threads::sum;
 use comfy_table::Table;
 use redoubt_client::TailEvent;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// `redis-benchmark` takes a number of operations, not a time limit. This short round estimates a suitable number.
-const ESTIMATE: Spell = Spell {
+const ESTIMATE: Timing = Timing {
     warm_up: Duration::ZERO,
     measured: Duration::from_millis(250),
 };
@@ -29,12 +29,12 @@ fn goal(load: Load) -> f64 {
     if load.test == Test::Set { set } else { get }
 }
 
-pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
-    let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy, Kind::Wait]);
-    let mut lineup = Lineup::start(wanted.rounds.get(), &rates.kinds, Vec::new()).await;
+pub(super) async fn small(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
+    let mut rates = Rates::new(args, Kind::Stock, &[Kind::Twemproxy, Kind::Wait]);
+    let mut lineup = Lineup::start(args.rounds.get(), &rates.kinds, Vec::new()).await;
     let (mut costs, mut appends) = (costs_table(), appends_table());
-    for load in wanted.loads(Part::Throughput) {
-        let round = async |system: &mut System| count_appends(system, load, wanted.spell(load)).await;
+    for load in args.loads(Part::Throughput) {
+        let round = async |system: &mut System| count_appends(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, |(run, _)| run.per_second()).await?;
         let multiple = rates.add(load, &runs, |(run, _)| run.per_second());
         let (run, sets_per_append) = &runs[&Kind::Shared];
@@ -52,26 +52,26 @@ pub(super) async fn small(wanted: &Wanted, goals: &mut Goals) -> Result<(), Stri
     Ok(())
 }
 
-pub(super) async fn by_redis_benchmark(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
+pub(super) async fn by_redis_benchmark(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
     // `redis-benchmark` can't send a WAIT after each SET.
-    let mut rates = Rates::new(wanted, Kind::Stock, &[Kind::Twemproxy]);
-    let mut lineup = Lineup::start(wanted.rounds.get(), &rates.kinds, Vec::new()).await;
-    for load in wanted.loads(Part::RedisBenchmark) {
+    let mut rates = Rates::new(args, Kind::Stock, &[Kind::Twemproxy]);
+    let mut lineup = Lineup::start(args.rounds.get(), &rates.kinds, Vec::new()).await;
+    for load in args.loads(Part::RedisBenchmark) {
         let mut latest = BTreeMap::new();
         let round = async |system: &mut System| {
             let expected = match latest.get(&system.kind) {
                 Some(rate) => *rate,
                 None => measure(system, load, ESTIMATE).await?.per_second(),
             };
-            let operations = (expected * wanted.seconds.as_secs_f64()) as u64;
+            let operations = (expected * args.seconds.as_secs_f64()) as u64;
             let operations = operations.max(4 * (load.clients * load.pipeline) as u64);
             let rate = redis_benchmark::per_second(load, system.target(load.bytes).await, operations).await;
             latest.insert(system.kind, rate);
             Ok(rate)
         };
         let runs = lineup.medians(load, round, |rate| *rate).await?;
-        let what = format!("{}: × plain Redis, by redis-benchmark", load.name());
-        goals.at_least(&what, rates.add(load, &runs, |rate| *rate), goal(load));
+        let label = format!("{}: × plain Redis, by redis-benchmark", load.name());
+        goals.at_least(&label, rates.add(load, &runs, |rate| *rate), goal(load));
     }
     println!(
         "Operations a second by redis-benchmark (× plain Redis):\n\n{}\n",
@@ -80,12 +80,12 @@ pub(super) async fn by_redis_benchmark(wanted: &Wanted, goals: &mut Goals) -> Re
     Ok(())
 }
 
-pub(super) async fn large(wanted: &Wanted, goals: &mut Goals) -> Result<(), String> {
-    let mut rates = Rates::new(wanted, Kind::Twemproxy, &[]);
-    let mut lineup = Lineup::start(wanted.rounds.get(), &rates.kinds, Vec::new()).await;
+pub(super) async fn large(args: &TargetsArgs, goals: &mut Goals) -> Result<(), String> {
+    let mut rates = Rates::new(args, Kind::Twemproxy, &[]);
+    let mut lineup = Lineup::start(args.rounds.get(), &rates.kinds, Vec::new()).await;
     let mut costs = costs_table();
-    for load in wanted.loads(Part::Large) {
-        let round = async |system: &mut System| measure(system, load, wanted.spell(load)).await;
+    for load in args.loads(Part::Large) {
+        let round = async |system: &mut System| measure(system, load, args.timing(load)).await;
         let runs = lineup.medians(load, round, Run::per_second).await?;
         let multiple = rates.add(load, &runs, Run::per_second);
         costs.add_row(costs_row(load, &runs[&Kind::Shared]));
@@ -103,17 +103,16 @@ struct Rates {
 }
 
 impl Rates {
-    fn new(wanted: &Wanted, baseline: Kind, further: &[Kind]) -> Rates {
+    fn new(args: &TargetsArgs, baseline: Kind, optional: &[Kind]) -> Rates {
         let named = |kind: &Kind| match kind {
             Kind::Stock => (*kind, "plain Redis"),
             Kind::Wait => (*kind, "Redis, WAIT 1"),
             _ => (*kind, kind.name()),
         };
         let mut columns = vec![named(&baseline)];
-        columns.extend(further.iter().filter(|_| !wanted.brief).map(named));
+        columns.extend(optional.iter().filter(|_| !args.brief).map(named));
         columns.extend(
-            wanted
-                .proxy
+            args.proxy
                 .iter()
                 .map(|(name, at)| (Kind::Other(*at), name.as_str())),
         );
@@ -139,14 +138,18 @@ impl Rates {
 }
 
 /// Runs one round. If it writes to a journal, reads the entries back afterwards to count the SETs per append.
-async fn count_appends(system: &mut System, load: Load, spell: Spell) -> Result<(Run, Option<f64>), String> {
+async fn count_appends(
+    system: &mut System,
+    load: Load,
+    timing: Timing,
+) -> Result<(Run, Option<f64>), String> {
     let Some(journal) = system.journal().filter(|_| load.test == Test::Set) else {
-        return Ok((measure(system, load, spell).await?, None));
+        return Ok((measure(system, load, timing).await?, None));
     };
     // The appends that preload the keys must not count.
     system.target(load.bytes).await;
     let from = tail(&journal).await?;
-    let run = measure(system, load, spell).await?;
+    let run = measure(system, load, timing).await?;
     let (mut entries, mut sets, mut appends) = (journal.tail(from, false), 0.0, 0.0);
     loop {
         match entries.next().await.map_err(|e| e.to_string())? {

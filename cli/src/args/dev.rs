@@ -1,7 +1,7 @@
 //! The arguments of `redoubt dev`.
 
-use crate::dev::core::Restart;
-use crate::dev::layout::Kind;
+use crate::dev::core::RestartPolicy;
+use crate::dev::layout::ComponentKind;
 use crate::dev::up::Options;
 use crate::duration;
 use crate::output::Output;
@@ -72,7 +72,7 @@ pub(crate) struct Up {
     tls: bool,
     /// How long to wait before restarting a component that died: a duration, or never.
     #[arg(long, value_name = "DURATION|never", default_value = "1s", value_parser = restart)]
-    restart: Restart,
+    restart: RestartPolicy,
     /// How long to wait for all components to become healthy.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration::parse)]
     timeout: Duration,
@@ -80,8 +80,8 @@ pub(crate) struct Up {
     #[arg(long, value_name = "PATH")]
     redis_server: Option<PathBuf>,
     /// An extra argument for all components of a kind, such as `--arg master=--maxmemory --arg master=100mb`.
-    #[arg(long, value_name = "KIND=ARG", value_parser = further)]
-    arg: Vec<(Kind, OsString)>,
+    #[arg(long, value_name = "KIND=ARG", value_parser = parse_extra_arg)]
+    arg: Vec<(ComponentKind, OsString)>,
     /// The output format.
     #[arg(long, value_enum, default_value = "table")]
     output: Output,
@@ -100,21 +100,21 @@ impl Up {
             restart: self.restart,
             timeout: self.timeout,
             redis_server: self.redis_server,
-            more: self.arg,
+            extra_args: self.arg,
             output: self.output,
         }
     }
 }
 
-fn restart(text: &str) -> Result<Restart, String> {
+fn restart(text: &str) -> Result<RestartPolicy, String> {
     if text == "never" {
-        Ok(Restart::Never)
+        Ok(RestartPolicy::Never)
     } else {
-        duration::parse(text).map(Restart::After)
+        duration::parse(text).map(RestartPolicy::After)
     }
 }
 
-fn further(text: &str) -> Result<(Kind, OsString), String> {
+fn parse_extra_arg(text: &str) -> Result<(ComponentKind, OsString), String> {
     let (kind, arg) = text
         .split_once('=')
         .ok_or_else(|| format!("{text:?} is no KIND=ARG"))?;
@@ -129,7 +129,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn dev_up_takes_what_is_agreed() {
+    fn dev_up_parses_its_flags() {
         let line =
             "redoubt dev up --dir D --port-base 8000 --journals 3 --replicas 1 --restart never --output json";
         let Command::Dev {
@@ -143,23 +143,26 @@ mod tests {
             (options.port_base, options.journals, options.replicas),
             (Some(8000), Some(3), 1)
         );
-        assert_eq!((options.restart, options.output), (Restart::Never, Output::Json));
+        assert_eq!(
+            (options.restart, options.output),
+            (RestartPolicy::Never, Output::Json)
+        );
     }
 
     #[test]
     fn defaults_are_those_of_the_documentation() {
         assert_eq!((PORT_BASE, JOURNALS), (7000, 3));
-        assert_eq!(restart("1s"), Ok(Restart::After(Duration::from_secs(1))));
+        assert_eq!(restart("1s"), Ok(RestartPolicy::After(Duration::from_secs(1))));
         assert!(restart("soon").is_err());
     }
 
     #[test]
     fn arguments_are_passed_on_by_kind() {
         assert_eq!(
-            further("proxy=--lease=1s"),
-            Ok((Kind::Proxy, "--lease=1s".into()))
+            parse_extra_arg("proxy=--lease=1s"),
+            Ok((ComponentKind::Proxy, "--lease=1s".into()))
         );
-        assert!(further("sentinel=x").is_err());
-        assert!(further("proxy").is_err());
+        assert!(parse_extra_arg("sentinel=x").is_err());
+        assert!(parse_extra_arg("proxy").is_err());
     }
 }

@@ -8,32 +8,32 @@ use redoubt_env::Env;
 use std::time::Duration;
 
 /// The time limit for a reply. A server sends no reply until a script has run for `busy-reply-threshold`, 5 s by default.
-const ANSWER_WAIT: Duration = Duration::from_secs(6);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(6);
 /// The pause between attempts.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of attempts to kill a script, which take 5 s in total.
 const TRIES: usize = 50;
 
 /// Ends the script that keeps the server `name` at `address` busy. Returns once the server is idle or gone.
-pub(super) async fn free(env: Env, name: String, address: String) {
-    let ask = async |command: &[&str]| {
-        let answer = redis::ask(&env, &address, command, ANSWER_WAIT).await;
-        answer.err().unwrap_or_default()
+pub(super) async fn end_busy_script(env: Env, name: String, address: String) {
+    let error_from = async |command: &[&str]| {
+        let reply = redis::send_command(&env, &address, command, REPLY_TIMEOUT).await;
+        reply.err().unwrap_or_default()
     };
     for n in 0..TRIES {
-        if !ask(&["PING"]).await.contains(" answers BUSY ") {
+        if !error_from(&["PING"]).await.contains(" answers BUSY ") {
             return;
         }
         if n == 0 {
             output::note(&format!("{name} is busy with a script, which is ended first"));
         }
         // Each command kills only its own kind of script.
-        ask(&["SCRIPT", "KILL"]).await;
-        ask(&["FUNCTION", "KILL"]).await;
-        env.sleep(ASK_EVERY).await;
+        error_from(&["SCRIPT", "KILL"]).await;
+        error_from(&["FUNCTION", "KILL"]).await;
+        env.sleep(RETRY_INTERVAL).await;
     }
     output::note(&format!(
         "{name} has a script that has written and does not end: it ends as it is"
     ));
-    ask(&["SHUTDOWN", "NOSAVE", "NOW", "FORCE"]).await;
+    error_from(&["SHUTDOWN", "NOSAVE", "NOW", "FORCE"]).await;
 }

@@ -4,10 +4,10 @@
 //! process. Each child leads its own process group, so Ctrl-C in the terminal reaches only the supervisor, and a server's forks can be
 //! killed with it.
 
-use super::layout::Part;
+use super::layout::ComponentSpec;
 use super::paths::Paths;
 use super::proc;
-use super::programs::Call;
+use super::programs::CommandLine;
 use crate::plain_files;
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
@@ -38,20 +38,20 @@ impl Children {
         env: &Env,
         paths: &Paths,
         index: usize,
-        part: &Part,
-        call: &Call,
+        component: &ComponentSpec,
+        command_line: &CommandLine,
     ) -> io::Result<u32> {
         let files = env.files().as_ref();
-        let folder = paths.component(&part.name);
+        let folder = paths.component(&component.name);
         files.create_dir(&folder)?;
-        let log = open_log(&paths.log(part), env, call)?;
-        let mut command = Command::new(&call.program);
+        let log = open_log(&paths.log(component), env, command_line)?;
+        let mut command = Command::new(&command_line.program);
         for variable in ClusterTls::VARIABLES {
             // If these variables are set, they name the certificates of another cluster.
             command.env_remove(variable);
         }
         let child = command
-            .args(&call.args)
+            .args(&command_line.args)
             .current_dir(&folder)
             // The output goes to a file, so it must have no color codes.
             .env("NO_COLOR", "1")
@@ -64,15 +64,19 @@ impl Children {
             .stderr(log)
             .process_group(0)
             .spawn()
-            .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", call.program.display())))?;
+            .map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", command_line.program.display())))?;
         let pid = child.id().unwrap_or_default();
         self.running.insert(index, child);
-        let program = call.program.file_name().unwrap_or_default().to_string_lossy();
+        let program = command_line
+            .program
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
         // If the supervisor is killed before this line, the child has no pid file. A later run then finds the child by its working
         // directory.
         if let Some(identity) = proc::identify(files, pid, &program) {
             let record = serde_json::to_vec(&identity).unwrap_or_default();
-            plain_files::replace(files, &paths.pid(&part.name), &record)?;
+            plain_files::replace(files, &paths.pid(&component.name), &record)?;
         }
         Ok(pid)
     }
@@ -91,7 +95,7 @@ impl Children {
         self.running.remove(&index);
         (
             index,
-            status.map_or_else(|e| format!("its end can't be learnt: {e}"), how_it_ended),
+            status.map_or_else(|e| format!("its end can't be learnt: {e}"), describe_exit),
         )
     }
 
@@ -111,26 +115,26 @@ impl Children {
     /// Kills a child and its forks. Does nothing if it has exited.
     pub(crate) fn kill(&self, index: usize) {
         if let Some(pid) = self.running.get(&index).and_then(Child::id) {
-            proc::kill_group(pid);
+            proc::kill_with_forks(pid);
         }
     }
 }
 
 /// Opens the log for appending, and writes a line with the time and the command.
-fn open_log(path: &Path, env: &Env, call: &Call) -> io::Result<std::fs::File> {
+fn open_log(path: &Path, env: &Env, command_line: &CommandLine) -> io::Result<std::fs::File> {
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
-    let args: Vec<_> = call.args.iter().map(|a| a.to_string_lossy()).collect();
-    let now = crate::wall::shown(env.wall());
+    let args: Vec<_> = command_line.args.iter().map(|a| a.to_string_lossy()).collect();
+    let now = crate::wall::format(env.wall());
     writeln!(
         log,
         "--- {now} redoubt dev up starts {} {}",
-        call.program.display(),
+        command_line.program.display(),
         args.join(" ")
     )?;
     Ok(log)
 }
 
-fn how_it_ended(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("it ended with exit code {code}"),
         (None, Some(signal)) => format!("it was ended by signal {signal}{}", signal_name(signal)),

@@ -3,7 +3,7 @@
 //! Tests and third-party tools rely on its format. The file exists only while the cluster is up. It is first written when all components
 //! are healthy, and removed when the shutdown begins.
 
-use super::layout::Kind;
+use super::layout::ComponentKind;
 use serde::{Deserialize, Serialize};
 
 /// The file's name in DIR.
@@ -22,7 +22,7 @@ pub(crate) struct Component {
     /// Its name, which is the same after a restart.
     pub(crate) name: String,
     /// Its kind.
-    pub(crate) kind: Kind,
+    pub(crate) kind: ComponentKind,
     /// Its process id, or null while it does not run.
     pub(crate) pid: Option<u32>,
     /// Its listen address, as `ip:port`.
@@ -53,12 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shape_is_what_tools_rely_on() {
+    fn the_json_format_stays_stable() {
         let cluster = Cluster {
             components: vec![
                 Component {
                     name: "journal-1".into(),
-                    kind: Kind::Journal,
+                    kind: ComponentKind::Journal,
                     pid: Some(1),
                     address: "127.0.0.1:7101".into(),
                     log: "/d/journal-1/journal-1.log".into(),
@@ -68,7 +68,7 @@ mod tests {
                 },
                 Component {
                     name: "master-1".into(),
-                    kind: Kind::Master,
+                    kind: ComponentKind::Master,
                     pid: None,
                     address: "127.0.0.1:7201".into(),
                     log: "/d/master-1/redis.log".into(),

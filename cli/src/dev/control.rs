@@ -45,18 +45,18 @@ pub(crate) enum Request {
 
 /// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct ControlResponse {
     /// Whether the request succeeded.
     pub(crate) ok: bool,
     /// A sentence for the user.
     pub(crate) message: String,
 }
 
-impl From<Result<String, String>> for Answer {
+impl From<Result<String, String>> for ControlResponse {
     fn from(result: Result<String, String>) -> Self {
         let ok = result.is_ok();
         let (Ok(message) | Err(message)) = result;
-        Answer { ok, message }
+        ControlResponse { ok, message }
     }
 }
 
@@ -68,8 +68,8 @@ pub(crate) struct Client {
 
 impl Client {
     /// Sends the response. Ignores a client that has disconnected.
-    pub(crate) async fn answer(mut self, env: &Env, answer: &Answer) {
-        let mut line = serde_json::to_vec(answer).unwrap_or_default();
+    pub(crate) async fn respond(mut self, env: &Env, response: &ControlResponse) {
+        let mut line = serde_json::to_vec(response).unwrap_or_default();
         line.push(b'\n');
         drop(env.timeout(CLIENT_DEADLINE, self.stream.write_all(&line)).await);
     }
@@ -128,7 +128,9 @@ async fn accept(env: Env, listener: UnixListener, sender: mpsc::Sender<(Request,
             }
             Err(e) => {
                 let message = format!("the request can't be understood: {e}");
-                client.answer(&env, &Answer { ok: false, message }).await;
+                client
+                    .respond(&env, &ControlResponse { ok: false, message })
+                    .await;
             }
         }
     }
@@ -158,7 +160,10 @@ fn socket_in(dir: &OwnedFd) -> PathBuf {
 ///
 /// # Errors
 /// When the connection fails, or the supervisor exits without a response.
-pub(crate) async fn ask(paths: &Paths, request: &Request) -> Result<Option<Answer>, Failure> {
+pub(crate) async fn send_request(
+    paths: &Paths,
+    request: &Request,
+) -> Result<Option<ControlResponse>, Failure> {
     let Ok(dir) = open_dir(paths) else { return Ok(None) };
     let mut stream = match UnixStream::connect(socket_in(&dir)).await {
         Ok(stream) => stream,
@@ -177,7 +182,7 @@ pub(crate) async fn ask(paths: &Paths, request: &Request) -> Result<Option<Answe
             ));
         }
     };
-    let gone = |e: io::Error| {
+    let connection_lost = |e: io::Error| {
         Failure::failed(format!(
             "the supervisor of {} went away: {e}",
             paths.dir().display()
@@ -185,10 +190,10 @@ pub(crate) async fn ask(paths: &Paths, request: &Request) -> Result<Option<Answe
     };
     let mut line = serde_json::to_vec(request).unwrap_or_default();
     line.push(b'\n');
-    stream.write_all(&line).await.map_err(gone)?;
-    let answer = read_line(&mut stream).await.map_err(gone)?;
-    match serde_json::from_slice(&answer) {
-        Ok(answer) => Ok(Some(answer)),
+    stream.write_all(&line).await.map_err(connection_lost)?;
+    let response = read_line(&mut stream).await.map_err(connection_lost)?;
+    match serde_json::from_slice(&response) {
+        Ok(response) => Ok(Some(response)),
         Err(_) => Err(Failure::failed(format!(
             "the supervisor of {} went away without an answer",
             paths.dir().display()
@@ -207,12 +212,12 @@ mod tests {
         let dir = top.join("d".repeat(100)).join("e".repeat(100));
         env.files().create_dir(&dir).unwrap();
         let paths = Paths::new(dir);
-        assert_eq!(ask(&paths, &Request::Down).await.unwrap(), None);
+        assert_eq!(send_request(&paths, &Request::Down).await.unwrap(), None);
         let mut control = Control::listen(&env, &paths).unwrap();
-        let asked = env.spawn({
+        let request_task = env.spawn({
             let paths = paths.clone();
             async move {
-                ask(
+                send_request(
                     &paths,
                     &Request::Stop {
                         name: "master-1".into(),
@@ -229,25 +234,25 @@ mod tests {
             }
         );
         client
-            .answer(
+            .respond(
                 &env,
-                &Answer {
+                &ControlResponse {
                     ok: true,
                     message: "done".into(),
                 },
             )
             .await;
-        let answer = asked.await.unwrap().unwrap().unwrap();
+        let response = request_task.await.unwrap().unwrap().unwrap();
         assert_eq!(
-            answer,
-            Answer {
+            response,
+            ControlResponse {
                 ok: true,
                 message: "done".into()
             }
         );
         remove(&env, &paths);
         drop(control);
-        assert_eq!(ask(&paths, &Request::Down).await.unwrap(), None);
+        assert_eq!(send_request(&paths, &Request::Down).await.unwrap(), None);
         std::fs::remove_dir_all(top).unwrap();
     }
 }

@@ -5,14 +5,14 @@
 //!
 //! Guarantees:
 //! - A component that dies is restarted after the delay, unless it was asked to stop.
-//! - Components stop in the order of [`Kind::ENDING`], each kind only after the previous kind is gone. Every wait has a time limit.
+//! - Components stop in the order of [`ComponentKind::SHUTDOWN_ORDER`], each kind only after the previous kind is gone. Every wait has a time limit.
 //! - cluster.json is published only between the first time that the cluster is healthy and the start of the shutdown.
 
 mod words;
 
-pub(crate) use words::{Action, Event, News, Restart, Ticket};
+pub(crate) use words::{Action, Event, Notice, RestartPolicy, Ticket};
 
-use super::layout::{Kind, Part};
+use super::layout::{ComponentKind, ComponentSpec};
 use redoubt_types::BootTime;
 use std::time::Duration;
 
@@ -23,18 +23,18 @@ pub(crate) const LAST_BYTES_WAIT: Duration = Duration::from_secs(5);
 
 /// Returns how long a component may take to stop before it is killed. A server waits up to 10 s for its replicas (`shutdown-timeout`) and
 /// then writes its RDB.
-pub(crate) fn grace(kind: Kind) -> Duration {
+pub(crate) fn stop_timeout(kind: ComponentKind) -> Duration {
     Duration::from_secs(match kind {
-        Kind::Master | Kind::Replica => 30,
+        ComponentKind::Master | ComponentKind::Replica => 30,
         // A proxy sends its last replies, appends the last captured bytes and releases the lease.
-        Kind::Proxy => 15,
-        Kind::Journal => 10,
-        Kind::Replay => 5,
+        ComponentKind::Proxy => 15,
+        ComponentKind::Journal => 10,
+        ComponentKind::Replay => 5,
     })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum ProcessState {
     /// Has no process, and will not be started automatically.
     Down,
     /// [`Action::Spawn`] was requested.
@@ -54,10 +54,10 @@ enum State {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum ClusterPhase {
     Starting,
     Healthy,
-    /// The cluster is shutting down. All kinds before index `stage` in [`Kind::ENDING`] have stopped. `replicas_until` is set while the
+    /// The cluster is shutting down. All kinds before index `stage` in [`ComponentKind::SHUTDOWN_ORDER`] have stopped. `replicas_until` is set while the
     /// shutdown waits for the replicas to catch up, and is the deadline of that wait.
     Ending {
         stage: usize,
@@ -67,10 +67,10 @@ enum Life {
 }
 
 #[derive(Clone, Debug)]
-struct Member {
-    kind: Kind,
+struct SupervisedComponent {
+    kind: ComponentKind,
     name: String,
-    state: State,
+    state: ProcessState,
     deaths: u32,
     started_before: bool,
     stop_ticket: Option<Ticket>,
@@ -80,18 +80,18 @@ struct Member {
 /// The supervisor's state.
 #[derive(Clone, Debug)]
 pub(crate) struct Core {
-    members: Vec<Member>,
-    restart: Restart,
-    life: Life,
+    members: Vec<SupervisedComponent>,
+    restart: RestartPolicy,
+    phase: ClusterPhase,
 }
 
 impl Core {
     /// Creates a core in which no component runs.
-    pub(crate) fn new(parts: &[Part], restart: Restart) -> Self {
-        let member = |p: &Part| Member {
+    pub(crate) fn new(parts: &[ComponentSpec], restart: RestartPolicy) -> Self {
+        let member = |p: &ComponentSpec| SupervisedComponent {
             kind: p.kind,
             name: p.name.clone(),
-            state: State::Down,
+            state: ProcessState::Down,
             deaths: 0,
             started_before: false,
             stop_ticket: None,
@@ -100,165 +100,179 @@ impl Core {
         Core {
             members: parts.iter().map(member).collect(),
             restart,
-            life: Life::Starting,
+            phase: ClusterPhase::Starting,
         }
     }
 
     /// Returns the process id of a component.
     pub(crate) fn pid(&self, part: usize) -> Option<u32> {
         match self.members[part].state {
-            State::Up { pid } | State::Ending { pid, .. } => Some(pid),
+            ProcessState::Up { pid } | ProcessState::Ending { pid, .. } => Some(pid),
             _ => None,
         }
     }
 
     /// Whether the cluster has become healthy and is not shutting down.
     pub(crate) fn is_up(&self) -> bool {
-        self.life == Life::Healthy
+        self.phase == ClusterPhase::Healthy
     }
 
     /// Whether a shutdown was requested.
     pub(crate) fn is_ending(&self) -> bool {
-        matches!(self.life, Life::Ending { .. } | Life::Finished)
+        matches!(self.phase, ClusterPhase::Ending { .. } | ClusterPhase::Finished)
     }
 
     /// Returns when the next [`Event::Tick`] is due.
-    pub(crate) fn due(&self) -> Option<BootTime> {
-        let of_state = |m: &Member| match m.state {
-            State::Waiting { at } => Some(at),
-            State::Ending { kill_at, .. } => kill_at,
+    pub(crate) fn next_deadline(&self) -> Option<BootTime> {
+        let member_deadline = |m: &SupervisedComponent| match m.state {
+            ProcessState::Waiting { at } => Some(at),
+            ProcessState::Ending { kill_at, .. } => kill_at,
             _ => None,
         };
-        let replicas = match self.life {
-            Life::Ending { replicas_until, .. } => replicas_until,
+        let replicas = match self.phase {
+            ClusterPhase::Ending { replicas_until, .. } => replicas_until,
             _ => None,
         };
-        self.members.iter().filter_map(of_state).chain(replicas).min()
+        self.members
+            .iter()
+            .filter_map(member_deadline)
+            .chain(replicas)
+            .min()
     }
 
     /// Applies an event and returns the actions to perform.
     pub(crate) fn step(&mut self, now: BootTime, event: Event) -> Vec<Action> {
-        let mut todo = Vec::new();
+        let mut actions = Vec::new();
         match event {
-            Event::Begin => self.spawn_kinds(&[Kind::Journal], &mut todo),
-            Event::Bootstrapped => self.spawn_kinds(&[Kind::Replay], &mut todo),
-            Event::ReplayListens => self.spawn_kinds(&[Kind::Master, Kind::Replica, Kind::Proxy], &mut todo),
+            Event::Begin => self.spawn_kinds(&[ComponentKind::Journal], &mut actions),
+            Event::Bootstrapped => self.spawn_kinds(&[ComponentKind::Replay], &mut actions),
+            Event::ReplayListens => self.spawn_kinds(
+                &[
+                    ComponentKind::Master,
+                    ComponentKind::Replica,
+                    ComponentKind::Proxy,
+                ],
+                &mut actions,
+            ),
             Event::Healthy => {
-                if self.life == Life::Starting {
-                    self.life = Life::Healthy;
-                    todo.push(Action::Publish);
+                if self.phase == ClusterPhase::Starting {
+                    self.phase = ClusterPhase::Healthy;
+                    actions.push(Action::Publish);
                 }
             }
-            Event::Spawned { part, pid } => self.spawned(now, part, pid, &mut todo),
-            Event::NotSpawned { part, why } => self.not_spawned(now, part, &why, &mut todo),
-            Event::Exited { part, how } => self.exited(now, part, how, &mut todo),
-            Event::Start { part, ticket, dying } => self.start(part, ticket, dying, &mut todo),
-            Event::Stop { part, ticket } => self.stop(now, part, ticket, &mut todo),
-            Event::End => self.end(now, &mut todo),
-            Event::KillAll => self.kill_all(&mut todo),
-            Event::ReplicasHaveAll => self.replicas_done(now, None, &mut todo),
-            Event::Tick => self.tick(now, &mut todo),
+            Event::Spawned { part, pid } => self.spawned(now, part, pid, &mut actions),
+            Event::NotSpawned { part, why } => self.not_spawned(now, part, &why, &mut actions),
+            Event::Exited {
+                part,
+                exit_reason: how,
+            } => self.exited(now, part, how, &mut actions),
+            Event::Start { part, ticket, dying } => self.start(part, ticket, dying, &mut actions),
+            Event::Stop { part, ticket } => self.stop(now, part, ticket, &mut actions),
+            Event::End => self.end(now, &mut actions),
+            Event::KillAll => self.kill_all(&mut actions),
+            Event::ReplicasCaughtUp => self.replicas_done(now, None, &mut actions),
+            Event::Tick => self.tick(now, &mut actions),
         }
-        todo
+        actions
     }
 
-    fn spawn_kinds(&mut self, kinds: &[Kind], todo: &mut Vec<Action>) {
+    fn spawn_kinds(&mut self, kinds: &[ComponentKind], actions: &mut Vec<Action>) {
         if self.is_ending() {
             return;
         }
         for (part, member) in self.members.iter_mut().enumerate() {
-            if kinds.contains(&member.kind) && member.state == State::Down {
-                member.state = State::Spawning;
-                todo.push(Action::Spawn(part));
+            if kinds.contains(&member.kind) && member.state == ProcessState::Down {
+                member.state = ProcessState::Spawning;
+                actions.push(Action::Spawn(part));
             }
         }
     }
 
-    fn publish(&self, todo: &mut Vec<Action>) {
+    fn publish(&self, actions: &mut Vec<Action>) {
         if self.is_up() {
-            todo.push(Action::Publish);
+            actions.push(Action::Publish);
         }
     }
 
-    fn spawned(&mut self, now: BootTime, part: usize, pid: u32, todo: &mut Vec<Action>) {
+    fn spawned(&mut self, now: BootTime, part: usize, pid: u32, actions: &mut Vec<Action>) {
         let ending = self.is_ending();
         let member = &mut self.members[part];
-        member.state = State::Up { pid };
+        member.state = ProcessState::Up { pid };
         if member.started_before {
-            todo.push(Action::Say(News::Started { part, pid }));
+            actions.push(Action::Print(Notice::Started { part, pid }));
         }
         member.started_before = true;
-        let runs = Ok(format!("{} runs as pid {pid}", member.name));
-        let answer = member
+        let outcome = Ok(format!("{} runs as pid {pid}", member.name));
+        let response = member
             .start_ticket
             .take()
-            .map(|ticket| Action::Answer(ticket, runs));
+            .map(|ticket| Action::Respond(ticket, outcome));
         // Publish cluster.json before responding, because the client may read the file at once.
-        self.publish(todo);
-        todo.extend(answer);
+        self.publish(actions);
+        actions.extend(response);
         if ending {
-            self.ask_to_end(now, part, todo);
+            self.request_stop(now, part, actions);
         }
     }
 
-    fn not_spawned(&mut self, now: BootTime, part: usize, why: &str, todo: &mut Vec<Action>) {
-        let again_in = self.after_death(now, part, why, todo);
+    fn not_spawned(&mut self, now: BootTime, part: usize, why: &str, actions: &mut Vec<Action>) {
+        let again_in = self.after_death(now, part, why, actions);
         let member = &mut self.members[part];
         if let Some(ticket) = member.start_ticket.take() {
-            todo.push(Action::Answer(
+            actions.push(Action::Respond(
                 ticket,
                 Err(format!("{} can't be started: {why}", member.name)),
             ));
         }
-        todo.push(Action::Say(News::NotStarted {
+        actions.push(Action::Print(Notice::NotStarted {
             part,
             why: why.to_owned(),
-            again_in,
+            restart_in: again_in,
         }));
-        self.advance(now, todo);
+        self.advance(now, actions);
     }
 
-    fn exited(&mut self, now: BootTime, part: usize, how: String, todo: &mut Vec<Action>) {
-        let mut answer = None;
+    fn exited(&mut self, now: BootTime, part: usize, how: String, actions: &mut Vec<Action>) {
+        let mut response = None;
         match self.members[part].state {
-            State::Ending { pid, .. } => {
+            ProcessState::Ending { pid, .. } => {
                 let member = &mut self.members[part];
-                member.state = State::Down;
-                todo.push(Action::Say(News::Ended { part, pid }));
+                member.state = ProcessState::Down;
+                actions.push(Action::Print(Notice::Ended { part, pid }));
                 let ended = Ok(format!("{} (pid {pid}) has ended", member.name));
-                answer = member
+                response = member
                     .stop_ticket
                     .take()
-                    .map(|ticket| Action::Answer(ticket, ended));
+                    .map(|ticket| Action::Respond(ticket, ended));
             }
-            State::Up { pid } => {
-                let mut again_in = self.after_death(now, part, &how, todo);
-                let asked = self.members[part].start_ticket.is_some() && !self.is_ending();
-                if asked {
-                    self.members[part].state = State::Spawning;
+            ProcessState::Up { pid } => {
+                let mut again_in = self.after_death(now, part, &how, actions);
+                let start_requested = self.members[part].start_ticket.is_some() && !self.is_ending();
+                if start_requested {
+                    self.members[part].state = ProcessState::Spawning;
                     again_in = Some(Duration::ZERO);
                 }
-                todo.push(Action::Say(News::Died {
+                actions.push(Action::Print(Notice::Died {
                     part,
                     pid,
-                    how,
-                    again_in,
+                    exit_reason: how,
+                    restart_in: again_in,
                 }));
-                todo.extend(asked.then_some(Action::Spawn(part)));
+                actions.extend(start_requested.then_some(Action::Spawn(part)));
             }
-            State::Down | State::Spawning | State::Waiting { .. } => {}
+            ProcessState::Down | ProcessState::Spawning | ProcessState::Waiting { .. } => {}
         }
         // Publish cluster.json before responding, because the client may read the file at once.
-        self.publish(todo);
-        todo.extend(answer);
+        self.publish(actions);
+        actions.extend(response);
         let member = &mut self.members[part];
-        if member.state != State::Spawning
+        if member.state != ProcessState::Spawning
             && let Some(ticket) = member.start_ticket.take()
         {
             let why = format!("{} was stopped meanwhile", member.name);
-            todo.push(Action::Answer(ticket, Err(why)));
+            actions.push(Action::Respond(ticket, Err(why)));
         }
-        self.advance(now, todo);
+        self.advance(now, actions);
     }
 
     /// Decides whether and when a component without a process is restarted.
@@ -267,143 +281,143 @@ impl Core {
         now: BootTime,
         part: usize,
         why: &str,
-        todo: &mut Vec<Action>,
+        actions: &mut Vec<Action>,
     ) -> Option<Duration> {
-        let starting = self.life == Life::Starting;
+        let starting = self.phase == ClusterPhase::Starting;
         let ending = self.is_ending();
         let restart = self.restart;
         let member = &mut self.members[part];
-        member.state = State::Down;
+        member.state = ProcessState::Down;
         member.deaths += 1;
         if ending {
             return None;
         }
-        if starting && (restart == Restart::Never || member.deaths >= DEATHS_MAX) {
-            todo.push(Action::GiveUp {
+        if starting && (restart == RestartPolicy::Never || member.deaths >= DEATHS_MAX) {
+            actions.push(Action::GiveUp {
                 part,
                 why: why.to_owned(),
             });
             return None;
         }
-        let Restart::After(delay) = restart else {
+        let RestartPolicy::After(delay) = restart else {
             return None;
         };
-        member.state = State::Waiting { at: now.plus(delay) };
+        member.state = ProcessState::Waiting { at: now.plus(delay) };
         Some(delay)
     }
 
-    fn start(&mut self, part: usize, ticket: Ticket, dying: bool, todo: &mut Vec<Action>) {
+    fn start(&mut self, part: usize, ticket: Ticket, dying: bool, actions: &mut Vec<Action>) {
         let ending = self.is_ending();
         let member = &mut self.members[part];
         let name = &member.name;
         let refusal = match member.state {
             _ if ending => "everything is being stopped".to_owned(),
             // A user who kills a component and then starts it wants a new process, not the dying one.
-            State::Up { .. } if dying && member.start_ticket.is_none() => {
+            ProcessState::Up { .. } if dying && member.start_ticket.is_none() => {
                 member.start_ticket = Some(ticket);
                 return;
             }
-            State::Up { .. } if dying => format!("{name} is being started"),
-            State::Up { pid } => {
-                todo.push(Action::Answer(
+            ProcessState::Up { .. } if dying => format!("{name} is being started"),
+            ProcessState::Up { pid } => {
+                actions.push(Action::Respond(
                     ticket,
                     Ok(format!("{name} runs already, as pid {pid}")),
                 ));
                 return;
             }
-            State::Ending { pid, .. } => {
+            ProcessState::Ending { pid, .. } => {
                 format!("{name} (pid {pid}) is still ending; ask again once it is gone")
             }
-            State::Spawning => format!("{name} is being started"),
-            State::Down | State::Waiting { .. } => {
-                member.state = State::Spawning;
+            ProcessState::Spawning => format!("{name} is being started"),
+            ProcessState::Down | ProcessState::Waiting { .. } => {
+                member.state = ProcessState::Spawning;
                 member.start_ticket = Some(ticket);
-                todo.push(Action::Spawn(part));
+                actions.push(Action::Spawn(part));
                 return;
             }
         };
-        todo.push(Action::Answer(ticket, Err(refusal)));
+        actions.push(Action::Respond(ticket, Err(refusal)));
     }
 
-    fn stop(&mut self, now: BootTime, part: usize, ticket: Ticket, todo: &mut Vec<Action>) {
+    fn stop(&mut self, now: BootTime, part: usize, ticket: Ticket, actions: &mut Vec<Action>) {
         let member = &mut self.members[part];
         let name = &member.name;
-        let answer = match member.state {
-            State::Up { .. } => {
+        let response = match member.state {
+            ProcessState::Up { .. } => {
                 member.stop_ticket = Some(ticket);
-                self.ask_to_end(now, part, todo);
+                self.request_stop(now, part, actions);
                 return;
             }
-            State::Waiting { .. } => {
-                member.state = State::Down;
+            ProcessState::Waiting { .. } => {
+                member.state = ProcessState::Down;
                 Ok(format!("{name} had died, and won't be started again"))
             }
-            State::Down => Ok(format!("{name} does not run")),
-            State::Ending { pid, .. } => Err(format!("{name} (pid {pid}) is being stopped already")),
-            State::Spawning => Err(format!("{name} is being started")),
+            ProcessState::Down => Ok(format!("{name} does not run")),
+            ProcessState::Ending { pid, .. } => Err(format!("{name} (pid {pid}) is being stopped already")),
+            ProcessState::Spawning => Err(format!("{name} is being started")),
         };
-        todo.push(Action::Answer(ticket, answer));
+        actions.push(Action::Respond(ticket, response));
     }
 
-    fn ask_to_end(&mut self, now: BootTime, part: usize, todo: &mut Vec<Action>) {
+    fn request_stop(&mut self, now: BootTime, part: usize, actions: &mut Vec<Action>) {
         let member = &mut self.members[part];
-        if let State::Up { pid } = member.state {
-            member.state = State::Ending {
+        if let ProcessState::Up { pid } = member.state {
+            member.state = ProcessState::Ending {
                 pid,
-                kill_at: Some(now.plus(grace(member.kind))),
+                kill_at: Some(now.plus(stop_timeout(member.kind))),
             };
-            todo.push(Action::Terminate(part));
+            actions.push(Action::Terminate(part));
         }
     }
 
-    fn end(&mut self, now: BootTime, todo: &mut Vec<Action>) {
+    fn end(&mut self, now: BootTime, actions: &mut Vec<Action>) {
         if self.is_ending() {
             return;
         }
-        self.life = Life::Ending {
+        self.phase = ClusterPhase::Ending {
             stage: 0,
             replicas_until: None,
         };
-        todo.push(Action::Unpublish);
+        actions.push(Action::Unpublish);
         for member in &mut self.members {
-            if matches!(member.state, State::Waiting { .. }) {
-                member.state = State::Down;
+            if matches!(member.state, ProcessState::Waiting { .. }) {
+                member.state = ProcessState::Down;
             }
         }
-        self.advance(now, todo);
+        self.advance(now, actions);
     }
 
-    fn kill_all(&mut self, todo: &mut Vec<Action>) {
+    fn kill_all(&mut self, actions: &mut Vec<Action>) {
         if !self.is_ending() {
-            todo.push(Action::Unpublish);
+            actions.push(Action::Unpublish);
         }
         // All components are killed at once, so no stage is left.
-        self.life = Life::Ending {
-            stage: Kind::ENDING.len(),
+        self.phase = ClusterPhase::Ending {
+            stage: ComponentKind::SHUTDOWN_ORDER.len(),
             replicas_until: None,
         };
         for (part, member) in self.members.iter_mut().enumerate() {
             match member.state {
-                State::Up { pid } | State::Ending { pid, .. } => {
-                    member.state = State::Ending { pid, kill_at: None };
-                    todo.push(Action::Kill(part));
+                ProcessState::Up { pid } | ProcessState::Ending { pid, .. } => {
+                    member.state = ProcessState::Ending { pid, kill_at: None };
+                    actions.push(Action::Kill(part));
                 }
-                State::Waiting { .. } => member.state = State::Down,
-                State::Down | State::Spawning => {}
+                ProcessState::Waiting { .. } => member.state = ProcessState::Down,
+                ProcessState::Down | ProcessState::Spawning => {}
             }
         }
-        self.finish_if_empty(todo);
+        self.finish_if_empty(actions);
     }
 
     /// Advances the shutdown as far as possible without waiting.
-    fn advance(&mut self, now: BootTime, todo: &mut Vec<Action>) {
-        while let Life::Ending {
+    fn advance(&mut self, now: BootTime, actions: &mut Vec<Action>) {
+        while let ClusterPhase::Ending {
             stage,
             replicas_until,
-        } = self.life
+        } = self.phase
         {
-            let Some(kind) = Kind::ENDING.get(stage).copied() else {
-                self.finish_if_empty(todo);
+            let Some(kind) = ComponentKind::SHUTDOWN_ORDER.get(stage).copied() else {
+                self.finish_if_empty(actions);
                 return;
             };
             let parts: Vec<_> = (0..self.members.len())
@@ -411,25 +425,25 @@ impl Core {
                 .collect();
             let up = parts
                 .iter()
-                .any(|p| matches!(self.members[*p].state, State::Up { .. }));
-            if kind == Kind::Replica && up && replicas_until.is_none() && self.can_feed() {
-                self.life = Life::Ending {
+                .any(|p| matches!(self.members[*p].state, ProcessState::Up { .. }));
+            if kind == ComponentKind::Replica && up && replicas_until.is_none() && self.can_feed() {
+                self.phase = ClusterPhase::Ending {
                     stage,
                     replicas_until: Some(now.plus(LAST_BYTES_WAIT)),
                 };
-                todo.push(Action::WatchReplicas);
+                actions.push(Action::WatchReplicas);
                 return;
             }
-            if kind == Kind::Replica && up && replicas_until.is_some() {
+            if kind == ComponentKind::Replica && up && replicas_until.is_some() {
                 return;
             }
             for part in &parts {
-                self.ask_to_end(now, *part, todo);
+                self.request_stop(now, *part, actions);
             }
-            if parts.iter().any(|p| self.members[*p].state != State::Down) {
+            if parts.iter().any(|p| self.members[*p].state != ProcessState::Down) {
                 return;
             }
-            self.life = Life::Ending {
+            self.phase = ClusterPhase::Ending {
                 stage: stage + 1,
                 replicas_until: None,
             };
@@ -438,72 +452,73 @@ impl Core {
 
     /// Whether the replicas can still be fed: a replay and a quorum of journal nodes are running.
     fn can_feed(&self) -> bool {
-        let of = |kind| self.members.iter().filter(move |m| m.kind == kind);
-        let up = |m: &&Member| matches!(m.state, State::Up { .. });
-        of(Kind::Replay).any(|m| up(&m))
-            && 2 * of(Kind::Journal).filter(up).count() > of(Kind::Journal).count()
+        let of_kind = |kind| self.members.iter().filter(move |m| m.kind == kind);
+        let up = |m: &&SupervisedComponent| matches!(m.state, ProcessState::Up { .. });
+        of_kind(ComponentKind::Replay).any(|m| up(&m))
+            && 2 * of_kind(ComponentKind::Journal).filter(up).count()
+                > of_kind(ComponentKind::Journal).count()
     }
 
     /// Ends the wait for the replicas, because they have caught up or the time is up.
-    fn replicas_done(&mut self, now: BootTime, late: Option<Duration>, todo: &mut Vec<Action>) {
-        let Life::Ending {
+    fn replicas_done(&mut self, now: BootTime, late: Option<Duration>, actions: &mut Vec<Action>) {
+        let ClusterPhase::Ending {
             stage,
             replicas_until: Some(_),
-        } = self.life
+        } = self.phase
         else {
             return;
         };
         if let Some(after) = late {
-            todo.push(Action::Say(News::ReplicasBehind { after }));
+            actions.push(Action::Print(Notice::ReplicasBehind { after }));
         }
-        self.life = Life::Ending {
+        self.phase = ClusterPhase::Ending {
             stage,
             replicas_until: None,
         };
         for part in 0..self.members.len() {
-            if self.members[part].kind == Kind::Replica {
-                self.ask_to_end(now, part, todo);
+            if self.members[part].kind == ComponentKind::Replica {
+                self.request_stop(now, part, actions);
             }
         }
-        self.advance(now, todo);
+        self.advance(now, actions);
     }
 
-    fn finish_if_empty(&mut self, todo: &mut Vec<Action>) {
-        if self.members.iter().all(|m| m.state == State::Down) {
-            self.life = Life::Finished;
-            todo.push(Action::Finished);
+    fn finish_if_empty(&mut self, actions: &mut Vec<Action>) {
+        if self.members.iter().all(|m| m.state == ProcessState::Down) {
+            self.phase = ClusterPhase::Finished;
+            actions.push(Action::Finished);
         }
     }
 
-    fn tick(&mut self, now: BootTime, todo: &mut Vec<Action>) {
+    fn tick(&mut self, now: BootTime, actions: &mut Vec<Action>) {
         for (part, member) in self.members.iter_mut().enumerate() {
             match member.state {
-                State::Waiting { at } if at <= now => {
-                    member.state = State::Spawning;
-                    todo.push(Action::Spawn(part));
+                ProcessState::Waiting { at } if at <= now => {
+                    member.state = ProcessState::Spawning;
+                    actions.push(Action::Spawn(part));
                 }
-                State::Ending {
+                ProcessState::Ending {
                     pid,
                     kill_at: Some(at),
                 } if at <= now => {
-                    member.state = State::Ending { pid, kill_at: None };
-                    todo.push(Action::Say(News::Killed {
+                    member.state = ProcessState::Ending { pid, kill_at: None };
+                    actions.push(Action::Print(Notice::Killed {
                         part,
                         pid,
-                        after: grace(member.kind),
+                        after: stop_timeout(member.kind),
                     }));
-                    todo.push(Action::Kill(part));
+                    actions.push(Action::Kill(part));
                 }
                 _ => {}
             }
         }
-        if let Life::Ending {
+        if let ClusterPhase::Ending {
             replicas_until: Some(until),
             ..
-        } = self.life
+        } = self.phase
             && until <= now
         {
-            self.replicas_done(now, Some(LAST_BYTES_WAIT), todo);
+            self.replicas_done(now, Some(LAST_BYTES_WAIT), actions);
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! It queries all components concurrently, so a component that hangs delays no other.
 
-use super::layout::{Kind, Part, endpoints};
+use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use crate::redis;
 use futures_util::future::join_all;
 use redoubt_client::{Client, ClientConfig, ClientError, Description};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The time limit for one query to a component.
-const ANSWER_WAIT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit for the journal to report its confirmed tail.
 const DESCRIBE_WAIT: Duration = Duration::from_secs(2);
 
@@ -22,22 +22,22 @@ pub(crate) type Health = Result<String, String>;
 
 /// Queries the components of a cluster for their health.
 #[derive(Clone)]
-pub(crate) struct Doctor {
+pub(crate) struct HealthChecker {
     env: Env,
-    parts: Vec<Part>,
+    parts: Vec<ComponentSpec>,
     client: Client,
     /// A client of each master's journal, including `default`.
     journals: BTreeMap<JournalName, Client>,
 }
 
 /// The state that a redis-server reports.
-struct Server {
+struct ServerInfo {
     run_id: RunId,
     replication: ReplicationInfo,
 }
 
-impl Doctor {
-    pub(crate) fn new(env: &Env, parts: &[Part]) -> Self {
+impl HealthChecker {
+    pub(crate) fn new(env: &Env, parts: &[ComponentSpec]) -> Self {
         let config = ClientConfig {
             endpoints: endpoints(parts),
             journal: JournalName::default(),
@@ -50,7 +50,7 @@ impl Doctor {
                 .entry(part.journal.clone())
                 .or_insert_with_key(|name| client.of_journal(name));
         }
-        Doctor {
+        HealthChecker {
             env: env.clone(),
             parts: parts.to_vec(),
             client,
@@ -78,7 +78,7 @@ impl Doctor {
     }
 
     /// Returns the health of every component, in order.
-    pub(crate) async fn examine(&self) -> Vec<Health> {
+    pub(crate) async fn check_all(&self) -> Vec<Health> {
         let described = join_all(
             self.journals
                 .values()
@@ -92,44 +92,47 @@ impl Doctor {
         join_all(
             self.parts
                 .iter()
-                .map(|part| self.examine_one(part, &journals[&part.journal])),
+                .map(|part| self.check_component(part, &journals[&part.journal])),
         )
         .await
     }
 
-    async fn examine_one(&self, part: &Part, journal: &Result<Description, String>) -> Health {
+    async fn check_component(&self, part: &ComponentSpec, journal: &Result<Description, String>) -> Health {
         match part.kind {
-            Kind::Journal => {
+            ComponentKind::Journal => {
                 let address = part.address();
-                let asked = self
+                let response = self
                     .env
-                    .timeout(ANSWER_WAIT, self.client.describe_node(&address, true))
+                    .timeout(QUERY_TIMEOUT, self.client.describe_node(&address, true))
                     .await;
-                let description = asked.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
-                judge_journal(&description, &address)
+                let description = response.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+                journal_node_health(&description, &address)
             }
-            Kind::Master => {
+            ComponentKind::Master => {
                 let (server, journal) = (self.server(part).await?, journal.as_ref().map_err(Clone::clone)?);
                 let is_standby = part.has_other_cells(&self.parts)
                     && journal.writer.serves()
                     && journal.writer.session.as_ref().map(|s| s.run_id) != Some(server.run_id);
                 match is_standby {
-                    true => judge_replica(&server, self.port_of(Kind::Replay, part.cell)),
-                    false => judge_master(&server, journal),
+                    true => replica_health(&server, self.port_of(ComponentKind::Replay, part.cell)),
+                    false => master_health(&server, journal),
                 }
             }
-            Kind::Replica => judge_replica(&self.server(part).await?, self.port_of(Kind::Replay, part.cell)),
-            Kind::Proxy => {
-                let pong = redis::ask(&self.env, &part.address(), &["PING"], ANSWER_WAIT).await?;
+            ComponentKind::Replica => replica_health(
+                &self.server(part).await?,
+                self.port_of(ComponentKind::Replay, part.cell),
+            ),
+            ComponentKind::Proxy => {
+                let pong = redis::send_command(&self.env, &part.address(), &["PING"], QUERY_TIMEOUT).await?;
                 match pong.as_str() {
                     Some("PONG") => Ok("answers PING".to_owned()),
                     _ => Err(format!("answers {pong:?} to PING")),
                 }
             }
-            Kind::Replay => {
+            ComponentKind::Replay => {
                 let connected = self
                     .env
-                    .timeout(ANSWER_WAIT, self.env.net().connect(&part.address()))
+                    .timeout(QUERY_TIMEOUT, self.env.net().connect(&part.address()))
                     .await;
                 let connected = connected.map_err(|e| e.to_string())?;
                 connected.map_err(|e| format!("can't connect to {}: {e}", part.address()))?;
@@ -138,13 +141,13 @@ impl Doctor {
         }
     }
 
-    fn port_of(&self, kind: Kind, cell: Option<u16>) -> Option<u16> {
-        let of_cell = self.parts.iter().find(|p| p.kind == kind && p.cell == cell);
-        of_cell.map(|p| p.port)
+    fn port_of(&self, kind: ComponentKind, cell: Option<u16>) -> Option<u16> {
+        let component = self.parts.iter().find(|p| p.kind == kind && p.cell == cell);
+        component.map(|p| p.port)
     }
 
-    async fn server(&self, part: &Part) -> Result<Server, String> {
-        let info = redis::ask(&self.env, &part.address(), &["INFO"], ANSWER_WAIT).await?;
+    async fn server(&self, part: &ComponentSpec) -> Result<ServerInfo, String> {
+        let info = redis::send_command(&self.env, &part.address(), &["INFO"], QUERY_TIMEOUT).await?;
         let text = info
             .as_bytes()
             .ok_or("answers INFO with something else than text")?;
@@ -153,14 +156,14 @@ impl Doctor {
         if server.loading {
             return Err("is loading its data".to_owned());
         }
-        Ok(Server {
+        Ok(ServerInfo {
             run_id: server.run_id,
             replication,
         })
     }
 
     /// Waits until every replica that answers has reached its journal's tail.
-    pub(crate) async fn replicas_have_all(&self) {
+    pub(crate) async fn wait_for_replicas(&self) {
         for (name, client) in &self.journals {
             loop {
                 match client.describe(DESCRIBE_WAIT).await {
@@ -176,7 +179,7 @@ impl Doctor {
         for part in self
             .parts
             .iter()
-            .filter(|p| p.kind == Kind::Replica && p.journal == *journal)
+            .filter(|p| p.kind == ComponentKind::Replica && p.journal == *journal)
         {
             // A replica that does not answer was stopped or has died, so it will not catch up.
             let Ok(server) = self.server(part).await else {
@@ -190,9 +193,9 @@ impl Doctor {
     }
 
     /// Waits at most `wait` until every replay accepts connections.
-    pub(crate) async fn replay_listens(&self, wait: Duration) {
+    pub(crate) async fn wait_for_replays(&self, wait: Duration) {
         let until = self.env.now().plus(wait);
-        for replay in self.parts.iter().filter(|p| p.kind == Kind::Replay) {
+        for replay in self.parts.iter().filter(|p| p.kind == ComponentKind::Replay) {
             while self.env.now() < until && self.env.net().connect(&replay.address()).await.is_err() {
                 self.env.sleep(Duration::from_millis(10)).await;
             }
@@ -200,7 +203,7 @@ impl Doctor {
     }
 }
 
-fn judge_journal(description: &Description, address: &str) -> Health {
+fn journal_node_health(description: &Description, address: &str) -> Health {
     if !description.confirmed {
         return Err("no quorum confirms its tail".to_owned());
     }
@@ -214,7 +217,7 @@ fn judge_journal(description: &Description, address: &str) -> Health {
 
 /// A master is healthy only if the session of the current epoch names its process, and its replid is the last of the lineage. So a server
 /// is unhealthy if it was promoted in an earlier epoch, or by another program.
-fn judge_master(server: &Server, journal: &Description) -> Health {
+fn master_health(server: &ServerInfo, journal: &Description) -> Health {
     if server.replication.role != Role::Master {
         let link = if server.replication.link_up {
             "is being fed"
@@ -245,7 +248,7 @@ fn judge_master(server: &Server, journal: &Description) -> Health {
     ))
 }
 
-fn judge_replica(server: &Server, replay_port: Option<u16>) -> Health {
+fn replica_health(server: &ServerInfo, replay_port: Option<u16>) -> Health {
     let replication = &server.replication;
     if replication.role != Role::Replica {
         return Err("is a master".to_owned());

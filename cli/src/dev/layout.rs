@@ -32,7 +32,7 @@ const FURTHER_CELLS_FROM: u16 = 400;
 /// The kind of a component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Kind {
+pub(crate) enum ComponentKind {
     /// A node of the journal.
     Journal,
     /// The redis-server that is to be promoted.
@@ -45,38 +45,40 @@ pub(crate) enum Kind {
     Replay,
 }
 
-impl Kind {
+impl ComponentKind {
     /// All kinds in shutdown order. A kind may still need the later kinds while it stops: the master hands its last bytes to the proxy, the
     /// proxy appends them to the journal, and the replay feeds them to the replicas.
-    pub(crate) const ENDING: [Kind; 5] = [
-        Kind::Master,
-        Kind::Replica,
-        Kind::Proxy,
-        Kind::Replay,
-        Kind::Journal,
+    pub(crate) const SHUTDOWN_ORDER: [ComponentKind; 5] = [
+        ComponentKind::Master,
+        ComponentKind::Replica,
+        ComponentKind::Proxy,
+        ComponentKind::Replay,
+        ComponentKind::Journal,
     ];
 
     /// Returns the word for this kind in component names, in cluster.json and on the command line.
     pub(crate) fn word(self) -> &'static str {
         match self {
-            Kind::Journal => "journal",
-            Kind::Master => "master",
-            Kind::Replica => "replica",
-            Kind::Proxy => "proxy",
-            Kind::Replay => "replay",
+            ComponentKind::Journal => "journal",
+            ComponentKind::Master => "master",
+            ComponentKind::Replica => "replica",
+            ComponentKind::Proxy => "proxy",
+            ComponentKind::Replay => "replay",
         }
     }
 
     /// Whether it is a stock server.
     pub(crate) fn is_server(self) -> bool {
-        matches!(self, Kind::Master | Kind::Replica)
+        matches!(self, ComponentKind::Master | ComponentKind::Replica)
     }
 }
 
-impl std::str::FromStr for Kind {
+impl std::str::FromStr for ComponentKind {
     type Err = String;
     fn from_str(word: &str) -> Result<Self, String> {
-        let known = Kind::ENDING.into_iter().find(|k| k.word() == word);
+        let known = ComponentKind::SHUTDOWN_ORDER
+            .into_iter()
+            .find(|k| k.word() == word);
         known.ok_or_else(|| {
             format!("{word:?} is no kind of component; there are journal, master, replica, proxy, replay")
         })
@@ -85,11 +87,11 @@ impl std::str::FromStr for Kind {
 
 /// One component.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
+pub(crate) struct ComponentSpec {
     /// Its name, such as `journal-1`. Its folder has the same name.
     pub(crate) name: String,
     /// Its kind.
-    pub(crate) kind: Kind,
+    pub(crate) kind: ComponentKind,
     /// Its port on the loopback address.
     pub(crate) port: u16,
     /// Its metrics port, or `None` for stock servers.
@@ -100,7 +102,7 @@ pub(crate) struct Part {
     pub(crate) journal: JournalName,
 }
 
-impl Part {
+impl ComponentSpec {
     /// Returns `127.0.0.1:PORT`.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
@@ -117,9 +119,9 @@ impl Part {
     }
 
     /// Whether its journal has another cell among `all`.
-    pub(crate) fn has_other_cells(&self, all: &[Part]) -> bool {
+    pub(crate) fn has_other_cells(&self, all: &[ComponentSpec]) -> bool {
         all.iter()
-            .any(|p| p.kind == Kind::Master && p.journal == self.journal && p.cell != self.cell)
+            .any(|p| p.kind == ComponentKind::Master && p.journal == self.journal && p.cell != self.cell)
     }
 
     /// Returns the address of its metrics.
@@ -206,28 +208,41 @@ impl Layout {
     }
 
     /// Returns all components in display order.
-    pub(crate) fn parts(&self) -> Vec<Part> {
-        let part = |kind: Kind, i: u16, port: u16, metrics: Option<u16>, cell: Option<u16>| Part {
-            name: format!("{}-{}", kind.word(), i + 1),
-            kind,
-            port: self.port_base + port,
-            metrics_port: metrics.map(|port| self.port_base + port),
-            cell: cell.map(|cell| cell + 1),
-            journal: journal_of(cell.map_or(0, |cell| cell / self.cells)),
-        };
-        let nodes = (0..self.journals).map(|i| part(Kind::Journal, i, 101 + i, Some(111 + i), None));
+    pub(crate) fn parts(&self) -> Vec<ComponentSpec> {
+        let part =
+            |kind: ComponentKind, i: u16, port: u16, metrics: Option<u16>, cell: Option<u16>| ComponentSpec {
+                name: format!("{}-{}", kind.word(), i + 1),
+                kind,
+                port: self.port_base + port,
+                metrics_port: metrics.map(|port| self.port_base + port),
+                cell: cell.map(|cell| cell + 1),
+                journal: journal_of(cell.map_or(0, |cell| cell / self.cells)),
+            };
+        let nodes = (0..self.journals).map(|i| part(ComponentKind::Journal, i, 101 + i, Some(111 + i), None));
         let mut parts: Vec<_> = nodes.collect();
         for cell in 0..self.masters * self.cells {
             let [proxy, master, replay] = cell_ports(cell);
-            parts.push(part(Kind::Master, cell, master, None, Some(cell)));
+            parts.push(part(ComponentKind::Master, cell, master, None, Some(cell)));
             // The replay of a master's first cell feeds that master's replicas.
             if cell.is_multiple_of(self.cells) {
                 let first = cell / self.cells * self.replicas;
                 let replicas = first..first + self.replicas;
-                parts.extend(replicas.map(|i| part(Kind::Replica, i, 211 + i, None, Some(cell))));
+                parts.extend(replicas.map(|i| part(ComponentKind::Replica, i, 211 + i, None, Some(cell))));
             }
-            parts.push(part(Kind::Proxy, cell, proxy, Some(proxy + 1), Some(cell)));
-            parts.push(part(Kind::Replay, cell, replay, Some(proxy + 2), Some(cell)));
+            parts.push(part(
+                ComponentKind::Proxy,
+                cell,
+                proxy,
+                Some(proxy + 1),
+                Some(cell),
+            ));
+            parts.push(part(
+                ComponentKind::Replay,
+                cell,
+                replay,
+                Some(proxy + 2),
+                Some(cell),
+            ));
         }
         parts
     }
@@ -251,7 +266,7 @@ fn journal_of(master: u16) -> JournalName {
 ///
 /// # Errors
 /// When none matches. The error lists the existing names.
-pub(crate) fn find(parts: &[Part], name: &str) -> Result<usize, String> {
+pub(crate) fn find(parts: &[ComponentSpec], name: &str) -> Result<usize, String> {
     if let Some(at) = parts.iter().position(|p| p.name == name) {
         return Ok(at);
     }
@@ -267,11 +282,11 @@ pub(crate) fn find(parts: &[Part], name: &str) -> Result<usize, String> {
 }
 
 /// Returns the addresses of the journal nodes.
-pub(crate) fn endpoints(parts: &[Part]) -> Vec<String> {
+pub(crate) fn endpoints(parts: &[ComponentSpec]) -> Vec<String> {
     parts
         .iter()
-        .filter(|p| p.kind == Kind::Journal)
-        .map(Part::address)
+        .filter(|p| p.kind == ComponentKind::Journal)
+        .map(ComponentSpec::address)
         .collect()
 }
 
@@ -280,9 +295,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_lie_where_the_documentation_says() {
+    fn ports_match_the_documentation() {
         let parts = Layout::new(7000, 3, 2, 1).unwrap().parts();
-        let metrics = |p: &Part| p.metrics_port.map(|port| format!(" {port}")).unwrap_or_default();
+        let metrics = |p: &ComponentSpec| p.metrics_port.map(|port| format!(" {port}")).unwrap_or_default();
         let shown: Vec<_> = parts
             .iter()
             .map(|p| format!("{} {}{}", p.name, p.port, metrics(p)))

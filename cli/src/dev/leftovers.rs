@@ -3,8 +3,8 @@
 //! `DIR/NAME/pid` identifies a component's process. If the supervisor died before it wrote that file, the working directory identifies it.
 //! No other process is ever stopped: see [`proc::is_alive`].
 
-use super::core::grace;
-use super::layout::Kind;
+use super::core::stop_timeout;
+use super::layout::ComponentKind;
 use super::paths::{Paths, kind_of};
 use super::proc::{self, Identity};
 use crate::duration;
@@ -16,16 +16,16 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The interval at which a process is polled. It is not a child of this process, so its exit is not reported.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a killed process may take to exit.
 const KILL_WAIT: Duration = Duration::from_secs(10);
 
 /// A component that still runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Leftover {
+pub(crate) struct Orphan {
     /// Its name.
     pub(crate) name: String,
-    kind: Kind,
+    kind: ComponentKind,
     identity: Identity,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Leftover {
 ///
 /// # Errors
 /// When DIR can't be read.
-pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Leftover>, Failure> {
+pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Orphan>, Failure> {
     let names = files
         .list(paths.dir())
         .map_err(|e| Failure::io(format_args!("list {}", paths.dir().display()), &e))?;
@@ -43,9 +43,10 @@ pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Leftover>, Fa
         let recorded = plain_files::read(files, &paths.pid(&name)).ok();
         let recorded: Option<Identity> = recorded.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let recorded = recorded.filter(|identity| proc::is_alive(files, identity));
-        let identity = recorded.or_else(|| unrecorded(files, &paths.component(&name), &name, kind));
+        let identity =
+            recorded.or_else(|| find_by_working_directory(files, &paths.component(&name), &name, kind));
         if let Some(identity) = identity {
-            found.push(Leftover { name, kind, identity });
+            found.push(Orphan { name, kind, identity });
         }
     }
     Ok(found)
@@ -53,7 +54,12 @@ pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Leftover>, Fa
 
 /// Finds a process whose working directory is `folder` and that matches the component. It must be a redis-server, or a Redoubt program
 /// whose arguments include the component's name.
-fn unrecorded(files: &dyn Files, folder: &Path, name: &str, kind: Kind) -> Option<Identity> {
+fn find_by_working_directory(
+    files: &dyn Files,
+    folder: &Path,
+    name: &str,
+    kind: ComponentKind,
+) -> Option<Identity> {
     proc::pids(files).into_iter().find_map(|pid| {
         // Do the cheapest check first: most processes have another working directory.
         if proc::working_directory(pid)? != folder {
@@ -74,38 +80,38 @@ fn unrecorded(files: &dyn Files, folder: &Path, name: &str, kind: Kind) -> Optio
     })
 }
 
-/// Stops all `leftovers` kind by kind, and kills those that don't exit in time. Reports each to `say`.
+/// Stops all `orphans` kind by kind, and kills those that don't exit in time. Reports each to `report`.
 ///
 /// # Errors
 /// When a process survives `SIGKILL`.
-pub(crate) async fn end(
+pub(crate) async fn stop_all(
     env: &Env,
     paths: &Paths,
-    leftovers: &[Leftover],
-    say: impl Fn(String),
+    orphans: &[Orphan],
+    report: impl Fn(String),
 ) -> Result<(), Failure> {
     let files = env.files().as_ref();
-    for kind in Kind::ENDING {
-        let of_kind: Vec<_> = leftovers.iter().filter(|l| l.kind == kind).collect();
-        for leftover in &of_kind {
-            let pid = leftover.identity.pid;
-            say(format!(
+    for kind in ComponentKind::SHUTDOWN_ORDER {
+        let of_kind: Vec<_> = orphans.iter().filter(|l| l.kind == kind).collect();
+        for orphan in &of_kind {
+            let pid = orphan.identity.pid;
+            report(format!(
                 "{} (pid {pid}) was left running by a supervisor that was killed; ending it",
-                leftover.name
+                orphan.name
             ));
-            if proc::is_alive(files, &leftover.identity) {
+            if proc::is_alive(files, &orphan.identity) {
                 proc::terminate(pid);
             }
         }
-        for leftover in &of_kind {
-            let Leftover { name, identity, .. } = leftover;
-            if !is_gone_within(env, identity, grace(kind)).await {
-                say(format!(
+        for orphan in &of_kind {
+            let Orphan { name, identity, .. } = orphan;
+            if !is_gone_within(env, identity, stop_timeout(kind)).await {
+                report(format!(
                     "{name} (pid {}) did not end within {}; killing it",
                     identity.pid,
-                    duration::shown(grace(kind))
+                    duration::format(stop_timeout(kind))
                 ));
-                proc::kill_group(identity.pid);
+                proc::kill_with_forks(identity.pid);
                 if !is_gone_within(env, identity, KILL_WAIT).await {
                     return Err(Failure::failed(format!(
                         "{name} (pid {}) can't be ended, not even by SIGKILL: end it, then try again",
@@ -127,7 +133,7 @@ async fn is_gone_within(env: &Env, identity: &Identity, wait: Duration) -> bool 
         if env.now() >= until {
             return false;
         }
-        env.sleep(LOOK_EVERY).await;
+        env.sleep(POLL_INTERVAL).await;
     }
     true
 }

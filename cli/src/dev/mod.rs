@@ -23,7 +23,7 @@ mod voice;
 
 use crate::failure::Failure;
 use crate::output;
-use control::{Answer, Request};
+use control::{ControlResponse, Request};
 use paths::Paths;
 use redoubt_env::Env;
 use redoubt_env::files::DirLock;
@@ -31,14 +31,14 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a supervisor may take to exit after it has stopped all components.
-const GONE_WAIT: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `dev start NAME`.
 ///
 /// # Errors
 /// When no cluster runs in `dir`, or the supervisor can't start the component.
 pub(crate) async fn start(dir: &Path, name: &str) -> Result<(), Failure> {
-    ask(
+    send_request(
         dir,
         &Request::Start {
             name: name.to_owned(),
@@ -52,7 +52,7 @@ pub(crate) async fn start(dir: &Path, name: &str) -> Result<(), Failure> {
 /// # Errors
 /// When no cluster runs in `dir`, or the supervisor can't stop the component.
 pub(crate) async fn stop(dir: &Path, name: &str) -> Result<(), Failure> {
-    ask(
+    send_request(
         dir,
         &Request::Stop {
             name: name.to_owned(),
@@ -61,10 +61,10 @@ pub(crate) async fn stop(dir: &Path, name: &str) -> Result<(), Failure> {
     .await
 }
 
-async fn ask(dir: &Path, request: &Request) -> Result<(), Failure> {
-    let paths = existing(dir)?;
-    match control::ask(&paths, request).await? {
-        Some(answer) => say(answer),
+async fn send_request(dir: &Path, request: &Request) -> Result<(), Failure> {
+    let paths = resolve_paths(dir)?;
+    match control::send_request(&paths, request).await? {
+        Some(response) => print_response(response),
         None => Err(Failure::failed(format!(
             "no cluster runs in {}: start it with `redoubt dev up --dir {0}`",
             paths.dir().display()
@@ -72,15 +72,15 @@ async fn ask(dir: &Path, request: &Request) -> Result<(), Failure> {
     }
 }
 
-fn say(answer: Answer) -> Result<(), Failure> {
-    if !answer.ok {
-        return Err(Failure::failed(answer.message));
+fn print_response(response: ControlResponse) -> Result<(), Failure> {
+    if !response.ok {
+        return Err(Failure::failed(response.message));
     }
-    output::line(&answer.message);
+    output::line(&response.message);
     Ok(())
 }
 
-fn existing(dir: &Path) -> Result<Paths, Failure> {
+fn resolve_paths(dir: &Path) -> Result<Paths, Failure> {
     let dir = dir
         .canonicalize()
         .map_err(|e| Failure::io(format_args!("use {}", dir.display()), &e))?;
@@ -96,29 +96,29 @@ pub(crate) async fn down(env: &Env, dir: &Path) -> Result<(), Failure> {
         output::line(&format!("nothing runs in {}", dir.display()));
         return Ok(());
     }
-    let paths = existing(dir)?;
-    if let Some(answer) = control::ask(&paths, &Request::Down).await? {
-        let _lock = lock_soon(env, &paths).await?;
-        return say(answer);
+    let paths = resolve_paths(dir)?;
+    if let Some(response) = control::send_request(&paths, &Request::Down).await? {
+        let _lock = wait_for_lock(env, &paths).await?;
+        return print_response(response);
     }
-    let _lock = lock_soon(env, &paths).await?;
+    let _lock = wait_for_lock(env, &paths).await?;
     let files = env.files().as_ref();
     up::remove_cluster_file(files, &paths)?;
-    let left = leftovers::find(files, &paths)?;
-    leftovers::end(env, &paths, &left, |line| output::note(&line)).await?;
+    let orphans = leftovers::find(files, &paths)?;
+    leftovers::stop_all(env, &paths, &orphans, |line| output::note(&line)).await?;
     control::remove(env, &paths);
-    let what = if left.is_empty() {
+    let summary = if orphans.is_empty() {
         "nothing runs"
     } else {
         "everything has ended that was left running"
     };
-    output::line(&format!("{what} in {}", paths.dir().display()));
+    output::line(&format!("{summary} in {}", paths.dir().display()));
     Ok(())
 }
 
 /// Takes the directory's lock, and waits briefly if an exiting supervisor still holds it.
-async fn lock_soon(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure> {
-    let until = env.now().plus(GONE_WAIT);
+async fn wait_for_lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure> {
+    let until = env.now().plus(EXIT_TIMEOUT);
     loop {
         match up::lock(env, paths) {
             Err(_) if env.now() < until => env.sleep(Duration::from_millis(20)).await,

@@ -1,6 +1,6 @@
 //! The paths of the files under DIR.
 
-use super::layout::{Kind, Part};
+use super::layout::{ComponentKind, ComponentSpec};
 use std::path::{Path, PathBuf};
 
 /// The absolute directory of a cluster on one machine.
@@ -50,7 +50,7 @@ impl Paths {
     }
 
     /// Returns the log of a component.
-    pub(crate) fn log(&self, part: &Part) -> PathBuf {
+    pub(crate) fn log(&self, part: &ComponentSpec) -> PathBuf {
         let file = if part.kind.is_server() {
             "redis.log".to_owned()
         } else {
@@ -66,7 +66,7 @@ impl Paths {
 }
 
 /// Returns the kind of component that a folder's name indicates, if any.
-pub(crate) fn kind_of(name: &str) -> Option<Kind> {
+pub(crate) fn kind_of(name: &str) -> Option<ComponentKind> {
     let (word, number) = name.rsplit_once('-')?;
     number.parse::<u16>().ok()?;
     word.parse().ok()

@@ -1,6 +1,6 @@
 //! Checks that the ports are free, and finds the process that holds a port.
 
-use super::layout::Part;
+use super::layout::ComponentSpec;
 use super::proc;
 use crate::failure::Failure;
 use crate::plain_files;
@@ -16,7 +16,7 @@ const LISTEN: &str = "0A";
 ///
 /// # Errors
 /// When a port can't be bound. The error names the port and, if possible, the process that holds it.
-pub(crate) async fn check_free(env: &Env, parts: &[Part]) -> Result<(), Failure> {
+pub(crate) async fn check_free(env: &Env, parts: &[ComponentSpec]) -> Result<(), Failure> {
     for part in parts {
         for port in [Some(part.port), part.metrics_port].into_iter().flatten() {
             check_one(env, &part.name, port).await?;
@@ -44,7 +44,7 @@ async fn check_one(env: &Env, name: &str, port: u16) -> Result<(), Failure> {
 
 /// Returns a warning if a port lies in the system's ephemeral range. An outgoing connection could take that port while the component is
 /// down.
-pub(crate) fn warning(files: &dyn Files, parts: &[Part]) -> Option<String> {
+pub(crate) fn ephemeral_range_warning(files: &dyn Files, parts: &[ComponentSpec]) -> Option<String> {
     let range = plain_files::read(files, Path::new("/proc/sys/net/ipv4/ip_local_port_range")).ok()?;
     let range = String::from_utf8_lossy(&range);
     let mut ends = range.split_ascii_whitespace().map(str::parse::<u16>);
@@ -94,14 +94,18 @@ fn listening_inode(table: &str, port: u16) -> Option<u64> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<_> = line.split_ascii_whitespace().collect();
         let (_, local_port) = fields.get(1)?.rsplit_once(':')?;
-        let here = u16::from_str_radix(local_port, 16).ok()? == port && *fields.get(3)? == LISTEN;
-        if here { fields.get(9)?.parse().ok() } else { None }
+        let is_match = u16::from_str_radix(local_port, 16).ok()? == port && *fields.get(3)? == LISTEN;
+        if is_match {
+            fields.get(9)?.parse().ok()
+        } else {
+            None
+        }
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::layout::Kind;
+    use super::super::layout::ComponentKind;
     use super::*;
 
     #[test]
@@ -114,13 +118,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_taken_port_is_refused_by_the_name_of_its_holder() {
+    async fn the_error_for_a_taken_port_names_its_process() {
         let env = Env::real();
         let listener = env.net().listen("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().rsplit_once(':').unwrap().1.parse().unwrap();
-        let part = Part {
+        let part = ComponentSpec {
             name: "proxy-1".into(),
-            kind: Kind::Proxy,
+            kind: ComponentKind::Proxy,
             port,
             metrics_port: None,
             cell: None,

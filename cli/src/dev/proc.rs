@@ -52,7 +52,7 @@ fn parse_stat(text: &str) -> Option<Stat> {
 }
 
 /// Whether a process with these arguments runs `program`. The program is the first argument, or the second if it is a script.
-fn runs(arguments: &[String], program: &str) -> bool {
+fn runs_program(arguments: &[String], program: &str) -> bool {
     arguments
         .iter()
         .take(2)
@@ -114,7 +114,7 @@ pub(crate) fn identify(files: &dyn Files, pid: u32, program: &str) -> Option<Ide
 pub(crate) fn is_alive(files: &dyn Files, identity: &Identity) -> bool {
     stat(files, identity.pid).is_some_and(|s| s.start_ticks == identity.start_ticks)
         && boot_id(files) == identity.boot_id
-        && runs(&arguments(files, identity.pid), &identity.program)
+        && runs_program(&arguments(files, identity.pid), &identity.program)
 }
 
 /// Whether an unreaped child has exited or was killed. A killed process may linger until its pending writes finish, but does no more work.
@@ -146,7 +146,7 @@ pub(crate) fn terminate(pid: u32) {
 }
 
 /// Kills a process and its forks by sending SIGKILL to its process group.
-pub(crate) fn kill_group(pid: u32) {
+pub(crate) fn kill_with_forks(pid: u32) {
     if let Some(pid) = to_pid(pid) {
         let _ = kill_process_group(pid, Signal::KILL);
     }
@@ -163,7 +163,7 @@ mod tests {
     use redoubt_env::Env;
 
     #[test]
-    fn a_program_may_be_called_anything() {
+    fn parse_stat_accepts_parentheses_in_the_program_name() {
         let odd = "123 (a) R (b) S 1 123 123 0 -1 4194304 100 0 0 0 0 0 0 0 20 0 1 0 170907 3133440 418";
         assert_eq!(
             parse_stat(odd),
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_killed_is_dying_until_it_is_reaped() {
+    fn a_killed_child_counts_as_dying_at_once() {
         let env = Env::real();
         let files = env.files().as_ref();
         assert!(!is_dying(files, std::process::id()));
@@ -199,46 +199,52 @@ mod tests {
     #[test]
     fn programs_are_known_by_their_file_name() {
         let args = |list: &[&str]| list.iter().map(|a| (*a).to_owned()).collect::<Vec<_>>();
-        assert!(runs(
+        assert!(runs_program(
             &args(&["/usr/bin/redis-server", "127.0.0.1:7201"]),
             "redis-server"
         ));
-        assert!(runs(
+        assert!(runs_program(
             &args(&["bash", "/opt/redis-server", "--port"]),
             "redis-server"
         ));
-        assert!(!runs(&args(&["vim", "-R", "/opt/redis-server"]), "redis-server"));
-        assert!(!runs(&args(&["/usr/bin/redis-server-old"]), "redis-server"));
-        assert!(!runs(&[], "redis-server"));
+        assert!(!runs_program(
+            &args(&["vim", "-R", "/opt/redis-server"]),
+            "redis-server"
+        ));
+        assert!(!runs_program(
+            &args(&["/usr/bin/redis-server-old"]),
+            "redis-server"
+        ));
+        assert!(!runs_program(&[], "redis-server"));
     }
 
     #[tokio::test]
-    async fn another_process_with_the_same_pid_is_another() {
+    async fn a_reused_pid_does_not_match_the_identity() {
         let env = Env::real();
         let files = env.files().as_ref();
-        let me = std::process::id();
+        let own_pid = std::process::id();
         let exe = std::env::current_exe().unwrap();
-        let mine = identify(files, me, exe.file_name().unwrap().to_str().unwrap()).unwrap();
-        assert!(is_alive(files, &mine));
+        let identity = identify(files, own_pid, exe.file_name().unwrap().to_str().unwrap()).unwrap();
+        assert!(is_alive(files, &identity));
         assert!(!is_alive(
             files,
             &Identity {
-                start_ticks: mine.start_ticks + 1,
-                ..mine.clone()
+                start_ticks: identity.start_ticks + 1,
+                ..identity.clone()
             }
         ));
         assert!(!is_alive(
             files,
             &Identity {
                 boot_id: "another boot".into(),
-                ..mine.clone()
+                ..identity.clone()
             }
         ));
         assert!(!is_alive(
             files,
             &Identity {
                 program: "redis-server".into(),
-                ..mine
+                ..identity
             }
         ));
     }

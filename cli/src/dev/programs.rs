@@ -1,6 +1,6 @@
 //! Finds the programs of a cluster and builds their command lines.
 
-use super::layout::{Kind, Part, endpoints};
+use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
 use crate::failure::Failure;
 use std::ffi::OsString;
@@ -17,12 +17,12 @@ pub(crate) struct Programs {
     replay: PathBuf,
     server: PathBuf,
     /// Extra arguments for all components of a kind.
-    more: Vec<(Kind, OsString)>,
+    extra_args: Vec<(ComponentKind, OsString)>,
 }
 
 /// One program with its arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Call {
+pub(crate) struct CommandLine {
     pub(crate) program: PathBuf,
     pub(crate) args: Vec<OsString>,
 }
@@ -34,18 +34,18 @@ impl Programs {
     /// When a program is missing or too old. The error says what to do.
     pub(crate) async fn find(
         server: Option<&Path>,
-        more: Vec<(Kind, OsString)>,
+        extra_args: Vec<(ComponentKind, OsString)>,
     ) -> Result<Programs, Failure> {
-        let me = std::env::current_exe().map_err(|e| Failure::io("find my own program", &e))?;
-        let beside = me.parent().unwrap_or(Path::new("/"));
-        let own = |name: &str| {
-            let path = beside.join(name);
+        let current_exe = std::env::current_exe().map_err(|e| Failure::io("find my own program", &e))?;
+        let program_dir = current_exe.parent().unwrap_or(Path::new("/"));
+        let find_program = |name: &str| {
+            let path = program_dir.join(name);
             if path.is_file() {
                 return Ok(path);
             }
             Err(Failure::failed(format!(
                 "{name} is not in {}: build all programs with `cargo build --release --workspace`",
-                beside.display()
+                program_dir.display()
             )))
         };
         let server = match server {
@@ -62,32 +62,37 @@ impl Programs {
         };
         check_server(&server).await?;
         Ok(Programs {
-            journal: own("redoubt-journal")?,
-            proxy: own("redoubt-proxy")?,
-            replay: own("redoubt-replay")?,
+            journal: find_program("redoubt-journal")?,
+            proxy: find_program("redoubt-proxy")?,
+            replay: find_program("redoubt-replay")?,
             server,
-            more,
+            extra_args,
         })
     }
 
     /// Adds arguments for all components of a kind. They precede the user's arguments.
-    pub(crate) fn with(mut self, kind: Kind, args: Vec<OsString>) -> Programs {
+    pub(crate) fn with_args(mut self, kind: ComponentKind, args: Vec<OsString>) -> Programs {
         let args = args.into_iter().map(|arg| (kind, arg));
-        self.more.splice(0..0, args);
+        self.extra_args.splice(0..0, args);
         self
     }
 
     /// Returns the command line that starts `part`.
-    pub(crate) fn call(&self, part: &Part, all: &[Part], paths: &Paths) -> Call {
+    pub(crate) fn command_line(
+        &self,
+        part: &ComponentSpec,
+        all: &[ComponentSpec],
+        paths: &Paths,
+    ) -> CommandLine {
         // The address of a component in the same cell.
-        let one = |kind: Kind| {
+        let address_in_cell = |kind: ComponentKind| {
             all.iter()
                 .find(|p| p.kind == kind && p.cell == part.cell)
-                .map(Part::address)
+                .map(ComponentSpec::address)
                 .unwrap_or_default()
         };
         let journal = endpoints(all).join(",");
-        let own = |flags: &[(&str, &str)]| {
+        let redoubt_args = |flags: &[(&str, &str)]| {
             let fixed = [
                 "--name".into(),
                 part.name.clone().into(),
@@ -106,44 +111,47 @@ impl Programs {
                 .collect::<Vec<OsString>>()
         };
         let (program, mut args) = match part.kind {
-            Kind::Journal => {
-                let mut args = own(&[]);
+            ComponentKind::Journal => {
+                let mut args = redoubt_args(&[]);
                 args.extend(["--dir".into(), paths.data(&part.name).into()]);
                 (&self.journal, args)
             }
-            Kind::Replay => {
-                let mut args = own(&[("--endpoints", &journal)]);
+            ComponentKind::Replay => {
+                let mut args = redoubt_args(&[("--endpoints", &journal)]);
                 args.extend(["--redis-server".into(), self.server.clone().into()]);
                 args.extend(["--fold-dir".into(), paths.component(&part.name).into()]);
                 (&self.replay, args)
             }
-            Kind::Proxy => {
-                let upstream = one(Kind::Master);
-                let replay = one(Kind::Replay);
+            ComponentKind::Proxy => {
+                let upstream = address_in_cell(ComponentKind::Master);
+                let replay = address_in_cell(ComponentKind::Replay);
                 let flags = [
                     ("--upstream", &*upstream),
                     ("--endpoints", &*journal),
                     ("--replay", &*replay),
                 ];
-                let mut args = own(&flags);
+                let mut args = redoubt_args(&flags);
                 if part.has_other_cells(all) {
                     args.extend(["--sentinel".into(), part.sentinel_address().into()]);
                     args.extend(["--stale-reads".into(), part.stale_reads_address().into()]);
                 }
                 (&self.proxy, args)
             }
-            Kind::Master | Kind::Replica => (&self.server, server_args(part, &one(Kind::Replay), paths)),
+            ComponentKind::Master | ComponentKind::Replica => (
+                &self.server,
+                server_args(part, &address_in_cell(ComponentKind::Replay), paths),
+            ),
         };
         if !part.kind.is_server() && !part.journal.is_default() {
             args.extend(["--journal".into(), part.journal.as_str().into()]);
         }
         args.extend(
-            self.more
+            self.extra_args
                 .iter()
                 .filter(|(kind, _)| *kind == part.kind)
                 .map(|(_, arg)| arg.clone()),
         );
-        Call {
+        CommandLine {
             program: program.clone(),
             args,
         }
@@ -155,7 +163,7 @@ impl Programs {
 ///
 /// RDB saves keep Redis' defaults, and the journal replaces the append-only file. A replica that skipped a command of the journal would
 /// diverge silently, so it is configured to exit and log the error (H17).
-fn server_args(part: &Part, replay: &str, paths: &Paths) -> Vec<OsString> {
+fn server_args(part: &ComponentSpec, replay: &str, paths: &Paths) -> Vec<OsString> {
     let (replay_host, replay_port) = replay.split_once(':').unwrap_or(("127.0.0.1", ""));
     let mut args: Vec<OsString> = [
         "--port",
@@ -229,7 +237,7 @@ mod tests {
     use super::super::layout::Layout;
     use super::*;
 
-    fn line(call: &Call) -> String {
+    fn line(call: &CommandLine) -> String {
         call.args
             .iter()
             .map(|a| a.to_string_lossy().into_owned())
@@ -243,13 +251,13 @@ mod tests {
             proxy: "/b/redoubt-proxy".into(),
             replay: "/b/redoubt-replay".into(),
             server: "/usr/bin/redis-server".into(),
-            more: vec![(Kind::Proxy, "--verbose".into())],
+            extra_args: vec![(ComponentKind::Proxy, "--verbose".into())],
         };
         let parts = Layout::new(7000, 3, 1, 1).unwrap().parts();
         let paths = Paths::new("/d".into());
         parts
             .iter()
-            .map(|p| line(&programs.call(p, &parts, &paths)))
+            .map(|p| line(&programs.command_line(p, &parts, &paths)))
             .collect()
     }
 

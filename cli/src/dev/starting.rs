@@ -1,6 +1,6 @@
 //! The startup task. It runs beside the supervisor's loop, bootstraps the journal and waits until the cluster is healthy.
 
-use super::health::{Doctor, Health};
+use super::health::{Health, HealthChecker};
 use crate::failure::Failure;
 use crate::output;
 use crate::plain_files;
@@ -17,9 +17,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The pause between health checks. Startup should take only a second or two.
-const EXAMINE_EVERY: Duration = Duration::from_millis(100);
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between messages about components that are not ready.
-const SAY_EVERY: Duration = Duration::from_secs(3);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// The longest time for which the servers are held back until the replay listens. A server retries a failed connection only once a second.
 const REPLAY_WAIT: Duration = Duration::from_secs(2);
 /// The number of log lines that are shown, and the number of bytes that are searched for them.
@@ -27,7 +27,7 @@ const LOG_LINES: usize = 15;
 const LOG_BYTES: usize = 8 * 1024;
 
 /// A message from a background task to the supervisor.
-pub(crate) enum Note {
+pub(crate) enum TaskEvent {
     /// The journal nodes have formed a cluster.
     Bootstrapped,
     /// The replay accepts connections.
@@ -35,103 +35,116 @@ pub(crate) enum Note {
     /// Everything is healthy.
     Healthy(Vec<Health>),
     /// Not everything was healthy in time.
-    Late(Vec<Health>),
+    TimedOut(Vec<Health>),
     /// The cluster can't become healthy.
     Failed(Failure),
     /// The replicas have reached the journal's tail.
-    ReplicasHaveAll,
+    ReplicasCaughtUp,
 }
 
 /// Bootstraps the journal, and waits at most `timeout` until everything is healthy.
-pub(crate) async fn start(env: Env, doctor: Doctor, timeout: Duration, notes: mpsc::Sender<Note>) {
+pub(crate) async fn start(
+    env: Env,
+    health_checker: HealthChecker,
+    timeout: Duration,
+    events: mpsc::Sender<TaskEvent>,
+) {
     let until = env.now().plus(timeout);
     // A send fails only if the supervisor is gone, which also ends this task.
-    let bootstrapped = with_a_word(
+    let bootstrapped = with_progress_message(
         &env,
         "waiting for the journal nodes",
-        bootstrap::bootstrap(doctor.client(), timeout),
+        bootstrap::bootstrap(health_checker.client(), timeout),
     );
     match bootstrapped.await {
         Ok(_) => {}
         Err(bootstrap::Error::Unavailable(_)) => {
-            drop(notes.send(Note::Late(doctor.examine().await)).await);
+            drop(
+                events
+                    .send(TaskEvent::TimedOut(health_checker.check_all().await))
+                    .await,
+            );
             return;
         }
         Err(bootstrap::Error::Final(failure)) => {
-            drop(notes.send(Note::Failed(failure)).await);
+            drop(events.send(TaskEvent::Failed(failure)).await);
             return;
         }
     }
-    let created = with_a_word(
+    let created = with_progress_message(
         &env,
         "creating the journals",
-        create_journals(&env, &doctor, until),
+        create_journals(&env, &health_checker, until),
     );
     if let Err(failure) = created.await {
-        drop(notes.send(Note::Failed(failure)).await);
+        drop(events.send(TaskEvent::Failed(failure)).await);
         return;
     }
-    drop(notes.send(Note::Bootstrapped).await);
-    doctor.replay_listens(REPLAY_WAIT).await;
-    drop(notes.send(Note::ReplayListens).await);
-    drop(notes.send(until_healthy(&env, &doctor, until).await).await);
+    drop(events.send(TaskEvent::Bootstrapped).await);
+    health_checker.wait_for_replays(REPLAY_WAIT).await;
+    drop(events.send(TaskEvent::ReplayListens).await);
+    drop(
+        events
+            .send(until_healthy(&env, &health_checker, until).await)
+            .await,
+    );
 }
 
-async fn create_journals(env: &Env, doctor: &Doctor, until: BootTime) -> Result<(), Failure> {
-    for names in doctor.named_journals().chunks(journal::CREATIONS_MAX) {
-        let create = |name| journal::create(env, doctor.client(), name, Quota::default(), until);
+async fn create_journals(env: &Env, health_checker: &HealthChecker, until: BootTime) -> Result<(), Failure> {
+    for names in health_checker.named_journals().chunks(journal::CREATIONS_MAX) {
+        let create = |name| journal::create(env, health_checker.client(), name, Quota::default(), until);
         try_join_all(names.iter().map(create)).await?;
     }
     Ok(())
 }
 
-/// Runs `work`, and prints `what` every few seconds until it finishes.
-async fn with_a_word<F: Future>(env: &Env, what: &str, work: F) -> F::Output {
+/// Runs `work`, and prints `message` every few seconds until it finishes.
+async fn with_progress_message<F: Future>(env: &Env, message: &str, work: F) -> F::Output {
     let mut work = pin!(work);
     loop {
-        match env.timeout(SAY_EVERY, work.as_mut()).await {
+        match env.timeout(PROGRESS_INTERVAL, work.as_mut()).await {
             Ok(done) => return done,
-            Err(_) => output::note(&format!("  {what}")),
+            Err(_) => output::note(&format!("  {message}")),
         }
     }
 }
 
-async fn until_healthy(env: &Env, doctor: &Doctor, until: BootTime) -> Note {
-    let mut say_at = env.now().plus(SAY_EVERY);
+async fn until_healthy(env: &Env, health_checker: &HealthChecker, until: BootTime) -> TaskEvent {
+    let mut next_report_at = env.now().plus(PROGRESS_INTERVAL);
     let mut progress = Progress::default();
     loop {
-        let health = doctor.examine().await;
-        for (part, what) in progress.newly_healthy(&health) {
-            output::note(&format!("  {}: {what}", doctor.name(part)));
+        let health = health_checker.check_all().await;
+        for (part, message) in progress.newly_healthy(&health) {
+            output::note(&format!("  {}: {message}", health_checker.name(part)));
         }
         if health.iter().all(Result::is_ok) {
             // Wait for the replicas, because a replica shows old values until it has caught up (H29).
             let _late = env
-                .timeout(until.since(env.now()), doctor.replicas_have_all())
+                .timeout(until.since(env.now()), health_checker.wait_for_replicas())
                 .await;
-            return Note::Healthy(health);
+            return TaskEvent::Healthy(health);
         }
         let now = env.now();
         if now >= until {
-            return Note::Late(health);
+            return TaskEvent::TimedOut(health);
         }
-        if now >= say_at {
-            say_at = now.plus(SAY_EVERY);
+        if now >= next_report_at {
+            next_report_at = now.plus(PROGRESS_INTERVAL);
             for (part, health) in health.iter().enumerate() {
                 if let Err(why) = health {
-                    output::note(&format!("  {} is waited for: {why}", doctor.name(part)));
+                    output::note(&format!("  {} is waited for: {why}", health_checker.name(part)));
                 }
             }
-            output::note(&format!("  ({} left)", duration::shown(until.since(now))));
+            output::note(&format!("  ({} left)", duration::format(until.since(now))));
         }
-        env.sleep(EXAMINE_EVERY).await;
+        env.sleep(HEALTH_CHECK_INTERVAL).await;
     }
 }
 
 /// The components that were already reported as healthy.
 #[derive(Default)]
 struct Progress {
-    said: BTreeSet<usize>,
+    reported: BTreeSet<usize>,
 }
 
 impl Progress {
@@ -141,7 +154,7 @@ impl Progress {
             .iter()
             .enumerate()
             .filter_map(|(part, h)| Some((part, h.as_ref().ok()?.as_str())));
-        healthy.filter(|(part, _)| self.said.insert(*part)).collect()
+        healthy.filter(|(part, _)| self.reported.insert(*part)).collect()
     }
 }
 

@@ -6,16 +6,16 @@
 use super::busy;
 use super::children::Children;
 use super::cluster::{Cluster, Component};
-use super::control::{Answer, Client, Control, Request};
-use super::core::{Action, Core, Event, Restart, Ticket};
-use super::health::{Doctor, Health};
-use super::layout::{Part, find};
+use super::control::{Client, Control, ControlResponse, Request};
+use super::core::{Action, Core, Event, RestartPolicy, Ticket};
+use super::health::{Health, HealthChecker};
+use super::layout::{ComponentSpec, find};
 use super::paths::Paths;
 use super::programs::Programs;
 use super::signals::Signals;
-use super::starting::{self, Note};
+use super::starting::{self, TaskEvent};
 use super::up::remove_cluster_file;
-use super::voice::Voice;
+use super::voice::DevOutput;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::plain_files;
@@ -26,15 +26,15 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The maximum number of queued messages from background tasks.
-const NOTES_MAX: usize = 16;
+const TASK_EVENTS_MAX: usize = 16;
 
 /// The components to supervise, and their settings.
 pub(crate) struct Setup {
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<ComponentSpec>,
     pub(crate) paths: Paths,
     pub(crate) programs: Programs,
     /// The policy for a component that dies.
-    pub(crate) restart: Restart,
+    pub(crate) restart: RestartPolicy,
     /// The time limit for the cluster to become healthy.
     pub(crate) timeout: Duration,
 }
@@ -46,26 +46,26 @@ pub(crate) struct Supervisor {
     core: Core,
     children: Children,
     control: Control,
-    voice: Voice,
-    doctor: Doctor,
+    dev_output: DevOutput,
+    health_checker: HealthChecker,
     clients: BTreeMap<Ticket, Client>,
     /// The clients that requested the shutdown.
-    ending: Vec<Client>,
+    shutdown_clients: Vec<Client>,
     next_ticket: u64,
-    notes: mpsc::Receiver<Note>,
-    notes_sender: mpsc::Sender<Note>,
+    task_events: mpsc::Receiver<TaskEvent>,
+    task_event_sender: mpsc::Sender<TaskEvent>,
     /// The background task. Dropping it cancels it.
-    beside: Option<Task<()>>,
+    background_task: Option<Task<()>>,
     /// The tasks that end the scripts of servers that are stopping.
-    freeing: Vec<Task<()>>,
+    script_killers: Vec<Task<()>>,
     started_at: BootTime,
     failure: Option<Failure>,
 }
 
 /// The reason that the loop woke up.
-enum Wake {
+enum Wakeup {
     Exited(usize, String),
-    Note(Note),
+    Task(TaskEvent),
     Request(Request, Client),
     Signal,
     Due,
@@ -74,20 +74,20 @@ enum Wake {
 impl Supervisor {
     /// Creates a supervisor without starting anything. DIR must be locked, and `control` must listen in it.
     pub(crate) fn new(env: Env, setup: Setup, output: Output, control: Control) -> Self {
-        let (notes_sender, notes) = mpsc::channel(NOTES_MAX);
+        let (task_event_sender, task_events) = mpsc::channel(TASK_EVENTS_MAX);
         Supervisor {
             core: Core::new(&setup.parts, setup.restart),
             children: Children::default(),
             control,
-            voice: Voice::new(output, &setup.parts),
-            doctor: Doctor::new(&env, &setup.parts),
+            dev_output: DevOutput::new(output, &setup.parts),
+            health_checker: HealthChecker::new(&env, &setup.parts),
             clients: BTreeMap::new(),
-            ending: Vec::new(),
+            shutdown_clients: Vec::new(),
             next_ticket: 0,
-            notes,
-            notes_sender,
-            beside: None,
-            freeing: Vec::new(),
+            task_events,
+            task_event_sender,
+            background_task: None,
+            script_killers: Vec::new(),
             started_at: env.now(),
             failure: None,
             env,
@@ -100,42 +100,42 @@ impl Supervisor {
     /// # Errors
     /// When the cluster can't start, is not healthy in time, or is killed.
     pub(crate) async fn run(mut self, mut signals: Signals) -> Result<(), Failure> {
-        self.voice.note(&format!(
+        self.dev_output.note(&format!(
             "starting a cluster in {}",
             self.setup.paths.dir().display()
         ));
         let starting = starting::start(
             self.env.clone(),
-            self.doctor.clone(),
+            self.health_checker.clone(),
             self.setup.timeout,
-            self.notes_sender.clone(),
+            self.task_event_sender.clone(),
         );
-        self.beside = Some(self.env.spawn(starting));
+        self.background_task = Some(self.env.spawn(starting));
         let mut finished = self.handle(Event::Begin).await;
         while !finished {
-            let wake = self.wake(&mut signals).await;
-            finished = self.woken(wake).await;
+            let wake = self.next_wakeup(&mut signals).await;
+            finished = self.handle_wakeup(wake).await;
         }
-        self.voice.stopping("stopped", "everything has ended");
-        let answer = match &self.failure {
-            None => Answer {
+        self.dev_output.report_shutdown("stopped", "everything has ended");
+        let response = match &self.failure {
+            None => ControlResponse {
                 ok: true,
                 message: "everything has ended, in order".to_owned(),
             },
-            Some(failure) => Answer {
+            Some(failure) => ControlResponse {
                 ok: false,
                 message: failure.to_string(),
             },
         };
-        for client in std::mem::take(&mut self.ending) {
-            client.answer(&self.env, &answer).await;
+        for client in std::mem::take(&mut self.shutdown_clients) {
+            client.respond(&self.env, &response).await;
         }
         self.failure.map_or(Ok(()), Err)
     }
 
-    async fn wake(&mut self, signals: &mut Signals) -> Wake {
+    async fn next_wakeup(&mut self, signals: &mut Signals) -> Wakeup {
         let env = self.env.clone();
-        let due = self.core.due();
+        let due = self.core.next_deadline();
         let tick = async {
             match due {
                 Some(at) => env.sleep_until(at).await,
@@ -144,67 +144,75 @@ impl Supervisor {
         };
         tokio::select! {
             biased;
-            () = signals.next() => Wake::Signal,
-            (part, how) = self.children.next_exit() => Wake::Exited(part, how),
-            Some(note) = self.notes.recv() => Wake::Note(note),
-            Some((request, client)) = self.control.next() => Wake::Request(request, client),
-            () = tick => Wake::Due,
+            () = signals.next() => Wakeup::Signal,
+            (part, how) = self.children.next_exit() => Wakeup::Exited(part, how),
+            Some(note) = self.task_events.recv() => Wakeup::Task(note),
+            Some((request, client)) = self.control.next() => Wakeup::Request(request, client),
+            () = tick => Wakeup::Due,
         }
     }
 
-    async fn woken(&mut self, wake: Wake) -> bool {
+    async fn handle_wakeup(&mut self, wake: Wakeup) -> bool {
         match wake {
-            Wake::Exited(part, how) => {
+            Wakeup::Exited(part, how) => {
                 let record = self.setup.paths.pid(&self.setup.parts[part].name);
                 // A failure is harmless, because a later run recognizes a stale pid file.
                 drop(plain_files::remove(self.env.files().as_ref(), &record));
-                self.handle(Event::Exited { part, how }).await
+                self.handle(Event::Exited {
+                    part,
+                    exit_reason: how,
+                })
+                .await
             }
-            Wake::Due => self.handle(Event::Tick).await,
-            Wake::Note(note) => self.noted(note).await,
-            Wake::Request(request, client) => self.requested(request, client).await,
-            Wake::Signal if self.core.is_ending() => {
-                self.voice.note("killing everything at once");
+            Wakeup::Due => self.handle(Event::Tick).await,
+            Wakeup::Task(note) => self.handle_task_event(note).await,
+            Wakeup::Request(request, client) => self.handle_request(request, client).await,
+            Wakeup::Signal if self.core.is_ending() => {
+                self.dev_output.note("killing everything at once");
                 self.failure = Some(Failure::killed("killed before everything had ended in order"));
                 self.handle(Event::KillAll).await
             }
-            Wake::Signal => {
-                self.end("stopping everything in order (again Ctrl-C: at once)")
+            Wakeup::Signal => {
+                self.begin_shutdown("stopping everything in order (again Ctrl-C: at once)")
                     .await
             }
         }
     }
 
-    async fn noted(&mut self, note: Note) -> bool {
+    async fn handle_task_event(&mut self, note: TaskEvent) -> bool {
         match note {
-            Note::Bootstrapped => self.handle(Event::Bootstrapped).await,
-            Note::ReplayListens => self.handle(Event::ReplayListens).await,
-            Note::Healthy(health) => {
+            TaskEvent::Bootstrapped => self.handle(Event::Bootstrapped).await,
+            TaskEvent::ReplayListens => self.handle(Event::ReplayListens).await,
+            TaskEvent::Healthy(health) => {
                 let finished = self.handle(Event::Healthy).await;
-                self.say_healthy(&health);
+                self.report_healthy(&health);
                 finished
             }
-            Note::ReplicasHaveAll => self.handle(Event::ReplicasHaveAll).await,
-            Note::Failed(failure) => self.fail(failure).await,
-            Note::Late(health) => {
-                let late = self.why_late(&health);
+            TaskEvent::ReplicasCaughtUp => self.handle(Event::ReplicasCaughtUp).await,
+            TaskEvent::Failed(failure) => self.fail(failure).await,
+            TaskEvent::TimedOut(health) => {
+                let late = self.timeout_failure(&health);
                 self.fail(late).await
             }
         }
     }
 
-    async fn requested(&mut self, request: Request, client: Client) -> bool {
+    async fn handle_request(&mut self, request: Request, client: Client) -> bool {
         let (name, start) = match request {
             Request::Down => {
-                self.ending.push(client);
-                return self.end("stopping everything in order, as `dev down` asks").await;
+                self.shutdown_clients.push(client);
+                return self
+                    .begin_shutdown("stopping everything in order, as `dev down` asks")
+                    .await;
             }
             Request::Start { name } => (name, true),
             Request::Stop { name } => (name, false),
         };
         match find(&self.setup.parts, &name) {
             Err(message) => {
-                client.answer(&self.env, &Answer { ok: false, message }).await;
+                client
+                    .respond(&self.env, &ControlResponse { ok: false, message })
+                    .await;
                 false
             }
             Ok(part) => {
@@ -226,20 +234,20 @@ impl Supervisor {
     }
 
     async fn fail(&mut self, failure: Failure) -> bool {
-        self.failed(&failure);
-        self.end("stopping what was started").await
+        self.record_failure(&failure);
+        self.begin_shutdown("stopping what was started").await
     }
 
     /// Records a failure and prints it at once, because the shutdown takes a while.
-    fn failed(&mut self, failure: &Failure) {
-        self.voice.note(&format!("redoubt: {failure}"));
+    fn record_failure(&mut self, failure: &Failure) {
+        self.dev_output.note(&format!("redoubt: {failure}"));
         self.failure = Some(failure.with_message("the cluster was stopped for the reason given above"));
     }
 
-    async fn end(&mut self, message: &str) -> bool {
+    async fn begin_shutdown(&mut self, message: &str) -> bool {
         if !self.core.is_ending() {
-            self.beside = None;
-            self.voice.stopping("stopping", message);
+            self.background_task = None;
+            self.dev_output.report_shutdown("stopping", message);
         }
         self.handle(Event::End).await
     }
@@ -255,22 +263,22 @@ impl Supervisor {
                     Action::Terminate(part) if planted::on("stop_kills") => self.children.kill(part),
                     Action::Terminate(part) => {
                         self.children.terminate(part);
-                        self.free(part);
+                        self.end_busy_script(part);
                     }
                     Action::Kill(part) => self.children.kill(part),
                     Action::Publish => self.publish(),
                     Action::Unpublish => self.unpublish(),
                     Action::WatchReplicas => self.watch_replicas(),
-                    Action::Say(news) => self.voice.news(&news),
-                    Action::Answer(ticket, result) => {
+                    Action::Print(notice) => self.dev_output.report_notice(&notice),
+                    Action::Respond(ticket, result) => {
                         if let Some(client) = self.clients.remove(&ticket) {
-                            client.answer(&self.env, &result.into()).await;
+                            client.respond(&self.env, &result.into()).await;
                         }
                     }
                     Action::GiveUp { part, why } => {
-                        let why = self.why_given_up(part, &why);
-                        self.failed(&why);
-                        self.beside = None;
+                        let why = self.startup_failure(part, &why);
+                        self.record_failure(&why);
+                        self.background_task = None;
                         events.push_back(Event::End);
                     }
                     Action::Finished => finished = true,
@@ -287,7 +295,7 @@ impl Supervisor {
             programs,
             ..
         } = &self.setup;
-        let call = programs.call(&parts[part], parts, paths);
+        let call = programs.command_line(&parts[part], parts, paths);
         match self.children.spawn(&self.env, paths, part, &parts[part], &call) {
             Ok(pid) => Event::Spawned { part, pid },
             Err(e) => Event::NotSpawned {
@@ -298,25 +306,25 @@ impl Supervisor {
     }
 
     /// Ends any script that would keep a server from handling its stop signal.
-    fn free(&mut self, part: usize) {
+    fn end_busy_script(&mut self, part: usize) {
         let part = &self.setup.parts[part];
         if part.kind.is_server() && !planted::on("busy_servers_are_waited_for") {
-            let freeing = busy::free(self.env.clone(), part.name.clone(), part.address());
-            self.freeing.push(self.env.spawn(freeing));
+            let script_killers = busy::end_busy_script(self.env.clone(), part.name.clone(), part.address());
+            self.script_killers.push(self.env.spawn(script_killers));
         }
     }
 
     fn watch_replicas(&mut self) {
-        let (doctor, notes) = (self.doctor.clone(), self.notes_sender.clone());
-        self.beside = Some(self.env.spawn(async move {
-            doctor.replicas_have_all().await;
+        let (health_checker, task_events) = (self.health_checker.clone(), self.task_event_sender.clone());
+        self.background_task = Some(self.env.spawn(async move {
+            health_checker.wait_for_replicas().await;
             // A send fails only if the supervisor has finished.
-            drop(notes.send(Note::ReplicasHaveAll).await);
+            drop(task_events.send(TaskEvent::ReplicasCaughtUp).await);
         }));
     }
 
     fn cluster(&self) -> Cluster {
-        let component = |(part, p): (usize, &Part)| Component {
+        let component = |(part, p): (usize, &ComponentSpec)| Component {
             name: p.name.clone(),
             kind: p.kind,
             pid: self.core.pid(part),
@@ -335,20 +343,21 @@ impl Supervisor {
         let path = self.setup.paths.cluster();
         let content = self.cluster().to_json() + "\n";
         if let Err(e) = plain_files::replace(self.env.files().as_ref(), &path, content.as_bytes()) {
-            self.voice.note(&format!("can't write {}: {e}", path.display()));
+            self.dev_output
+                .note(&format!("can't write {}: {e}", path.display()));
         }
     }
 
     fn unpublish(&self) {
         if let Err(e) = remove_cluster_file(self.env.files().as_ref(), &self.setup.paths) {
-            self.voice.note(&e.to_string());
+            self.dev_output.note(&e.to_string());
         }
     }
 
-    fn say_healthy(&self, health: &[Health]) {
+    fn report_healthy(&self, health: &[Health]) {
         let took = self.env.now().since(self.started_at);
-        self.voice
-            .healthy(&self.cluster(), health, &self.setup.paths, took);
+        self.dev_output
+            .report_healthy(&self.cluster(), health, &self.setup.paths, took);
     }
 
     /// Returns the end of a component's log, indented.
@@ -358,13 +367,13 @@ impl Supervisor {
         format!("  the last lines of {}:\n{lines}", path.display())
     }
 
-    fn why_given_up(&self, part: usize, why: &str) -> Failure {
+    fn startup_failure(&self, part: usize, why: &str) -> Failure {
         let name = &self.setup.parts[part].name;
         Failure::failed(format!("{name} can't run: {why}\n{}", self.end_of_log(part)))
     }
 
-    fn why_late(&self, health: &[Health]) -> Failure {
-        let after = crate::duration::shown(self.setup.timeout);
+    fn timeout_failure(&self, health: &[Health]) -> Failure {
+        let after = crate::duration::format(self.setup.timeout);
         let mut text = format!("not everything was healthy within {after} (see --timeout):");
         for (part, health) in health.iter().enumerate() {
             if let Err(why) = health {

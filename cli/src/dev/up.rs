@@ -8,8 +8,8 @@
 //! 5. Check the ports.
 
 use super::control::{self, Control};
-use super::core::Restart;
-use super::layout::{JOURNALS, Kind, Layout, PORT_BASE};
+use super::core::RestartPolicy;
+use super::layout::{ComponentKind, JOURNALS, Layout, PORT_BASE};
 use super::paths::Paths;
 use super::programs::Programs;
 use super::signals::Signals;
@@ -45,13 +45,13 @@ pub(crate) struct Options {
     /// Whether connections to the journal nodes use TLS.
     pub(crate) tls: bool,
     /// The policy for a component that dies.
-    pub(crate) restart: Restart,
+    pub(crate) restart: RestartPolicy,
     /// The time limit for the cluster to become healthy.
     pub(crate) timeout: Duration,
     /// The server's program.
     pub(crate) redis_server: Option<PathBuf>,
     /// Extra arguments for components.
-    pub(crate) more: Vec<(Kind, OsString)>,
+    pub(crate) extra_args: Vec<(ComponentKind, OsString)>,
     /// The output format.
     pub(crate) output: Output,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Options {
 /// The settings that DIR was created with. A later `dev up` can't change them, because the journal nodes record each other's addresses at
 /// bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Made {
+struct StoredLayout {
     port_base: u16,
     journals: u16,
 }
@@ -69,7 +69,7 @@ struct Made {
 /// # Errors
 /// When the cluster can't start, is not healthy in time, or is killed.
 pub(crate) async fn up(env: &Env, options: Options) -> Result<(), Failure> {
-    let programs = Programs::find(options.redis_server.as_deref(), options.more.clone()).await?;
+    let programs = Programs::find(options.redis_server.as_deref(), options.extra_args.clone()).await?;
     let mut env = env.clone();
     let paths = open(&env, &options.dir)?;
     // From here on, Ctrl-C is deferred until an orderly shutdown is possible.
@@ -80,30 +80,30 @@ pub(crate) async fn up(env: &Env, options: Options) -> Result<(), Failure> {
     } else {
         programs
     };
-    let result = under_lock(&env, options, &paths, programs, signals).await;
+    let result = run_with_lock(&env, options, &paths, programs, signals).await;
     control::remove(&env, &paths);
     result
 }
 
 /// Enables TLS for the journal nodes and their clients. It adds flags to `programs`, and changes `env` for this process.
 fn with_tls(env: &mut Env, paths: &Paths, programs: Programs) -> Result<Programs, Failure> {
-    let own = certs::for_loopback(env, &paths.tls())?;
-    *env = own
+    let certificates = certs::for_loopback(env, &paths.tls())?;
+    *env = certificates
         .admin
         .towards_nodes(env)
         .map_err(|e| Failure::io("use TLS", &e))?;
-    let variables = own.admin.variables().into_iter();
+    let variables = certificates.admin.variables().into_iter();
     let variables: Vec<_> = variables.map(|(name, file)| format!("{name}={file}")).collect();
     output::note(&format!(
         "The journal's nodes speak TLS. For `redoubt`:\n  export {}",
         variables.join(" ")
     ));
-    let programs = programs.with(Kind::Journal, own.node.arguments());
-    let programs = programs.with(Kind::Proxy, own.cell.arguments());
-    Ok(programs.with(Kind::Replay, own.cell.arguments()))
+    let programs = programs.with_args(ComponentKind::Journal, certificates.node.arguments());
+    let programs = programs.with_args(ComponentKind::Proxy, certificates.cell.arguments());
+    Ok(programs.with_args(ComponentKind::Replay, certificates.cell.arguments()))
 }
 
-async fn under_lock(
+async fn run_with_lock(
     env: &Env,
     options: Options,
     paths: &Paths,
@@ -112,7 +112,7 @@ async fn under_lock(
 ) -> Result<(), Failure> {
     let files = env.files().as_ref();
     remove_cluster_file(files, paths)?;
-    let layout = agreed_layout(files, paths, &options)?;
+    let layout = load_or_store_layout(files, paths, &options)?;
     let parts = layout.parts();
     let control = Control::listen(env, paths).map_err(|e| {
         Failure::io(
@@ -120,10 +120,10 @@ async fn under_lock(
             &e,
         )
     })?;
-    let left = leftovers::find(files, paths)?;
-    leftovers::end(env, paths, &left, |line| output::note(&line)).await?;
+    let orphans = leftovers::find(files, paths)?;
+    leftovers::stop_all(env, paths, &orphans, |line| output::note(&line)).await?;
     ports::check_free(env, &parts).await?;
-    if let Some(warning) = ports::warning(files, &parts) {
+    if let Some(warning) = ports::ephemeral_range_warning(files, &parts) {
         output::note(&format!("note: {warning}"));
     }
     let setup = Setup {
@@ -186,46 +186,51 @@ pub(crate) fn remove_cluster_file(files: &dyn Files, paths: &Paths) -> Result<()
 }
 
 /// Returns the layout that DIR was created with. For a new DIR, records and returns the requested layout.
-fn agreed_layout(files: &dyn Files, paths: &Paths, options: &Options) -> Result<Layout, Failure> {
+fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Options) -> Result<Layout, Failure> {
     let path = paths.layout();
     let failed = |e: io::Error| Failure::io(format_args!("use {}", path.display()), &e);
-    let made = match plain_files::read(files, &path) {
-        Ok(content) => Some(serde_json::from_slice::<Made>(&content).map_err(|e| failed(e.into()))?),
+    let stored = match plain_files::read(files, &path) {
+        Ok(content) => Some(serde_json::from_slice::<StoredLayout>(&content).map_err(|e| failed(e.into()))?),
         Err(e) if e.kind() == io::ErrorKind::NotFound => None,
         Err(e) => return Err(failed(e)),
     };
-    let layout = decide_layout(made, options, &paths.dir().display().to_string()).map_err(Failure::failed)?;
-    let now = Made {
+    let layout =
+        decide_layout(stored, options, &paths.dir().display().to_string()).map_err(Failure::failed)?;
+    let current = StoredLayout {
         port_base: layout.port_base(),
         journals: layout.journals(),
     };
-    if made.is_none() {
-        plain_files::replace(files, &path, &serde_json::to_vec(&now).unwrap_or_default()).map_err(failed)?;
+    if stored.is_none() {
+        plain_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
+            .map_err(failed)?;
     }
     Ok(layout)
 }
 
-fn decide_layout(made: Option<Made>, options: &Options, dir: &str) -> Result<Layout, String> {
-    let asked = Layout::new(
+fn decide_layout(stored: Option<StoredLayout>, options: &Options, dir: &str) -> Result<Layout, String> {
+    let requested = Layout::new(
         options
             .port_base
-            .or(made.map(|m| m.port_base))
+            .or(stored.map(|m| m.port_base))
             .unwrap_or(PORT_BASE),
-        options.journals.or(made.map(|m| m.journals)).unwrap_or(JOURNALS),
+        options
+            .journals
+            .or(stored.map(|m| m.journals))
+            .unwrap_or(JOURNALS),
         options.replicas,
         options.cells,
     )?
     .with_masters(options.masters)?;
-    match made {
-        Some(Made { port_base, journals })
-            if (asked.port_base(), asked.journals()) != (port_base, journals) =>
+    match stored {
+        Some(StoredLayout { port_base, journals })
+            if (requested.port_base(), requested.journals()) != (port_base, journals) =>
         {
             Err(format!(
                 "the cluster in {dir} was made with --port-base {port_base} --journals {journals}, and its nodes know \
                  each other by these addresses: leave both options out, or choose another --dir"
             ))
         }
-        _ => Ok(asked),
+        _ => Ok(requested),
     }
 }
 
@@ -242,10 +247,10 @@ mod tests {
             cells: 1,
             masters: 1,
             tls: false,
-            restart: Restart::Never,
+            restart: RestartPolicy::Never,
             timeout: Duration::ZERO,
             redis_server: None,
-            more: Vec::new(),
+            extra_args: Vec::new(),
             output: Output::Table,
         }
     }
@@ -254,15 +259,15 @@ mod tests {
     fn a_cluster_keeps_the_ports_it_was_made_with() {
         let new = decide_layout(None, &options(None, None), "d").unwrap();
         assert_eq!((new.port_base(), new.journals()), (7000, 3));
-        let made = Some(Made {
+        let stored = Some(StoredLayout {
             port_base: 8000,
             journals: 5,
         });
-        let again = decide_layout(made, &options(None, None), "d").unwrap();
+        let again = decide_layout(stored, &options(None, None), "d").unwrap();
         assert_eq!((again.port_base(), again.journals()), (8000, 5));
-        assert!(decide_layout(made, &options(Some(8000), Some(5)), "d").is_ok());
-        let refused = decide_layout(made, &options(Some(9000), None), "d").unwrap_err();
+        assert!(decide_layout(stored, &options(Some(8000), Some(5)), "d").is_ok());
+        let refused = decide_layout(stored, &options(Some(9000), None), "d").unwrap_err();
         assert!(refused.contains("--port-base 8000 --journals 5"), "{refused}");
-        assert!(decide_layout(made, &options(None, Some(3)), "d").is_err());
+        assert!(decide_layout(stored, &options(None, Some(3)), "d").is_err());
     }
 }

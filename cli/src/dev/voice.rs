@@ -3,9 +3,9 @@
 //! Results go to stdout: the cluster's health, and the events after it. Progress messages go to stderr.
 
 use super::cluster::Cluster;
-use super::core::News;
+use super::core::Notice;
 use super::health::Health;
-use super::layout::{Kind, Part, endpoints};
+use super::layout::{ComponentKind, ComponentSpec, endpoints};
 use super::paths::Paths;
 use crate::duration;
 use crate::output::{self, Output};
@@ -28,14 +28,14 @@ struct EventLine<'a> {
 }
 
 /// Prints messages in the chosen output format.
-pub(crate) struct Voice {
+pub(crate) struct DevOutput {
     output: Output,
-    parts: Vec<Part>,
+    parts: Vec<ComponentSpec>,
 }
 
-impl Voice {
-    pub(crate) fn new(output: Output, parts: &[Part]) -> Self {
-        Voice {
+impl DevOutput {
+    pub(crate) fn new(output: Output, parts: &[ComponentSpec]) -> Self {
+        DevOutput {
             output,
             parts: parts.to_vec(),
         }
@@ -47,7 +47,7 @@ impl Voice {
     }
 
     /// Reports that everything is healthy.
-    pub(crate) fn healthy(&self, cluster: &Cluster, health: &[Health], paths: &Paths, took: Duration) {
+    pub(crate) fn report_healthy(&self, cluster: &Cluster, health: &[Health], paths: &Paths, took: Duration) {
         match self.output {
             Output::Json => output::line(&cluster.to_json()),
             Output::Table => {
@@ -65,7 +65,7 @@ impl Voice {
         for (component, health) in cluster.components.iter().zip(health) {
             let pid = component.pid.map_or_else(|| "-".to_owned(), |p| p.to_string());
             let health = match health {
-                Ok(what) => format!("healthy: {what}"),
+                Ok(state) => format!("healthy: {state}"),
                 Err(why) => format!("NOT healthy: {why}"),
             };
             let metrics = component.metrics.as_deref().unwrap_or("-");
@@ -76,39 +76,39 @@ impl Voice {
 
     fn hints(&self, paths: &Paths, took: Duration) -> String {
         let port = |kind| self.parts.iter().find(|p| p.kind == kind).map(|p| p.port);
-        let me = shell_word(&std::env::args().next().unwrap_or_else(|| "redoubt".to_owned()));
+        let program = shell_word(&std::env::args().next().unwrap_or_else(|| "redoubt".to_owned()));
         let nodes = endpoints(&self.parts).join(",");
         let dir = shell_word(&paths.dir().to_string_lossy());
         let mut lines = vec![format!(
             "\nReady after {}. Clients connect to the proxy. Try:",
-            duration::shown(took)
+            duration::format(took)
         )];
-        if let Some(port) = port(Kind::Proxy) {
+        if let Some(port) = port(ComponentKind::Proxy) {
             lines.push(format!("  redis-cli -p {port} set greeting hello"));
         }
-        if let Some(port) = port(Kind::Replica) {
+        if let Some(port) = port(ComponentKind::Replica) {
             lines.push(format!(
                 "  redis-cli -p {port} get greeting        # on a replica"
             ));
         }
-        lines.push(format!("  {me} status --endpoints {nodes}"));
-        let proxies = self.parts.iter().filter(|p| p.kind == Kind::Proxy);
+        lines.push(format!("  {program} status --endpoints {nodes}"));
+        let proxies = self.parts.iter().filter(|p| p.kind == ComponentKind::Proxy);
         let mut named: Vec<_> = proxies.filter(|p| !p.journal.is_default()).collect();
         named.dedup_by_key(|proxy| &proxy.journal);
-        for Part { port, journal, .. } in &named {
+        for ComponentSpec { port, journal, .. } in &named {
             lines.push(format!(
                 "  redis-cli -p {port} set greeting hello        # in journal {journal}"
             ));
         }
         if !named.is_empty() {
-            lines.push(format!("  {me} journal list --endpoints {nodes}"));
+            lines.push(format!("  {program} journal list --endpoints {nodes}"));
         }
-        if let Some(metrics) = self.parts.iter().find_map(Part::metrics_address) {
+        if let Some(metrics) = self.parts.iter().find_map(ComponentSpec::metrics_address) {
             lines.push(format!("  curl http://{metrics}/metrics"));
         }
-        lines.push(format!("  {me} tail --endpoints {nodes}"));
+        lines.push(format!("  {program} tail --endpoints {nodes}"));
         lines.push(format!(
-            "  {me} dev stop journal-1 --dir {dir}        # and dev start"
+            "  {program} dev stop journal-1 --dir {dir}        # and dev start"
         ));
         lines.push(format!(
             "Ctrl-C stops everything in order; the data stays in {dir}."
@@ -117,19 +117,26 @@ impl Voice {
     }
 
     /// Reports an event.
-    pub(crate) fn news(&self, news: &News) {
-        let (event, part, pid, again_in) = match news {
-            News::Started { part, pid } => ("started", Some(*part), Some(*pid), None),
-            News::Died {
-                part, pid, again_in, ..
+    pub(crate) fn report_notice(&self, notice: &Notice) {
+        let (event, part, pid, again_in) = match notice {
+            Notice::Started { part, pid } => ("started", Some(*part), Some(*pid), None),
+            Notice::Died {
+                part,
+                pid,
+                restart_in: again_in,
+                ..
             } => ("died", Some(*part), Some(*pid), *again_in),
-            News::Ended { part, pid } => ("ended", Some(*part), Some(*pid), None),
-            News::Killed { part, pid, .. } => ("killed", Some(*part), Some(*pid), None),
-            News::NotStarted { part, again_in, .. } => ("not_started", Some(*part), None, *again_in),
-            News::ReplicasBehind { .. } => ("replicas_behind", None, None, None),
+            Notice::Ended { part, pid } => ("ended", Some(*part), Some(*pid), None),
+            Notice::Killed { part, pid, .. } => ("killed", Some(*part), Some(*pid), None),
+            Notice::NotStarted {
+                part,
+                restart_in: again_in,
+                ..
+            } => ("not_started", Some(*part), None, *again_in),
+            Notice::ReplicasBehind { .. } => ("replicas_behind", None, None, None),
         };
         let name = part.map(|p| self.parts[p].name.as_str());
-        let message = sentence(news, name.unwrap_or_default());
+        let message = describe_notice(notice, name.unwrap_or_default());
         self.event(EventLine {
             event,
             name,
@@ -140,7 +147,7 @@ impl Voice {
     }
 
     /// Reports that the shutdown has begun or finished.
-    pub(crate) fn stopping(&self, event: &'static str, message: &str) {
+    pub(crate) fn report_shutdown(&self, event: &'static str, message: &str) {
         self.event(EventLine {
             event,
             name: None,
@@ -167,32 +174,39 @@ fn shell_word(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
-fn again(again_in: Option<Duration>) -> String {
+fn describe_restart(again_in: Option<Duration>) -> String {
     again_in.map_or_else(
         || "it stays down".to_owned(),
-        |d| format!("it is started again in {}", duration::shown(d)),
+        |d| format!("it is started again in {}", duration::format(d)),
     )
 }
 
-fn sentence(news: &News, name: &str) -> String {
-    match news {
-        News::Started { pid, .. } => format!("{name} was started as pid {pid}"),
-        News::Died {
-            pid, how, again_in, ..
-        } => format!("{name} (pid {pid}) died: {how}; {}", again(*again_in)),
-        News::Ended { pid, .. } => format!("{name} (pid {pid}) has ended"),
-        News::Killed { pid, after, .. } => {
+fn describe_notice(notice: &Notice, name: &str) -> String {
+    match notice {
+        Notice::Started { pid, .. } => format!("{name} was started as pid {pid}"),
+        Notice::Died {
+            pid,
+            exit_reason: how,
+            restart_in: again_in,
+            ..
+        } => format!("{name} (pid {pid}) died: {how}; {}", describe_restart(*again_in)),
+        Notice::Ended { pid, .. } => format!("{name} (pid {pid}) has ended"),
+        Notice::Killed { pid, after, .. } => {
             format!(
                 "{name} (pid {pid}) did not end within {}; killing it",
-                duration::shown(*after)
+                duration::format(*after)
             )
         }
-        News::NotStarted { why, again_in, .. } => {
-            format!("{name} can't be started: {why}; {}", again(*again_in))
+        Notice::NotStarted {
+            why,
+            restart_in: again_in,
+            ..
+        } => {
+            format!("{name} can't be started: {why}; {}", describe_restart(*again_in))
         }
-        News::ReplicasBehind { after } => format!(
+        Notice::ReplicasBehind { after } => format!(
             "the replicas did not reach the journal's tail within {}; they will go on from where they are",
-            duration::shown(*after)
+            duration::format(*after)
         ),
     }
 }
@@ -202,24 +216,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_to_be_typed_can_be_pasted() {
+    fn shell_word_quotes_special_characters() {
         assert_eq!(shell_word("/tmp/.redoubt-1"), "/tmp/.redoubt-1");
         assert_eq!(shell_word("/tmp/my data"), "'/tmp/my data'");
         assert_eq!(shell_word("it's"), r"'it'\''s'");
     }
 
     #[test]
-    fn deaths_say_what_follows() {
-        let died = |again_in| News::Died {
+    fn a_death_notice_says_whether_a_restart_follows() {
+        let died = |again_in| Notice::Died {
             part: 0,
             pid: 7,
-            how: "it was ended by signal 9".into(),
-            again_in,
+            exit_reason: "it was ended by signal 9".into(),
+            restart_in: again_in,
         };
         assert_eq!(
-            sentence(&died(Some(Duration::from_secs(1))), "master-1"),
+            describe_notice(&died(Some(Duration::from_secs(1))), "master-1"),
             "master-1 (pid 7) died: it was ended by signal 9; it is started again in 1 s"
         );
-        assert!(sentence(&died(None), "master-1").ends_with("it stays down"));
+        assert!(describe_notice(&died(None), "master-1").ends_with("it stays down"));
     }
 }

@@ -56,7 +56,7 @@ impl Actions {
         let missing = batch.missing.into_iter();
         self.missing.replace(
             missing
-                .map(|(node, error)| (node, failure::why(&error)))
+                .map(|(node, error)| (node, failure::cause_of(&error)))
                 .collect(),
         );
         !batch.is_forbidden
@@ -102,7 +102,7 @@ impl Actions {
             outcome,
             ..
         } = action;
-        let time = wall::shown(action.at);
+        let time = wall::format(action.at);
         match self.output {
             Output::Table => {
                 let journal = self

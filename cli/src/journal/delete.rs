@@ -1,7 +1,7 @@
 //! `redoubt journal delete`: describes the journal, asks for confirmation, exports it, and only then deletes it.
 
 use super::list::{disk_bytes, may_be_live};
-use super::{ASK_WAIT, find, unchanged};
+use super::{REQUEST_TIMEOUT, catalog_change_failure, find};
 use crate::args::{Deletion, Scratch};
 use crate::failure::Failure;
 use crate::{output, restore};
@@ -12,23 +12,23 @@ use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use tokio::sync::oneshot;
 
-pub(super) async fn run(env: &Env, nodes: &Client, asked: Deletion) -> Result<(), Failure> {
-    let name = &asked.name;
+pub(super) async fn run(env: &Env, nodes: &Client, args: Deletion) -> Result<(), Failure> {
+    let name = &args.name;
     if name.is_default() {
         return Err(Failure::failed(
             "the journal default can't be deleted: it records the members and the other journals",
         ));
     }
     let journal = find(nodes, name).await?;
-    let has_writer = show(&journal);
-    let mut export = asked.export;
-    let repeated = match asked.confirm {
+    let has_writer = describe_journal(&journal);
+    let mut export = args.export;
+    let repeated = match args.confirm {
         Some(repeated) => repeated,
         None => {
             if export.is_none() {
                 export = offer_export(env).await?;
             }
-            ask(
+            prompt(
                 env,
                 "This can't be undone. Type the journal's name to delete it: ",
             )
@@ -42,17 +42,17 @@ pub(super) async fn run(env: &Env, nodes: &Client, asked: Deletion) -> Result<()
         }));
     }
     if let Some(path) = &export {
-        let exported = export_last(env, &nodes.of_journal(name), path, asked.scratch, has_writer).await;
+        let exported = export_last(env, &nodes.of_journal(name), path, args.scratch, has_writer).await;
         exported.map_err(|failure| failure.with_message(format!("nothing was deleted: {failure}")))?;
     }
-    let deleted = nodes.delete_journal(name, journal.number, ASK_WAIT).await;
-    deleted.map_err(|e| unchanged(&format!("delete journal {name}"), &e))?;
+    let deleted = nodes.delete_journal(name, journal.number, REQUEST_TIMEOUT).await;
+    deleted.map_err(|e| catalog_change_failure(&format!("delete journal {name}"), &e))?;
     output::line(&format!("journal {name} is deleted"));
     Ok(())
 }
 
 /// Prints what would be deleted. Returns whether it printed a warning about a live writer.
-fn show(journal: &ListedJournal) -> bool {
+fn describe_journal(journal: &ListedJournal) -> bool {
     let name = &journal.name;
     let Some(copy) = journal.described() else {
         output::note(&format!(
@@ -87,12 +87,12 @@ async fn offer_export(env: &Env) -> Result<Option<PathBuf>, Failure> {
         output::note("For a last export, add --export FILE.");
         return Ok(None);
     }
-    let file = ask(env, "RDB file for a last export (empty for none): ").await?;
+    let file = prompt(env, "RDB file for a last export (empty for none): ").await?;
     Ok((!file.is_empty()).then(|| file.into()))
 }
 
 /// Prints `question` and reads one line. A separate thread waits for the input, so that the connections to the nodes stay alive.
-async fn ask(env: &Env, question: &str) -> Result<String, Failure> {
+async fn prompt(env: &Env, question: &str) -> Result<String, Failure> {
     let failed = |e: io::Error| Failure::io("read the answer", &e);
     write!(io::stderr(), "{question}").map_err(failed)?;
     let (sender, answer) = oneshot::channel();
@@ -114,8 +114,8 @@ async fn export_last(
     has_writer: bool,
 ) -> Result<(), Failure> {
     let describe = async || {
-        let described = journal.describe(ASK_WAIT).await;
-        described.map_err(|e| Failure::unanswered("no quorum says where the journal ends", &e))
+        let described = journal.describe(REQUEST_TIMEOUT).await;
+        described.map_err(|e| Failure::from_client_error("no quorum says where the journal ends", &e))
     };
     let before = describe().await?;
     restore::to_file(env, journal, Moment::Tail, path, scratch).await?;

@@ -1,9 +1,9 @@
 //! `redoubt journal list`, and its summary for `redoubt status`.
 
-use super::{ASK_WAIT, cluster_of};
+use super::{REQUEST_TIMEOUT, cluster_of};
 use crate::failure::Failure;
 use crate::output::{self, Output, size};
-use crate::verify::json;
+use crate::verify::print_json;
 use redoubt_client::{Client, JournalList, ListedJournal, Writer};
 use serde::Serialize;
 
@@ -43,7 +43,7 @@ struct CopyView<'a> {
 }
 
 impl<'a> JournalView<'a> {
-    fn of(journal: &'a ListedJournal) -> Self {
+    fn new(journal: &'a ListedJournal) -> Self {
         let described = journal.described();
         let writer = described.and_then(|copy| copy.writer.as_ref());
         let copies = journal.copies.iter().map(|copy| CopyView {
@@ -108,15 +108,15 @@ fn troubles(journal: &ListedJournal) -> Vec<String> {
 }
 
 pub(super) async fn run(nodes: &Client, output: Output) -> Result<(), Failure> {
-    let list = nodes.journals(ASK_WAIT / 2).await;
-    let list = list.map_err(|e| Failure::unanswered("no node lists the journals", &e))?;
+    let list = nodes.journals(REQUEST_TIMEOUT / 2).await;
+    let list = list.map_err(|e| Failure::from_client_error("no node lists the journals", &e))?;
     let view = ListView {
         confirmed: list.confirmed,
         silent_nodes: &list.silent,
-        journals: list.journals.iter().map(JournalView::of).collect(),
+        journals: list.journals.iter().map(JournalView::new).collect(),
     };
     match output {
-        Output::Json => json(&view)?,
+        Output::Json => print_json(&view)?,
         Output::Table => print(&view),
     }
     list.confirmed
@@ -125,7 +125,7 @@ pub(super) async fn run(nodes: &Client, output: Output) -> Result<(), Failure> {
 }
 
 fn print(view: &ListView<'_>) {
-    let mut table = output::plain();
+    let mut table = output::borderless_table();
     table.set_header([
         "JOURNAL",
         "LEADER",
@@ -187,7 +187,7 @@ const NAMES_SHOWN_MAX: usize = 10;
 
 impl Summary {
     /// Returns the summary, or `None` if there are no named journals.
-    pub(crate) fn of(list: &JournalList) -> Option<Summary> {
+    pub(crate) fn from_list(list: &JournalList) -> Option<Summary> {
         let named = || list.journals.iter().filter(|journal| !journal.name.is_default());
         let with_members = |done| named().filter(move |journal| journal.members_done == Some(done));
         let remark = |journal: &ListedJournal, message| Remark {
@@ -270,13 +270,13 @@ mod tests {
             journals: vec![journal("default", true, "")],
             silent: Vec::new(),
         };
-        assert_eq!(Summary::of(&list), None);
+        assert_eq!(Summary::from_list(&list), None);
         list.journals.extend([
             journal("a", true, ""),
             journal("b", false, "n4 learns"),
             journal("c", false, ""),
         ]);
-        let rows = Summary::of(&list).unwrap().rows();
+        let rows = Summary::from_list(&list).unwrap().rows();
         assert!(rows[1].1.starts_with("a: no leader answers"), "{rows:?}");
         assert_eq!(
             rows[3..],

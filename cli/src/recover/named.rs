@@ -3,7 +3,7 @@
 //! Each journal has its own log. So each may lose a different amount of data, and may be most complete in a different directory. All
 //! journals are still recovered from the first directory.
 
-use super::{Directory, loss, print, read, refuse_damaged, refused};
+use super::{DirectoryView, describe_loss, directory_failure, print, read, refuse_damaged};
 use crate::failure::Failure;
 use crate::output;
 use redoubt_env::Env;
@@ -20,7 +20,7 @@ use std::path::PathBuf;
 #[derive(Serialize)]
 pub(super) struct NamedJournal {
     name: String,
-    directories: Vec<Directory>,
+    directories: Vec<DirectoryView>,
     furthest: Option<String>,
     /// The reason that it can't be recovered from the first directory.
     lost: Option<String>,
@@ -40,14 +40,16 @@ pub(super) fn read_all(
 ) -> Result<Vec<NamedJournal>, Failure> {
     let mut copies = Vec::new();
     for dir in dirs {
-        let found = NamedCopy::all_in(env, dir).map_err(|e| refused(dir, &e.into()))?;
+        let found = NamedCopy::all_in(env, dir).map_err(|e| directory_failure(dir, &e.into()))?;
         copies.push(BTreeMap::from_iter(
             found.into_iter().map(|copy| (copy.number, copy)),
         ));
     }
     let journals = catalog.iter().map(|(number, name)| {
-        let read = copies.iter_mut().map(|of_dir| read_copy(of_dir.remove(number)));
-        NamedJournal::of(name, dirs, read.collect())
+        let read = copies
+            .iter_mut()
+            .map(|dir_copies| read_copy(dir_copies.remove(number)));
+        NamedJournal::new(name, dirs, read.collect())
     });
     Ok(journals.collect())
 }
@@ -72,12 +74,14 @@ fn read_copy(copy: Option<NamedCopy>) -> ReadCopy {
         Err(SurvivorError::Open(OpenError::Io { source, .. })) if source.kind() == ErrorKind::NotFound => {
             Err(NEVER_JOINED)
         }
-        Err(error) => Err(Unusable::Unreadable(refused(&copy.dir, &error).to_string())),
+        Err(error) => Err(Unusable::Unreadable(
+            directory_failure(&copy.dir, &error).to_string(),
+        )),
     }
 }
 
 impl NamedJournal {
-    fn of(name: &JournalName, dirs: &[PathBuf], copies: Vec<ReadCopy>) -> NamedJournal {
+    fn new(name: &JournalName, dirs: &[PathBuf], copies: Vec<ReadCopy>) -> NamedJournal {
         let usable = dirs
             .iter()
             .zip(&copies)
@@ -86,10 +90,10 @@ impl NamedJournal {
         let directories = copies
             .iter()
             .flatten()
-            .map(|(copy, survivor)| Directory::of(&copy.dir, survivor))
+            .map(|(copy, survivor)| DirectoryView::new(&copy.dir, survivor))
             .collect();
         let mut copies = copies.into_iter();
-        let own = copies.next().transpose();
+        let first_copy = copies.next().transpose();
         let unreadable = copies.filter_map(|copy| match copy {
             Err(Unusable::Unreadable(why)) => Some(format!(
                 "a copy of journal {name} may have more, and can't be read: {why}"
@@ -103,13 +107,13 @@ impl NamedJournal {
             furthest: furthest(&survivors)
                 .ok()
                 .map(|best| dirs[best].display().to_string()),
-            lost: own.as_ref().err().map(|why| match why {
+            lost: first_copy.as_ref().err().map(|why| match why {
                 Unusable::Absent(why) => (*why).to_owned(),
                 Unusable::Unreadable(why) => why.clone(),
             }),
             unreadable: unreadable.collect(),
             new_cluster: None,
-            own: own.ok().flatten(),
+            own: first_copy.ok().flatten(),
         }
     }
 
@@ -129,12 +133,12 @@ impl NamedJournal {
 
     /// Whether the data directory `dir` has as much of this journal as any other directory.
     pub(super) fn is_complete_in(&self, dir: &std::path::Path) -> bool {
-        let end = |copy: &Directory| (copy.last_term, copy.last_index);
-        let own = self
+        let end = |copy: &DirectoryView| (copy.last_term, copy.last_index);
+        let copy_in_dir = self
             .directories
             .iter()
             .find(|copy| NamedCopy::data_dir_of(copy.path.as_ref()) == Some(dir));
-        self.unreadable.is_empty() && own.map(end) == self.directories.iter().map(end).max()
+        self.unreadable.is_empty() && copy_in_dir.map(end) == self.directories.iter().map(end).max()
     }
 
     pub(super) fn refuse_damaged(&self) -> Result<(), Failure> {
@@ -169,12 +173,12 @@ impl NamedJournal {
     }
 
     /// Makes the copy a cluster of its own, unless it is one already.
-    pub(super) fn renew(&mut self, address: &str) -> Result<(), Failure> {
+    pub(super) fn make_new_cluster(&mut self, address: &str) -> Result<(), Failure> {
         let cluster = match self.pending() {
             Some((copy, survivor)) => Some(
                 survivor
                     .renew_copy(copy, address)
-                    .map_err(|e| refused(&copy.dir, &e))?,
+                    .map_err(|e| directory_failure(&copy.dir, &e))?,
             ),
             None => self.own.as_ref().map(|(_, survivor)| survivor.cluster),
         };
@@ -199,7 +203,7 @@ impl NamedJournal {
             ));
         }
         if let Some((_, survivor)) = &self.own {
-            output::line(&format!("journal {name} in {first}: {}", loss(survivor)));
+            output::line(&format!("journal {name} in {first}: {}", describe_loss(survivor)));
         }
         if let Some(cluster) = &self.new_cluster {
             output::line(&format!("journal {name} is now cluster {cluster}"));

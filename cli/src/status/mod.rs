@@ -12,10 +12,10 @@ use redoubt_env::Env;
 use redoubt_types::ClusterId;
 use redoubt_types::limits::RPC_DEADLINE;
 use std::time::Duration;
-use view::{Asked, Strays, View};
+use view::{ForeignNodes, NodeResponse, View};
 
 /// The warning that follows each suggestion to bootstrap, because a node that has lost its data looks like a new node.
-const IF_WIPED: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
+const WIPED_NODE_WARNING: &str = "Do not bootstrap a member that has lost its data: that makes a second cluster. List the other nodes in \
     --endpoints, and run `redoubt member replace`";
 
 /// Prints the cluster's state, as far as its nodes answer.
@@ -29,18 +29,18 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
         journal.journal.clone(),
     );
     let client = crate::client(env, journal);
-    let (mut asked, list, known) = loop {
-        let answers = tokio::join!(
+    let (mut responses, list, existence_check) = loop {
+        let results = tokio::join!(
             client.status(),
             client.journals(Duration::ZERO),
             refuse_unknown(&client)
         );
         // Ask again if host names were still being looked up, so that a slow name server does not make the nodes look unreachable.
         if !env.net().finish_look_ups().await {
-            break answers;
+            break results;
         }
     };
-    known?;
+    existence_check?;
     let list = list.ok();
     if name.is_default()
         && list
@@ -51,32 +51,32 @@ pub(crate) async fn run(env: &Env, journal: Journal, output: Output) -> Result<(
             "the certificate is limited to named journals: choose one with --journal",
         ));
     }
-    let strays = Strays::part(&mut asked, wanted);
+    let foreign_nodes = ForeignNodes::exclude(&mut responses, wanted);
     let view = View {
         journal: output::name_of(&name),
-        journals: list.as_ref().and_then(Summary::of),
-        ..View::new(&asked, env.wall())
+        journals: list.as_ref().and_then(Summary::from_list),
+        ..View::new(&responses, env.wall())
     };
     match output {
         Output::Table => output::line(&table::render(&view, output::columns())),
         Output::Json => output::line(&serde_json::to_string(&view).unwrap_or_default()),
     }
-    if let Some(strays) = strays {
-        return Err(Failure::failed(strays.to_string()));
+    if let Some(foreign_nodes) = foreign_nodes {
+        return Err(Failure::failed(foreign_nodes.to_string()));
     }
-    note_wiped(&asked);
-    verdict(&asked, &view, wanted, &endpoints)
+    note_wiped(&responses);
+    check_confirmed(&responses, &view, wanted, &endpoints)
 }
 
 /// Prints what to do if an empty node has the name of a member. Such a node has lost its data.
-fn note_wiped(asked: &[Asked]) {
-    let answers = || {
-        asked
+fn note_wiped(responses: &[NodeResponse]) {
+    let statuses = || {
+        responses
             .iter()
             .filter_map(|(at, status)| Some((at, status.as_ref().ok()?)))
     };
-    for (endpoint, empty) in answers().filter(|(_, status)| status.identity.cluster.is_none()) {
-        let mut members = answers().flat_map(|(_, status)| &status.members);
+    for (endpoint, empty) in statuses().filter(|(_, status)| status.identity.cluster.is_none()) {
+        let mut members = statuses().flat_map(|(_, status)| &status.members);
         let empty = &empty.identity;
         if let Some(old) = members.find(|member| member.name == empty.name && member.node != empty.node) {
             let name = &old.name;
@@ -102,14 +102,19 @@ async fn refuse_unknown(client: &Client) -> Result<(), Failure> {
     }
 }
 
-fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &str) -> Result<(), Failure> {
-    let answered = asked.iter().filter(|(_, status)| status.is_ok()).count();
+fn check_confirmed(
+    responses: &[NodeResponse],
+    view: &View,
+    wanted: Option<ClusterId>,
+    endpoints: &str,
+) -> Result<(), Failure> {
+    let answered = responses.iter().filter(|(_, status)| status.is_ok()).count();
     let why = if view.confirmed {
         return Ok(());
     } else if answered == 0 {
-        let errors = asked.iter().filter_map(|(_, status)| status.as_ref().err());
+        let errors = responses.iter().filter_map(|(_, status)| status.as_ref().err());
         match errors
-            .map(failure::why)
+            .map(failure::cause_of)
             .find(|why| why.contains("TLS") || why.contains("certificate"))
         {
             Some(why) => format!("no journal node answers: {why}"),
@@ -123,12 +128,14 @@ fn verdict(asked: &[Asked], view: &View, wanted: Option<ClusterId>, endpoints: &
     } else if let Some(wanted) = wanted {
         // Don't suggest a bootstrap: it would create a different cluster.
         format!("none of the nodes that answer belongs to cluster {wanted}: did they lose their disks?")
-    } else if answered == asked.len() {
-        format!("the nodes are no cluster yet: redoubt bootstrap --endpoints {endpoints}\n{IF_WIPED}")
+    } else if answered == responses.len() {
+        format!(
+            "the nodes are no cluster yet: redoubt bootstrap --endpoints {endpoints}\n{WIPED_NODE_WARNING}"
+        )
     } else {
         format!(
             "none of the nodes that answer belongs to a cluster: if all are new, start the others, then redoubt bootstrap \
-             --endpoints {endpoints}\n{IF_WIPED}"
+             --endpoints {endpoints}\n{WIPED_NODE_WARNING}"
         )
     };
     Err(Failure::unavailable(why))

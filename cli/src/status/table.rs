@@ -63,16 +63,17 @@ fn or_dash<T: ToString>(value: Option<T>) -> String {
 
 /// Returns the text for a missing value. It is "none yet" if a node has described the journal or every node has answered, and "unknown"
 /// otherwise.
-fn absent(view: &View) -> &'static str {
+fn missing_value_text(view: &View) -> &'static str {
     let is_known = view.tail.is_some() || view.nodes.iter().all(|n| n.error.is_none());
     if is_known { "none yet" } else { "unknown" }
 }
 
 fn head(view: &View, columns: Option<u16>) -> String {
-    let mut table = output::plain();
-    let absent = absent(view);
-    let or_absent = |value: Option<u64>| value.map_or_else(|| absent.to_owned(), |v| v.to_string());
-    let no_cluster = if absent == "unknown" {
+    let mut table = output::borderless_table();
+    let missing_value_text = missing_value_text(view);
+    let or_absent =
+        |value: Option<u64>| value.map_or_else(|| missing_value_text.to_owned(), |v| v.to_string());
+    let no_cluster = if missing_value_text == "unknown" {
         "unknown"
     } else {
         "not bootstrapped"
@@ -82,22 +83,26 @@ fn head(view: &View, columns: Option<u16>) -> String {
     }
     table.add_row(["cluster", view.cluster.as_deref().unwrap_or(no_cluster)]);
     // The nodes that answered may not know the current leader.
-    let no_leader = if view.cluster.is_some() { "unknown" } else { absent };
+    let no_leader = if view.cluster.is_some() {
+        "unknown"
+    } else {
+        missing_value_text
+    };
     table.add_row(["leader", view.leader.as_deref().unwrap_or(no_leader)]);
-    let vouched = if view.confirmed {
+    let confirmation = if view.confirmed {
         "confirmed by a quorum"
     } else {
         "NOT confirmed by a quorum"
     };
     let tail = match (view.tail, view.txid) {
-        (Some(tail), Some(txid)) => format!("{tail} ({vouched}), txid {txid}"),
-        _ => absent.to_owned(),
+        (Some(tail), Some(txid)) => format!("{tail} ({confirmation}), txid {txid}"),
+        _ => missing_value_text.to_owned(),
     };
     table.add_row(["tail", &tail]);
     table.add_row(["committed", &or_absent(view.committed)]);
     table.add_row(["epoch", &or_absent(view.epoch)]);
     match &view.writer {
-        None => drop(table.add_row(["writer", absent])),
+        None => drop(table.add_row(["writer", missing_value_text])),
         Some(writer) => {
             table.add_row(["writer", &lease(writer)]);
             table.add_row(["session", &session(writer)]);
@@ -114,19 +119,22 @@ fn head(view: &View, columns: Option<u16>) -> String {
         table.add_row(["adoption", &text]);
     }
     table.add_row(["base", &base(view)]);
-    if let Some(fold) = &view.fold {
-        if fold.state != "idle" {
-            let text = format!("{}, {}: {}", fold.state, fold.replay, fold.message);
+    if let Some(compaction) = &view.fold {
+        if compaction.state != "idle" {
+            let text = format!(
+                "{}, {}: {}",
+                compaction.state, compaction.replay, compaction.message
+            );
             table.add_row(["fold", &text]);
         }
-        for replica in &fold.differing {
+        for replica in &compaction.differing {
             table.add_row(["ALARM", &format!("{replica} DIFFERS from the journal")]);
         }
     }
     for (label, text) in view.journals.iter().flat_map(Summary::rows) {
         table.add_row([label, &text]);
     }
-    output::fitted(&table, columns)
+    output::render_to_width(&table, columns)
 }
 
 fn base(view: &View) -> String {
@@ -134,7 +142,7 @@ fn base(view: &View) -> String {
     let behind = behind.map(|bytes| format!("; {} behind it", size(bytes)));
     let behind = behind.unwrap_or_default();
     match &view.base {
-        None => format!("{}{behind}", absent(view)),
+        None => format!("{}{behind}", missing_value_text(view)),
         Some(base) => format!(
             "{} ({} keys, {}, by {}), held by {} of {} nodes{behind}",
             base.at,
@@ -148,7 +156,7 @@ fn base(view: &View) -> String {
 }
 
 fn lease(writer: &WriterView) -> String {
-    let length = duration::shown(Duration::from_millis(writer.lease_ms));
+    let length = duration::format(Duration::from_millis(writer.lease_ms));
     match writer.lease_remaining_ms {
         Some(left) if writer.lease == "held" => {
             format!("{}, lease held ({left} ms of {length} left)", writer.name)
@@ -168,7 +176,7 @@ fn session(writer: &WriterView) -> String {
 }
 
 fn nodes(nodes: &[NodeView], columns: Option<u16>) -> String {
-    let mut table = output::plain();
+    let mut table = output::borderless_table();
     table.set_header(["NODE", "ADDRESS", "ROLE", "TAIL", "COMMITTED", "DISK", "VERSION"]);
     for node in nodes {
         let role = node.role.as_deref().unwrap_or("unreachable");
@@ -186,16 +194,16 @@ fn nodes(nodes: &[NodeView], columns: Option<u16>) -> String {
             &or_dash(node.version.as_ref()),
         ]);
     }
-    output::fitted(&table, columns)
+    output::render_to_width(&table, columns)
 }
 
 /// Summarizes a disk's state. Repairs are shown until the node restarts.
 fn disk(disk: &DiskView) -> String {
-    let mended = disk.ranges_repaired + disk.copies_mended;
-    match (disk.rot_met, mended) {
+    let repair_count = disk.ranges_repaired + disk.copies_mended;
+    match (disk.rot_met, repair_count) {
         (0, 0) => disk.condition.clone(),
-        (met, 0) => format!("{}, damage met {met}x", disk.condition),
-        (_, mended) => format!("{}, repaired {mended}x", disk.condition),
+        (damage_count, 0) => format!("{}, damage met {damage_count}x", disk.condition),
+        (_, repair_count) => format!("{}, repaired {repair_count}x", disk.condition),
     }
 }
 
@@ -215,7 +223,7 @@ fn adoption(view: &View) -> Option<String> {
 }
 
 fn replicas(replicas: &[ReplicaView], columns: Option<u16>) -> String {
-    let mut table = output::plain();
+    let mut table = output::borderless_table();
     table.set_header(["REPLICA", "REPLAY", "STATE", "ACKED", "LAG", "FULL SYNCS", "SEEN"]);
     for replica in replicas {
         table.add_row([
@@ -225,14 +233,14 @@ fn replicas(replicas: &[ReplicaView], columns: Option<u16>) -> String {
             &replica.acked.to_string(),
             &replica.lag_bytes.map_or_else(|| "-".to_owned(), size),
             &replica.full_syncs.to_string(),
-            &format!("{} ago", duration::shown(Duration::from_millis(replica.age_ms))),
+            &format!("{} ago", duration::format(Duration::from_millis(replica.age_ms))),
         ]);
     }
-    output::fitted(&table, columns)
+    output::render_to_width(&table, columns)
 }
 
 fn cells(cells: &[CellView], columns: Option<u16>) -> String {
-    let mut table = output::plain();
+    let mut table = output::borderless_table();
     table.set_header(["CELL", "ADDRESS", "ROLE", "LAG", "SERVER", "SEEN"]);
     for cell in cells {
         let role = match (cell.writes, &cell.unfit) {
@@ -246,8 +254,8 @@ fn cells(cells: &[CellView], columns: Option<u16>) -> String {
             role,
             &cell.lag_bytes.map_or_else(|| "-".to_owned(), size),
             &cell.server,
-            &format!("{} ago", duration::shown(Duration::from_millis(cell.age_ms))),
+            &format!("{} ago", duration::format(Duration::from_millis(cell.age_ms))),
         ]);
     }
-    output::fitted(&table, columns)
+    output::render_to_width(&table, columns)
 }

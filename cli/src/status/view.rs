@@ -2,10 +2,10 @@
 //!
 //! This module is pure. If nodes disagree, it prefers a confirmed description to an unconfirmed one, and then the leader's to a follower's.
 
-use crate::failure::why;
+use crate::failure::cause_of;
 use crate::journal::list::Summary;
 use redoubt_client::{
-    Cell, ClientError, Description, FoldStatus, Follows, NodeStatus, Reason, ReplicaReport, Writer,
+    Cell, ClientError, CompactionStatus, Description, Follows, NodeStatus, Reason, ReplicaReport, Writer,
 };
 use redoubt_types::{ClusterId, Offset, WallTime};
 use serde::Serialize;
@@ -13,69 +13,84 @@ use std::fmt;
 use std::time::Duration;
 
 /// An endpoint and its response.
-pub(crate) type Asked = (String, Result<NodeStatus, ClientError>);
+pub(crate) type NodeResponse = (String, Result<NodeStatus, ClientError>);
 
 /// The endpoints that belong to a different cluster than the one shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Strays {
-    of: ClusterId,
-    strays: Vec<(String, ClusterId)>,
+pub(crate) struct ForeignNodes {
+    expected_cluster: ClusterId,
+    foreign_nodes: Vec<(String, ClusterId)>,
     /// No node that answered belongs to the cluster.
-    are_all: bool,
+    are_all_foreign: bool,
 }
 
-impl Strays {
-    /// Replaces the responses of other clusters' nodes in `asked` with errors. The cluster shown is `wanted`, or else the one with the most
+impl ForeignNodes {
+    /// Replaces the responses of other clusters' nodes in `responses` with errors. The cluster shown is `wanted`, or else the one with the most
     /// responses.
-    pub(crate) fn part(asked: &mut [Asked], wanted: Option<ClusterId>) -> Option<Strays> {
+    pub(crate) fn exclude(responses: &mut [NodeResponse], wanted: Option<ClusterId>) -> Option<ForeignNodes> {
         let cluster_of = |status: &NodeStatus| status.identity.cluster;
-        let answered = asked.iter().filter_map(|(_, status)| status.as_ref().ok());
+        let statuses = responses.iter().filter_map(|(_, status)| status.as_ref().ok());
         let nodes_of = |cluster: &ClusterId| {
-            let clusters = answered.clone().filter_map(cluster_of);
-            clusters.filter(|of| of == cluster).count()
+            let clusters = statuses.clone().filter_map(cluster_of);
+            clusters
+                .filter(|expected_cluster| expected_cluster == cluster)
+                .count()
         };
         // On a tie, choose the cluster whose endpoint is listed first.
-        let largest = || answered.clone().rev().filter_map(cluster_of).max_by_key(nodes_of);
-        let of = wanted.or_else(largest)?;
-        let are_all = !answered.clone().any(|status| cluster_of(status) == Some(of));
-        let mut strays = Vec::new();
-        for (endpoint, status) in asked {
+        let largest = || statuses.clone().rev().filter_map(cluster_of).max_by_key(nodes_of);
+        let expected_cluster = wanted.or_else(largest)?;
+        let are_all_foreign = !statuses
+            .clone()
+            .any(|status| cluster_of(status) == Some(expected_cluster));
+        let mut foreign_nodes = Vec::new();
+        for (endpoint, status) in responses {
             let Some(other) = status
                 .as_ref()
                 .ok()
                 .and_then(cluster_of)
-                .filter(|other| *other != of)
+                .filter(|other| *other != expected_cluster)
             else {
                 continue;
             };
-            strays.push((endpoint.clone(), other));
+            foreign_nodes.push((endpoint.clone(), other));
             *status = Err(ClientError::Refused {
                 reason: Reason::WrongCluster,
-                message: format!("it belongs to cluster {other}, not to {of}"),
+                message: format!("it belongs to cluster {other}, not to {expected_cluster}"),
             });
         }
-        (!strays.is_empty()).then_some(Strays { of, strays, are_all })
+        (!foreign_nodes.is_empty()).then_some(ForeignNodes {
+            expected_cluster,
+            foreign_nodes,
+            are_all_foreign,
+        })
     }
 }
 
-impl fmt::Display for Strays {
+impl fmt::Display for ForeignNodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let first = self.strays.first().map(|(_, cluster)| *cluster);
-        let are_one = self.strays.iter().all(|(_, cluster)| Some(*cluster) == first);
+        let first = self.foreign_nodes.first().map(|(_, cluster)| *cluster);
+        let share_one_cluster = self
+            .foreign_nodes
+            .iter()
+            .all(|(_, cluster)| Some(*cluster) == first);
         match first {
-            Some(other) if self.are_all && are_one => {
-                write!(f, "the endpoints belong to cluster {other}, not to {}", self.of)
+            Some(other) if self.are_all_foreign && share_one_cluster => {
+                write!(
+                    f,
+                    "the endpoints belong to cluster {other}, not to {}",
+                    self.expected_cluster
+                )
             }
             _ => {
                 let names: Vec<_> = self
-                    .strays
+                    .foreign_nodes
                     .iter()
                     .map(|(endpoint, _)| endpoint.as_str())
                     .collect();
                 write!(
                     f,
                     "not all endpoints belong to cluster {}: leave out {}",
-                    self.of,
+                    self.expected_cluster,
                     names.join(", ")
                 )
             }
@@ -120,7 +135,7 @@ pub(crate) struct View {
     /// The base from which the editlogs continue, or null if there is none.
     pub(crate) base: Option<BaseView>,
     /// The compaction state that the leader reports, or null if no node reports one.
-    pub(crate) fold: Option<FoldView>,
+    pub(crate) fold: Option<CompactionView>,
     /// The cells that have recently reported to the leader, sorted by name.
     pub(crate) cells: Vec<CellView>,
 }
@@ -164,7 +179,7 @@ pub(crate) struct BaseView {
 
 /// The state of compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct FoldView {
+pub(crate) struct CompactionView {
     /// `idle`, `wanted`, `folding` or `failed`.
     pub(crate) state: String,
     /// The replay that is compacting, or that compacted last.
@@ -287,31 +302,31 @@ fn ms(d: Duration) -> u64 {
 
 impl View {
     /// Combines the responses of all endpoints. `now` is this machine's wall time.
-    pub(crate) fn new(asked: &[Asked], now: WallTime) -> Self {
-        let answered: Vec<_> = asked
+    pub(crate) fn new(responses: &[NodeResponse], now: WallTime) -> Self {
+        let statuses: Vec<_> = responses
             .iter()
             .filter_map(|(_, status)| status.as_ref().ok())
             .collect();
         let mut view = View {
-            nodes: asked.iter().map(node).collect(),
-            cluster: answered
+            nodes: responses.iter().map(node).collect(),
+            cluster: statuses
                 .iter()
                 .find_map(|s| s.identity.cluster)
                 .map(|c| c.to_string()),
-            leader: leader(asked, &answered),
+            leader: leader(responses, &statuses),
             ..View::default()
         };
-        members(&mut view.nodes, &answered);
-        if let Some(description) = best(&answered) {
+        add_members(&mut view.nodes, &statuses);
+        if let Some(description) = best_description(&statuses) {
             view.describe(description, now);
         }
-        view.replicas = replicas(&answered, view.tail);
-        view.replay_warnings = answered.iter().flat_map(|s| s.replay_warnings.clone()).collect();
+        view.replicas = replicas(&statuses, view.tail);
+        view.replay_warnings = statuses.iter().flat_map(|s| s.replay_warnings.clone()).collect();
         view.replay_warnings.sort();
         view.replay_warnings.dedup();
-        view.cells = cells(&answered, &view);
-        view.base = base(&answered);
-        view.fold = answered.iter().find_map(|s| s.fold.as_ref()).map(fold);
+        view.cells = cells(&statuses, &view);
+        view.base = base(&statuses);
+        view.fold = statuses.iter().find_map(|s| s.fold.as_ref()).map(compaction_view);
         view
     }
 
@@ -338,18 +353,18 @@ impl View {
 }
 
 /// Returns the cells, each with the settings in which it differs from the writer.
-fn cells(answered: &[&NodeStatus], view: &View) -> Vec<CellView> {
-    let told = || answered.iter().flat_map(|status| &status.cells);
+fn cells(statuses: &[&NodeStatus], view: &View) -> Vec<CellView> {
+    let reports = || statuses.iter().flat_map(|status| &status.cells);
     let holder = view.writer.as_ref().and_then(|w| w.holder.clone());
     let writes = |cell: &Cell| holder.as_ref() == Some(&cell.holder.to_string());
-    let of_writer = told()
+    let writer_settings = reports()
         .find(|(cell, _)| writes(cell))
         .map(|(cell, _)| &cell.settings);
     let view_of = |(cell, age): &(Cell, Duration)| {
         let others = cell
             .settings
             .iter()
-            .filter(|s| of_writer.is_some_and(|of| !of.contains(s)));
+            .filter(|s| writer_settings.is_some_and(|settings| !settings.contains(s)));
         CellView {
             name: cell.name.clone(),
             address: cell.address.clone(),
@@ -363,33 +378,33 @@ fn cells(answered: &[&NodeStatus], view: &View) -> Vec<CellView> {
             age_ms: ms(*age),
         }
     };
-    let mut cells: Vec<_> = told().map(view_of).collect();
+    let mut cells: Vec<_> = reports().map(view_of).collect();
     cells.sort_by(|a, b| a.name.cmp(&b.name));
     cells
 }
 
 /// Returns the node that claims to lead, or else the leader that the other nodes name. A named leader is ignored if it was queried and did
 /// not answer.
-fn leader(asked: &[Asked], answered: &[&NodeStatus]) -> Option<String> {
-    let itself = answered
+fn leader(responses: &[NodeResponse], statuses: &[&NodeStatus]) -> Option<String> {
+    let self_declared = statuses
         .iter()
         .find(|s| s.role == "leader")
         .map(|s| s.identity.address.clone());
     let silent = |address: &String| {
-        asked
+        responses
             .iter()
             .any(|(endpoint, status)| endpoint == address && status.is_err())
     };
-    itself.or_else(|| {
-        answered
+    self_declared.or_else(|| {
+        statuses
             .iter()
             .find_map(|s| s.leader.clone().filter(|l| !silent(l)))
     })
 }
 
 /// Chooses the description to show. It prefers a confirmed one, then the leader's, then the one with the highest tail.
-fn best<'a>(answered: &[&'a NodeStatus]) -> Option<&'a Description> {
-    let described = answered
+fn best_description<'a>(statuses: &[&'a NodeStatus]) -> Option<&'a Description> {
+    let described = statuses
         .iter()
         .filter_map(|s| Some((s.role == "leader", s.description.as_ref()?)));
     described
@@ -398,8 +413,8 @@ fn best<'a>(answered: &[&'a NodeStatus]) -> Option<&'a Description> {
 }
 
 /// Returns the newest base that any node knows of, and the nodes that hold it.
-fn base(answered: &[&NodeStatus]) -> Option<BaseView> {
-    let described = || answered.iter().filter_map(|s| s.description.as_ref());
+fn base(statuses: &[&NodeStatus]) -> Option<BaseView> {
+    let described = || statuses.iter().filter_map(|s| s.description.as_ref());
     let base = described()
         .filter_map(|d| d.base.as_ref())
         .max_by_key(|b| b.at())?;
@@ -413,14 +428,14 @@ fn base(answered: &[&NodeStatus]) -> Option<BaseView> {
     })
 }
 
-fn fold(fold: &FoldStatus) -> FoldView {
-    FoldView {
-        state: fold.state.clone(),
-        replay: fold.replay.clone(),
-        message: fold.message.clone(),
-        bytes_since_base: fold.bytes_since_base,
-        failures: fold.failures,
-        differing: fold.differing.clone(),
+fn compaction_view(status: &CompactionStatus) -> CompactionView {
+    CompactionView {
+        state: status.state.clone(),
+        replay: status.replay.clone(),
+        message: status.message.clone(),
+        bytes_since_base: status.bytes_since_base,
+        failures: status.failures,
+        differing: status.differing.clone(),
     }
 }
 
@@ -463,12 +478,12 @@ fn session_state(writer: &Writer, description: &Description) -> &'static str {
     }
 }
 
-fn node((endpoint, status): &Asked) -> NodeView {
+fn node((endpoint, status): &NodeResponse) -> NodeView {
     let endpoint = endpoint.clone();
     match status {
         Err(e) => NodeView {
             endpoint,
-            error: Some(why(e)),
+            error: Some(cause_of(e)),
             ..NodeView::default()
         },
         Ok(status) => NodeView {
@@ -494,26 +509,26 @@ fn node((endpoint, status): &Asked) -> NodeView {
 }
 
 /// Adds the leader's view of each member to `nodes`, and appends the members that are not among the endpoints.
-fn members(nodes: &mut Vec<NodeView>, answered: &[&NodeStatus]) {
-    let standings = answered.iter().map(|s| &s.standings).max_by_key(|s| s.len());
-    let Some(standings) = standings.filter(|s| !s.is_empty()) else {
+fn add_members(nodes: &mut Vec<NodeView>, statuses: &[&NodeStatus]) {
+    let member_states = statuses.iter().map(|s| &s.standings).max_by_key(|s| s.len());
+    let Some(member_states) = member_states.filter(|s| !s.is_empty()) else {
         return;
     };
     for node in nodes.iter_mut().filter(|n| n.node.is_some()) {
         node.follows = Some("no member");
     }
-    for standing in standings {
-        let (member, id) = (&standing.member, standing.member.node.to_string());
-        let asked = |n: &&mut NodeView| match &n.node {
+    for member_state in member_states {
+        let (member, id) = (&member_state.member, member_state.member.node.to_string());
+        let is_this_member = |n: &&mut NodeView| match &n.node {
             Some(node) => *node == id,
             None => n.endpoint == member.address,
         };
-        let follows = Some(match standing.follows() {
+        let follows = Some(match member_state.follows() {
             Follows::Level => "level",
             Follows::Lags => "lags",
             Follows::Missing => "missing",
         });
-        if let Some(node) = nodes.iter_mut().find(asked) {
+        if let Some(node) = nodes.iter_mut().find(is_this_member) {
             node.follows = follows;
             node.name.get_or_insert_with(|| member.name.clone());
             continue;
@@ -522,7 +537,7 @@ fn members(nodes: &mut Vec<NodeView>, answered: &[&NodeStatus]) {
             endpoint: member.address.clone(),
             name: Some(member.name.clone()),
             node: Some(id),
-            role: Some(if standing.votes { "follower" } else { "learner" }.to_owned()),
+            role: Some(if member_state.votes { "follower" } else { "learner" }.to_owned()),
             follows,
             ..NodeView::default()
         });
@@ -530,9 +545,9 @@ fn members(nodes: &mut Vec<NodeView>, answered: &[&NodeStatus]) {
 }
 
 /// Returns the newest report about each replica. There may be several, because replays report to every node.
-fn replicas(answered: &[&NodeStatus], tail: Option<u64>) -> Vec<ReplicaView> {
+fn replicas(statuses: &[&NodeStatus], tail: Option<u64>) -> Vec<ReplicaView> {
     let mut reports: Vec<&(String, ReplicaReport, Duration)> =
-        answered.iter().flat_map(|s| &s.replicas).collect();
+        statuses.iter().flat_map(|s| &s.replicas).collect();
     reports.sort_by(|a, b| (&a.0, &a.1.address, a.2).cmp(&(&b.0, &b.1.address, b.2)));
     reports.dedup_by(|later, first| (&later.0, &later.1.address) == (&first.0, &first.1.address));
     let view = |(replay, report, age): &(String, ReplicaReport, Duration)| ReplicaView {

@@ -38,12 +38,13 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
         ));
     }
     let journal = client.describe(DESCRIBE_WAIT).await;
-    let journal = journal.map_err(|e| Failure::unanswered("no quorum says where the journal stands", &e))?;
+    let journal =
+        journal.map_err(|e| Failure::from_client_error("no quorum says where the journal stands", &e))?;
     let (beginning, tail) = (journal.beginning, journal.position.tail);
     let Span { from, since, until } = span;
     let from = match (from, since) {
         (Some(from), _) => from,
-        (None, Some(since)) => before(client, since, beginning).await?,
+        (None, Some(since)) => search_start(client, since, beginning).await?,
         (None, None) if follow => tail,
         (None, None) => beginning,
     };
@@ -73,7 +74,9 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
                 printer = Printer::new(from.max(end), output);
                 continue;
             }
-            TailEvent::Entry(entry) => printer.entry(entry).map_err(|e| Failure::failed(e.to_string()))?,
+            TailEvent::Entry(entry) => printer
+                .format_entry(entry)
+                .map_err(|e| Failure::failed(e.to_string()))?,
             TailEvent::Lineage(_) if since.is_some() => continue,
             TailEvent::Lineage(step) => {
                 output::note(&lineage_line(step));
@@ -96,9 +99,10 @@ pub(crate) async fn run(client: &Client, span: Span, follow: bool, output: Outpu
 }
 
 /// Returns the offset at which the search for `since` starts: the offset of the last base captured before `since`, or else `beginning`.
-async fn before(client: &Client, since: WallTime, beginning: Offset) -> Result<Offset, Failure> {
+async fn search_start(client: &Client, since: WallTime, beginning: Offset) -> Result<Offset, Failure> {
     let bases = client.bases().await;
-    let (bases, _) = bases.map_err(|e| Failure::unanswered("no node says which bases it holds", &e))?;
+    let (bases, _) =
+        bases.map_err(|e| Failure::from_client_error("no node says which bases it holds", &e))?;
     let bases = bases
         .iter()
         .filter(|base| base.at() >= beginning && base.captured < since);

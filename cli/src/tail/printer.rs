@@ -31,7 +31,7 @@ pub(crate) struct Malformed {
 
 /// How the printer treats the next bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum StreamState {
     /// Skip them until an entry begins a transaction, because no command boundary is known.
     Unaligned,
     /// Print them.
@@ -42,7 +42,7 @@ enum State {
 
 /// A command in the JSON output.
 #[derive(Debug, Serialize)]
-struct Shown<'a> {
+struct CommandView<'a> {
     /// The txid of its transaction.
     txid: u64,
     offset: u64,
@@ -67,7 +67,7 @@ enum Arg<'a> {
 }
 
 impl<'a> Arg<'a> {
-    fn of(bytes: &'a [u8]) -> Self {
+    fn from_bytes(bytes: &'a [u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => Arg::Text(text),
             Err(_) => Arg::Bytes {
@@ -83,7 +83,7 @@ pub(crate) struct Printer {
     output: Output,
     /// Commands before this offset are not printed.
     from: Offset,
-    state: State,
+    state: StreamState,
     /// The buffered beginning of an incomplete command.
     joined: BytesMut,
     joined_at: Offset,
@@ -102,7 +102,7 @@ impl Printer {
         Printer {
             output,
             from,
-            state: State::Unaligned,
+            state: StreamState::Unaligned,
             joined: BytesMut::new(),
             joined_at: Offset::ZERO,
             txid: Txid::FIRST,
@@ -123,15 +123,15 @@ impl Printer {
     ///
     /// # Errors
     /// When the bytes are not a replication stream.
-    pub(crate) fn entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
-        if self.state == State::CutOff {
+    pub(crate) fn format_entry(&mut self, entry: &TailedEntry) -> Result<String, Malformed> {
+        if self.state == StreamState::CutOff {
             // Only the last fragment ends a transaction, and that fragment contains no other transaction.
             if entry.groups > 0 {
-                self.state = State::Unaligned;
+                self.state = StreamState::Unaligned;
             }
             return Ok(String::new());
         }
-        if self.state == State::Unaligned {
+        if self.state == StreamState::Unaligned {
             if entry.trimmed || !entry.at_group_start {
                 return Ok(String::new());
             }
@@ -142,7 +142,7 @@ impl Printer {
     }
 
     fn begin(&mut self, entry: &TailedEntry) {
-        self.state = State::Aligned;
+        self.state = StreamState::Aligned;
         self.joined_at = entry.start;
         self.txid = entry.first_txid;
         self.db = entry.db.get();
@@ -173,15 +173,15 @@ impl Printer {
                         }
                     }
                     Output::Json => {
-                        let args = command.args.iter().map(|arg| Arg::of(arg)).collect();
-                        let shown = self.shown(at, epoch, captured, args, false);
+                        let args = command.args.iter().map(|arg| Arg::from_bytes(arg)).collect();
+                        let shown = self.command_view(at, epoch, captured, args, false);
                         lines.push_str(&serde_json::to_string(&shown).unwrap_or_default());
                     }
                 }
                 lines.push('\n');
             }
             at = at.advance(command.raw.len() as u64);
-            self.pass(&command);
+            self.track_command(&command);
         }
         let rest = whole.rest().len();
         self.joined_at = at;
@@ -193,18 +193,18 @@ impl Printer {
         Ok(lines)
     }
 
-    fn shown<'a>(
+    fn command_view<'a>(
         &self,
         at: Offset,
         epoch: Epoch,
         captured: WallTime,
         args: Vec<Arg<'a>>,
         cut_off: bool,
-    ) -> Shown<'a> {
-        Shown {
+    ) -> CommandView<'a> {
+        CommandView {
             txid: self.txid.get(),
             offset: at.get(),
-            time: wall::shown(captured),
+            time: wall::format(captured),
             epoch: epoch.get(),
             db: self.db,
             args,
@@ -213,7 +213,7 @@ impl Printer {
     }
 
     /// Tracks the transaction boundaries and the selected database across a command.
-    fn pass(&mut self, command: &Command<'_>) {
+    fn track_command(&mut self, command: &Command<'_>) {
         if command.is("SELECT")
             && let Some(db) = command
                 .args
@@ -233,7 +233,7 @@ impl Printer {
     fn cut_off(&mut self, epoch: Epoch, captured: WallTime, lines: &mut String) {
         if self.joined_at >= self.from {
             self.printed = true;
-            let args = beginning(&self.joined);
+            let args = leading_args(&self.joined);
             match self.output {
                 Output::Table => {
                     write_head(self.txid, self.joined_at, captured, lines);
@@ -247,24 +247,27 @@ impl Printer {
                     lines.push_str(" ... (cut off; the rest of this group is not shown)\n");
                 }
                 Output::Json => {
-                    let args = args.into_iter().map(|(shown, _)| Arg::of(shown)).collect();
-                    let shown = self.shown(self.joined_at, epoch, captured, args, true);
+                    let args = args
+                        .into_iter()
+                        .map(|(shown, _)| Arg::from_bytes(shown))
+                        .collect();
+                    let shown = self.command_view(self.joined_at, epoch, captured, args, true);
                     lines.push_str(&serde_json::to_string(&shown).unwrap_or_default());
                     lines.push('\n');
                 }
             }
         }
         self.joined = BytesMut::new();
-        self.state = State::CutOff;
+        self.state = StreamState::CutOff;
     }
 }
 
 fn write_head(txid: Txid, at: Offset, captured: WallTime, out: &mut String) {
-    out.push_str(&format!("{txid} {at} {}", wall::shown(captured)));
+    out.push_str(&format!("{txid} {at} {}", wall::format(captured)));
 }
 
 /// Returns the available arguments of an incomplete command. Each is shortened for display, and paired with its full length.
-fn beginning(mut bytes: &[u8]) -> Vec<(&[u8], usize)> {
+fn leading_args(mut bytes: &[u8]) -> Vec<(&[u8], usize)> {
     let mut args = Vec::new();
     // Skip the number of arguments.
     if take_header(&mut bytes).is_none() {
@@ -273,9 +276,9 @@ fn beginning(mut bytes: &[u8]) -> Vec<(&[u8], usize)> {
     while args.len() < CUT_ARGUMENTS
         && let Some(length) = take_header(&mut bytes)
     {
-        let here = length.min(bytes.len());
-        args.push((&bytes[..here.min(CUT_ARGUMENT_BYTES)], length));
-        bytes = bytes.get(here + 2..).unwrap_or_default();
+        let available = length.min(bytes.len());
+        args.push((&bytes[..available.min(CUT_ARGUMENT_BYTES)], length));
+        bytes = bytes.get(available + 2..).unwrap_or_default();
     }
     args
 }

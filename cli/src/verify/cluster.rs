@@ -1,7 +1,7 @@
 //! `redoubt verify --endpoints`: checks that all nodes of a running cluster hold the same, undamaged journal.
 
-use super::{advance, bar, json};
-use crate::failure::{Failure, why};
+use super::{print_json, progress_bar, set_progress};
+use crate::failure::{Failure, cause_of};
 use crate::output::{self, Output};
 use futures_util::future::join_all;
 use indicatif::MultiProgress;
@@ -11,11 +11,11 @@ use serde::Serialize;
 use std::time::Duration;
 
 /// The time limit for a quorum to confirm the tail.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(10);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The command's output. Offsets and sizes are in bytes.
 #[derive(Debug, Serialize)]
-struct View {
+struct ClusterCheckView {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
@@ -23,11 +23,11 @@ struct View {
     /// The tail that a quorum confirmed, and its chain. Every node's disk must match them.
     offset: u64,
     chain: String,
-    nodes: Vec<Node>,
+    nodes: Vec<NodeCheckView>,
 }
 
 #[derive(Debug, Serialize)]
-struct Node {
+struct NodeCheckView {
     endpoint: String,
     whole: bool,
     /// The number of bytes that it read.
@@ -45,14 +45,15 @@ struct Node {
 /// # Errors
 /// When a node finds damage, or can't check everything.
 pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -> Result<(), Failure> {
-    let confirmed = client.describe(CONFIRM_WITHIN).await;
-    let unconfirmed =
-        |e: &ClientError| Failure::unchecked(format!("no quorum says where the journal ends: {}", why(e)));
+    let confirmed = client.describe(CONFIRM_TIMEOUT).await;
+    let unconfirmed = |e: &ClientError| {
+        Failure::unchecked(format!("no quorum says where the journal ends: {}", cause_of(e)))
+    };
     let confirmed = confirmed.map_err(|e| unconfirmed(&e))?;
     let (until, chain) = (confirmed.position.tail, confirmed.position.tail_chain);
     let bars = MultiProgress::new();
     let nodes = join_all(endpoints.iter().map(|e| check(client, e, until, chain, &bars))).await;
-    let view = View {
+    let view = ClusterCheckView {
         journal: output::name_of(client.journal()),
         whole: nodes.iter().all(|n| n.whole),
         offset: until.get(),
@@ -60,18 +61,18 @@ pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -
         nodes,
     };
     match output {
-        Output::Json => json(&view)?,
+        Output::Json => print_json(&view)?,
         Output::Table => print(&view),
     }
-    let names = |nodes: Vec<&Node>| {
+    let names = |nodes: Vec<&NodeCheckView>| {
         nodes
             .iter()
             .map(|n| n.endpoint.as_str())
             .collect::<Vec<_>>()
             .join(", ")
     };
-    let damaged: Vec<&Node> = view.nodes.iter().filter(|n| !n.damage.is_empty()).collect();
-    let unchecked: Vec<&Node> = view.nodes.iter().filter(|n| !n.unchecked.is_empty()).collect();
+    let damaged: Vec<&NodeCheckView> = view.nodes.iter().filter(|n| !n.damage.is_empty()).collect();
+    let unchecked: Vec<&NodeCheckView> = view.nodes.iter().filter(|n| !n.unchecked.is_empty()).collect();
     if !damaged.is_empty() {
         return Err(Failure::failed(format!("damage was found at {}", names(damaged))));
     }
@@ -84,9 +85,15 @@ pub(crate) async fn run(client: &Client, endpoints: &[String], output: Output) -
     Ok(())
 }
 
-async fn check(client: &Client, endpoint: &str, until: Offset, chain: Chain, bars: &MultiProgress) -> Node {
-    let bar = bars.add(bar(endpoint));
-    let mut node = Node {
+async fn check(
+    client: &Client,
+    endpoint: &str,
+    until: Offset,
+    chain: Chain,
+    bars: &MultiProgress,
+) -> NodeCheckView {
+    let bar = bars.add(progress_bar(endpoint));
+    let mut node = NodeCheckView {
         endpoint: endpoint.to_owned(),
         whole: false,
         bytes: 0,
@@ -94,12 +101,15 @@ async fn check(client: &Client, endpoint: &str, until: Offset, chain: Chain, bar
         damage: Vec::new(),
         unchecked: Vec::new(),
     };
-    let told = |found| match found {
-        CheckFound::Read { bytes, of } => {
+    let record_finding = |found| match found {
+        CheckFound::Read {
+            bytes,
+            of: total_bytes,
+        } => {
             node.bytes = bytes;
-            advance(&bar, bytes, of);
+            set_progress(&bar, bytes, total_bytes);
         }
-        CheckFound::Damage(what) => node.damage.push(what),
+        CheckFound::Damage(problem) => node.damage.push(problem),
         CheckFound::Unchecked(why) => node.unchecked.push(why),
         CheckFound::Chain(counted) => {
             if counted != chain {
@@ -110,8 +120,8 @@ async fn check(client: &Client, endpoint: &str, until: Offset, chain: Chain, bar
             node.chain = Some(counted.to_string());
         }
     };
-    if let Err(e) = client.check(endpoint, until, told).await {
-        node.unchecked.push(why(&e));
+    if let Err(e) = client.check(endpoint, until, record_finding).await {
+        node.unchecked.push(cause_of(&e));
     } else if node.chain.is_none() && node.damage.is_empty() && node.unchecked.is_empty() {
         node.unchecked.push("it said nothing of its chain".to_owned());
     }
@@ -120,7 +130,7 @@ async fn check(client: &Client, endpoint: &str, until: Offset, chain: Chain, bar
     node
 }
 
-fn print(view: &View) {
+fn print(view: &ClusterCheckView) {
     let name = view
         .journal
         .as_ref()
@@ -130,14 +140,14 @@ fn print(view: &View) {
         view.offset, view.chain
     ));
     for node in &view.nodes {
-        let verdict = match (&node.chain, node.whole) {
+        let summary = match (&node.chain, node.whole) {
             (_, true) => "whole, and the chain is the same",
             (Some(_), false) => "the journal could be read, but",
             (None, false) => "the journal could not be read:",
         };
-        output::line(&format!("  {}: {verdict}", node.endpoint));
-        for what in &node.damage {
-            output::line(&format!("    damage: {what}"));
+        output::line(&format!("  {}: {summary}", node.endpoint));
+        for problem in &node.damage {
+            output::line(&format!("    damage: {problem}"));
         }
         for why in &node.unchecked {
             output::line(&format!("    not checked: {why}"));

@@ -1,6 +1,6 @@
 //! `redoubt verify PATH`: checks one node's data directory for damage.
 
-use super::{advance, as_named_copy, bar, json};
+use super::{as_named_copy, print_json, progress_bar, set_progress};
 use crate::failure::Failure;
 use crate::output::{self, Output};
 use redoubt_env::Env;
@@ -12,7 +12,7 @@ use std::path::Path;
 
 /// The command's output. Offsets and sizes are in bytes.
 #[derive(Debug, Default, Serialize)]
-struct View {
+struct DirectoryCheckView {
     /// The journal's name. It is absent for `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     journal: Option<String>,
@@ -36,12 +36,12 @@ struct View {
     unchecked: Option<String>,
     /// The named journals.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    journals: Vec<View>,
+    journals: Vec<DirectoryCheckView>,
 }
 
-impl View {
-    fn of(report: &Report) -> View {
-        View {
+impl DirectoryCheckView {
+    fn from_report(report: &Report) -> DirectoryCheckView {
+        DirectoryCheckView {
             whole: report.damage.is_empty(),
             name: Some(report.name.clone()),
             node: Some(report.node.to_string()),
@@ -53,7 +53,7 @@ impl View {
             chain: report.position.map(|p| p.tail_chain.to_string()),
             txid: report.position.map(|p| p.groups),
             damage: report.damage.clone(),
-            ..View::default()
+            ..DirectoryCheckView::default()
         }
     }
 }
@@ -64,14 +64,14 @@ impl View {
 /// When the directory is damaged or can't be checked.
 pub(crate) fn run(env: &Env, path: &Path, output: Output) -> Result<(), Failure> {
     let copies = |dir: &Path| NamedCopy::all_in(env, dir).map_err(|e| Failure::unchecked(unchecked(dir, &e)));
-    let show = |path: &Path, view: View| {
+    let show = |path: &Path, view: DirectoryCheckView| {
         if output == Output::Table {
             print(path, &view);
         }
         view
     };
-    let view = if let Some((whole, own)) = as_named_copy(path) {
-        let copy = copies(&whole)?.into_iter().find(|copy| copy.dir == own);
+    let view = if let Some((whole, copy_dir)) = as_named_copy(path) {
+        let copy = copies(&whole)?.into_iter().find(|copy| copy.dir == copy_dir);
         let copy = copy.ok_or_else(|| Failure::unchecked(format!("{} is gone", path.display())))?;
         show(path, check_copy(&copy))
     } else {
@@ -84,7 +84,7 @@ pub(crate) fn run(env: &Env, path: &Path, output: Output) -> Result<(), Failure>
         view
     };
     if output == Output::Json {
-        json(&view)?;
+        print_json(&view)?;
     }
     let all = || std::iter::once(&view).chain(&view.journals);
     match all().map(|view| view.damage.len()).sum::<usize>() {
@@ -98,22 +98,22 @@ pub(crate) fn run(env: &Env, path: &Path, output: Output) -> Result<(), Failure>
     }
 }
 
-fn check_copy(copy: &NamedCopy) -> View {
+fn check_copy(copy: &NamedCopy) -> DirectoryCheckView {
     let checked = check(&copy.env, &copy.dir);
-    View {
+    DirectoryCheckView {
         journal: output::name_of(&copy.name),
-        ..checked.unwrap_or_else(|why| View {
+        ..checked.unwrap_or_else(|why| DirectoryCheckView {
             unchecked: Some(why),
-            ..View::default()
+            ..DirectoryCheckView::default()
         })
     }
 }
 
 /// Checks one journal. The error says why it can't be checked.
-fn check(env: &Env, path: &Path) -> Result<View, String> {
-    let bar = bar("reading");
+fn check(env: &Env, path: &Path) -> Result<DirectoryCheckView, String> {
+    let bar = progress_bar("reading");
     let progress = |at: Progress| {
-        advance(&bar, at.bytes, at.of);
+        set_progress(&bar, at.bytes, at.of);
         if at.replayed > 0 {
             bar.set_message(format!("{} records replayed", at.replayed));
         }
@@ -121,16 +121,16 @@ fn check(env: &Env, path: &Path) -> Result<View, String> {
     let checked = directory(env, path, progress);
     bar.finish_and_clear();
     match checked {
-        Ok(report) => Ok(View::of(&report)),
-        Err(e) if is_damage(&e) => Ok(View {
+        Ok(report) => Ok(DirectoryCheckView::from_report(&report)),
+        Err(e) if is_damage(&e) => Ok(DirectoryCheckView {
             damage: vec![e.to_string()],
-            ..View::default()
+            ..DirectoryCheckView::default()
         }),
         Err(e) => Err(unchecked(path, &e)),
     }
 }
 
-fn print(path: &Path, view: &View) {
+fn print(path: &Path, view: &DirectoryCheckView) {
     if let Some(journal) = &view.journal {
         output::line(&format!("\njournal {journal}"));
     }
@@ -153,8 +153,8 @@ fn print(path: &Path, view: &View) {
             "  journal up to offset {tail}, txid {txid}, chain {chain}"
         ));
     }
-    for what in &view.damage {
-        output::line(&format!("  damage: {what}"));
+    for problem in &view.damage {
+        output::line(&format!("  damage: {problem}"));
     }
     if view.whole {
         output::line("  whole: every checksum is right, and what is committed replays");

@@ -18,31 +18,31 @@ const TICK: Duration = Duration::from_millis(200);
 pub(crate) fn as_named_copy(path: &Path) -> Option<(PathBuf, PathBuf)> {
     let copy = path.canonicalize().ok()?;
     // An ordinary data directory may have a path of the same form. The `LOCK` file shows that this path lies within a node's directory.
-    let whole = NamedCopy::data_dir_of(&copy).filter(|dir| dir.join("LOCK").exists())?;
-    Some((whole.to_owned(), copy))
+    let node_dir = NamedCopy::data_dir_of(&copy).filter(|dir| dir.join("LOCK").exists())?;
+    Some((node_dir.to_owned(), copy))
 }
 
 /// Prints a result as JSON.
-pub(crate) fn json(view: &impl Serialize) -> Result<(), Failure> {
+pub(crate) fn print_json(view: &impl Serialize) -> Result<(), Failure> {
     let text = serde_json::to_string(view);
     output::line(&text.map_err(|e| Failure::unchecked(format!("can't print the result: {e}")))?);
     Ok(())
 }
 
 /// Returns a progress bar for bytes. It draws on stderr if that is a terminal.
-pub(crate) fn bar(name: &str) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+pub(crate) fn progress_bar(name: &str) -> ProgressBar {
+    let progress_bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = "{prefix} {bar:30} {bytes} of {total_bytes}, {bytes_per_sec} {msg}";
     if let Ok(style) = ProgressStyle::with_template(style) {
-        bar.set_style(style);
+        progress_bar.set_style(style);
     }
-    bar.set_prefix(name.to_owned());
-    bar.enable_steady_tick(TICK);
-    bar
+    progress_bar.set_prefix(name.to_owned());
+    progress_bar.enable_steady_tick(TICK);
+    progress_bar
 }
 
-/// Sets `bar` to `bytes` out of the estimated total `of`.
-pub(crate) fn advance(bar: &ProgressBar, bytes: u64, of: u64) {
-    bar.set_length(of.max(bytes));
-    bar.set_position(bytes);
+/// Sets `progress_bar` to `bytes` out of the estimated total `total`.
+pub(crate) fn set_progress(progress_bar: &ProgressBar, bytes: u64, total: u64) {
+    progress_bar.set_length(total.max(bytes));
+    progress_bar.set_position(bytes);
 }

@@ -9,10 +9,10 @@ mod window_tests;
 
 pub use window::{AppendStart, Appended};
 
-use crate::client::Inner;
+use crate::client::ClientShared;
 use crate::error::AppendError;
 use bytes::Bytes;
-use pump::{Pump, Pushed};
+use pump::{AppendTask, PushedEntry};
 use redoubt_env::Task;
 use redoubt_types::limits::{APPEND_WINDOW_BYTES, APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_MAX};
 use redoubt_types::{Offset, WallTime};
@@ -25,39 +25,39 @@ use tokio::sync::mpsc;
 /// An unavailable journal is not an error. The appender retries for ever, so the caller needs its own deadline.
 #[derive(Debug)]
 pub struct Appender {
-    pushes: mpsc::Sender<Pushed>,
-    answers: mpsc::Receiver<Result<Appended, AppendError>>,
+    pushes: mpsc::Sender<PushedEntry>,
+    responses: mpsc::Receiver<Result<Appended, AppendError>>,
     /// The lengths of the entries whose responses the caller has not taken yet. The limit on their number keeps both channels from filling.
     outstanding: VecDeque<usize>,
     outstanding_bytes: usize,
     end: Offset,
     committed: Offset,
-    ended: Option<AppendError>,
+    final_error: Option<AppendError>,
     _task: Task<()>,
 }
 
 impl Appender {
-    pub(crate) fn new(inner: Arc<Inner>, start: AppendStart) -> Self {
+    pub(crate) fn new(inner: Arc<ClientShared>, start: AppendStart) -> Self {
         let (pushes, pushed) = mpsc::channel(APPEND_WINDOW_ENTRIES);
         // The channel holds one more item than the window, so that the final error fits too.
-        let (answered, answers) = mpsc::channel(APPEND_WINDOW_ENTRIES + 1);
+        let (response_sender, responses) = mpsc::channel(APPEND_WINDOW_ENTRIES + 1);
         let env = inner.env.clone();
-        let task = env.spawn(Pump::new(inner, start, pushed, answered).run());
+        let task = env.spawn(AppendTask::new(inner, start, pushed, response_sender).run());
         Appender {
             pushes,
-            answers,
+            responses,
             outstanding: VecDeque::with_capacity(APPEND_WINDOW_ENTRIES),
             outstanding_bytes: 0,
             end: start.start,
             committed: start.start,
-            ended: None,
+            final_error: None,
             _task: task,
         }
     }
 
     /// Whether another entry may be pushed. The window of outstanding entries holds [`APPEND_WINDOW_ENTRIES`] entries and
     /// [`APPEND_WINDOW_BYTES`] bytes; the last entry may cross the byte limit. [`Appender::next`] frees space.
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.outstanding.len() < APPEND_WINDOW_ENTRIES && self.outstanding_bytes < APPEND_WINDOW_BYTES
     }
 
@@ -72,7 +72,7 @@ impl Appender {
             "an entry of {len} bytes was pushed"
         );
         assert!(
-            self.has_room(),
+            self.has_space(),
             "an entry was pushed into a full window of {} bytes",
             self.outstanding_bytes
         );
@@ -80,7 +80,7 @@ impl Appender {
         self.outstanding_bytes += len;
         self.end = self.end.advance(len as u64);
         // The channel is as long as the window, so it is never full. It closes after a final error, which `next` returns.
-        let _ = self.pushes.try_send(Pushed { payload, captured });
+        let _ = self.pushes.try_send(PushedEntry { payload, captured });
     }
 
     /// Returns the end of the pushed bytes.
@@ -101,10 +101,10 @@ impl Appender {
     /// # Panics
     /// When the stream's task has panicked.
     pub async fn next(&mut self) -> Result<Appended, AppendError> {
-        if let Some(error) = &self.ended {
+        if let Some(error) = &self.final_error {
             return Err(error.clone());
         }
-        match self.answers.recv().await {
+        match self.responses.recv().await {
             Some(Ok(appended)) => {
                 if let Some(len) = self.outstanding.pop_front() {
                     self.outstanding_bytes -= len;
@@ -113,7 +113,7 @@ impl Appender {
                 Ok(appended)
             }
             Some(Err(error)) => {
-                self.ended = Some(error.clone());
+                self.final_error = Some(error.clone());
                 Err(error)
             }
             None => panic!("the append stream's task has panicked"),

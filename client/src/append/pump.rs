@@ -1,12 +1,12 @@
 //! Runs an append stream: finds the leader, sends it the window's entries and handles its responses.
 
-use super::window::{Answer, AppendStart, Appended, Outgoing, Taken, Window};
-use crate::client::{Answered, Client, Inner};
+use super::window::{AppendResponse, AppendStart, Appended, OutgoingEntry, ResponseOutcome, Window};
+use crate::client::{Client, ClientShared, NodeResponse};
 use crate::error::{AppendError, ClientError};
-use crate::health::{Hunt, Next, Want};
-use crate::nodes::Fault;
+use crate::health::{NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::NodeFault;
 use crate::reason::Reason;
-use crate::refusal::{Refused, Scope};
+use crate::refusal::{Refusal, RefusalScope};
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_proto::v1::{self, append_response};
@@ -20,54 +20,54 @@ use tonic::Status;
 
 /// An entry that the writer has pushed.
 #[derive(Debug)]
-pub(super) struct Pushed {
+pub(super) struct PushedEntry {
     pub(super) payload: Bytes,
     pub(super) captured: WallTime,
 }
 
 /// Why the stream to one node ended.
-enum Over {
+enum StreamEnd {
     /// The node failed, or broke the protocol.
-    Fault(Fault),
+    Fault(NodeFault),
     /// The node refused. All unanswered entries must be sent again.
-    Again(Refused),
+    Resend(Refusal),
     /// The node refused an entry, and the refusal may be permanent. Only the quorum's position can show whether it is.
-    Doubtful(Refused),
+    CheckQuorum(Refusal),
     /// The append stream ends for good.
     Final(AppendError),
     /// The writer has dropped its appender.
     Dropped,
 }
 
-impl From<Fault> for Over {
-    fn from(fault: Fault) -> Self {
-        Over::Fault(fault)
+impl From<NodeFault> for StreamEnd {
+    fn from(fault: NodeFault) -> Self {
+        StreamEnd::Fault(fault)
     }
 }
 
 /// The task that sends one appender's entries to the leader.
-pub(super) struct Pump {
+pub(super) struct AppendTask {
     client: Client,
     start: AppendStart,
     /// Every request carries the cluster id and the replid, so both are formatted in advance.
     cluster_id: String,
     replid: String,
     window: Window,
-    pushed: mpsc::Receiver<Pushed>,
-    answered: mpsc::Sender<Result<Appended, AppendError>>,
-    hunt: Hunt,
+    pushed: mpsc::Receiver<PushedEntry>,
+    response_sender: mpsc::Sender<Result<Appended, AppendError>>,
+    search: NodeSearch,
 }
 
-impl Pump {
+impl AppendTask {
     pub(super) fn new(
-        inner: Arc<Inner>,
+        inner: Arc<ClientShared>,
         start: AppendStart,
-        pushed: mpsc::Receiver<Pushed>,
-        answered: mpsc::Sender<Result<Appended, AppendError>>,
+        pushed: mpsc::Receiver<PushedEntry>,
+        response_sender: mpsc::Sender<Result<Appended, AppendError>>,
     ) -> Self {
-        let hunt = inner.nodes.hunt(Want::Leader);
+        let search = inner.nodes.new_search(SearchTarget::Leader);
         let window = Window::new(start.start, start.chain);
-        Pump {
+        AppendTask {
             cluster_id: inner.cluster_id(),
             replid: start.replid.to_string(),
             client: Client {
@@ -77,8 +77,8 @@ impl Pump {
             start,
             window,
             pushed,
-            answered,
-            hunt,
+            response_sender,
+            search,
         }
     }
 
@@ -90,56 +90,60 @@ impl Pump {
                     None => return,
                 }
             }
-            let node = match self.client.inner.nodes.next(&mut self.hunt) {
-                Next::Node(node) => node,
-                Next::Pause(pause) => {
+            let node = match self.client.inner.nodes.next_step(&mut self.search) {
+                SearchStep::Node(node) => node,
+                SearchStep::Pause(pause) => {
                     self.client.inner.env.sleep(pause).await;
                     continue;
                 }
             };
-            let Err(over) = self.stream(node).await;
-            match over {
-                Over::Fault(fault) => self.client.inner.nodes.failed(node, &fault),
-                Over::Again(refused) => {
-                    self.refused(node, &refused);
+            let Err(stream_end) = self.run_stream(node).await;
+            match stream_end {
+                StreamEnd::Fault(fault) => self.client.inner.nodes.record_failure(node, &fault),
+                StreamEnd::Resend(refused) => {
+                    self.record_refusal(node, &refused);
                     // A single node may lack the journal for a while. Ask the other nodes whether the journal was deleted or replaced.
-                    if refused.scope() == Scope::ThisNode
+                    if refused.scope() == RefusalScope::ThisNode
                         && let Err(ClientError::Refused { reason, message }) =
                             self.client.describe(RPC_DEADLINE).await
                     {
                         return self.finish(AppendError::Refused { reason, message }).await;
                     }
                 }
-                Over::Doubtful(refused) => {
-                    if let Some(error) = self.ask_the_quorum(refused).await {
+                StreamEnd::CheckQuorum(refused) => {
+                    if let Some(error) = self.check_with_quorum(refused).await {
                         return self.finish(error).await;
                     }
                 }
-                Over::Final(error) => return self.finish(error).await,
-                Over::Dropped => return,
+                StreamEnd::Final(error) => return self.finish(error).await,
+                StreamEnd::Dropped => return,
             }
         }
     }
 
     async fn finish(self, error: AppendError) {
         // This fails only if the writer is gone, and then nobody needs the error.
-        let _ = self.answered.send(Err(error)).await;
+        let _ = self.response_sender.send(Err(error)).await;
     }
 
-    fn refused(&self, node: usize, refused: &Refused) {
+    fn record_refusal(&self, node: usize, refused: &Refusal) {
         let nodes = &self.client.inner.nodes;
         let (endpoint, offset) = (nodes.endpoint(node), self.window.committed().get());
         let (reason, message) = (refused.reason, refused.message.as_str());
         tracing::debug!(node = endpoint, offset, %reason, message, "an append was refused and is repeated");
         match refused.scope() {
-            Scope::Now if reason == Reason::NotLeader => nodes.not_leader(node, refused.leader.as_deref()),
-            Scope::Now | Scope::Everywhere => nodes.health().answered(node),
-            Scope::ThisNode | Scope::ThisNodeNow => nodes.failed(node, &Fault(message.to_owned())),
+            RefusalScope::Temporary if reason == Reason::NotLeader => {
+                nodes.record_not_leader(node, refused.leader.as_deref())
+            }
+            RefusalScope::Temporary | RefusalScope::Everywhere => nodes.health().record_response(node),
+            RefusalScope::ThisNode | RefusalScope::ThisNodeTemporary => {
+                nodes.record_failure(node, &NodeFault(message.to_owned()))
+            }
         }
     }
 
     /// Returns the final error if the quorum's state proves that the refusal is permanent.
-    async fn ask_the_quorum(&self, refused: Refused) -> Option<AppendError> {
+    async fn check_with_quorum(&self, refused: Refusal) -> Option<AppendError> {
         match self.client.describe(RPC_DEADLINE).await {
             Ok(found)
                 if found
@@ -150,7 +154,7 @@ impl Pump {
                 let message = format!("{}; the epoch is {:?} now", refused.message, found.writer.epoch);
                 Some(AppendError::Fenced(message))
             }
-            Ok(found) if self.window.is_hopeless(&found.position) => {
+            Ok(found) if self.window.is_retry_useless(&found.position) => {
                 let (end, chain) = (found.position.pending_end, found.position.pending_chain);
                 let message = format!("{}; a quorum stands at {end} with chain {chain}", refused.message);
                 Some(AppendError::Refused {
@@ -164,78 +168,84 @@ impl Pump {
     }
 
     /// Runs one stream to `node` until it ends.
-    async fn stream(&mut self, node: usize) -> Result<Infallible, Over> {
+    async fn run_stream(&mut self, node: usize) -> Result<Infallible, StreamEnd> {
         let client = self.client.clone();
         let inner = &client.inner;
-        if let Answered::Refused(refused) = client.know_cluster(node, RPC_DEADLINE).await? {
-            return Err(Over::Again(refused));
+        if let NodeResponse::Refused(refused) = client.ensure_cluster_known(node, RPC_DEADLINE).await? {
+            return Err(StreamEnd::Resend(refused));
         }
         self.cluster_id = inner.cluster_id();
         let mut journal = inner.nodes.journal(node)?;
         // The channel is as long as the window, so it never fills.
-        let (requests, requested) = mpsc::channel(APPEND_WINDOW_ENTRIES);
-        self.window.opened();
+        let (requests, request_receiver) = mpsc::channel(APPEND_WINDOW_ENTRIES);
+        self.window.on_stream_opened();
         // Queue entries before awaiting the call: a node may not respond at all until it has the first entry.
-        self.fill(&requests)?;
-        let mut answers = inner
+        self.send_ready_entries(&requests)?;
+        let mut responses = inner
             .nodes
-            .within(RPC_DEADLINE, journal.append(ReceiverStream::new(requested)))
+            .await_response(
+                RPC_DEADLINE,
+                journal.append(ReceiverStream::new(request_receiver)),
+            )
             .await?;
-        let mut heard_at = inner.env.now();
-        let mut led = false;
+        let mut last_response_at = inner.env.now();
+        let mut is_leader_recorded = false;
         loop {
             // A coarse periodic timer is enough, and saves one timer per entry.
             let mut tick = std::pin::pin!(inner.env.sleep(APPEND_SILENCE_MAX / 4));
             loop {
                 tokio::select! {
                     biased;
-                    answer = answers.message() => {
-                        heard_at = inner.env.now();
-                        self.take(answer).await?;
-                        if !led {
-                            led = true;
-                            inner.nodes.led(node);
-                            self.hunt = inner.nodes.hunt(Want::Leader);
+                    response = responses.message() => {
+                        last_response_at = inner.env.now();
+                        self.handle_response(response).await?;
+                        if !is_leader_recorded {
+                            is_leader_recorded = true;
+                            inner.nodes.record_leader(node);
+                            self.search = inner.nodes.new_search(SearchTarget::Leader);
                         }
-                        self.fill(&requests)?;
+                        self.send_ready_entries(&requests)?;
                     }
                     pushed = self.pushed.recv() => {
-                        let pushed = pushed.ok_or(Over::Dropped)?;
+                        let pushed = pushed.ok_or(StreamEnd::Dropped)?;
                         self.window.push(pushed.payload, pushed.captured);
                         while let Ok(pushed) = self.pushed.try_recv() {
                             self.window.push(pushed.payload, pushed.captured);
                         }
-                        self.fill(&requests)?;
+                        self.send_ready_entries(&requests)?;
                     }
                     () = &mut tick => break,
                 }
             }
-            self.check_silence(heard_at)?;
+            self.check_silence(last_response_at)?;
         }
     }
 
-    fn check_silence(&self, heard_at: BootTime) -> Result<(), Over> {
+    fn check_silence(&self, last_response_at: BootTime) -> Result<(), StreamEnd> {
         let now = self.client.inner.env.now();
         match self.window.waiting_since() {
-            Some(since) if now.since(since.max(heard_at)) > APPEND_SILENCE_MAX => Err(Over::Fault(Fault(
-                format!("appends are unanswered for {:?}", now.since(since)),
-            ))),
+            Some(since) if now.since(since.max(last_response_at)) > APPEND_SILENCE_MAX => {
+                Err(StreamEnd::Fault(NodeFault(format!(
+                    "appends are unanswered for {:?}",
+                    now.since(since)
+                ))))
+            }
             _ => Ok(()),
         }
     }
 
     /// Passes all entries that are ready to the stream.
-    fn fill(&mut self, requests: &mpsc::Sender<v1::AppendRequest>) -> Result<(), Over> {
+    fn send_ready_entries(&mut self, requests: &mpsc::Sender<v1::AppendRequest>) -> Result<(), StreamEnd> {
         while let Some(next) = self.window.next_to_send(self.client.inner.env.now()) {
             let request = self.request(next);
             requests
                 .try_send(request)
-                .map_err(|_| Over::Fault(Fault("the append stream broke".to_owned())))?;
+                .map_err(|_| StreamEnd::Fault(NodeFault("the append stream broke".to_owned())))?;
         }
         Ok(())
     }
 
-    fn request(&self, next: Outgoing) -> v1::AppendRequest {
+    fn request(&self, next: OutgoingEntry) -> v1::AppendRequest {
         v1::AppendRequest {
             request_id: next.id,
             cluster_id: self.cluster_id.clone(),
@@ -253,37 +263,47 @@ impl Pump {
     }
 
     /// Handles one response, and notifies the writer if it commits an entry.
-    async fn take(&mut self, answer: Result<Option<v1::AppendResponse>, Status>) -> Result<(), Over> {
-        let answer = answer.map_err(Fault::from)?;
-        let answer = answer.ok_or_else(|| Fault("the node closed the append stream".to_owned()))?;
+    async fn handle_response(
+        &mut self,
+        response: Result<Option<v1::AppendResponse>, Status>,
+    ) -> Result<(), StreamEnd> {
+        let response = response.map_err(NodeFault::from)?;
+        let response = response.ok_or_else(|| NodeFault("the node closed the append stream".to_owned()))?;
         if planted::held("answers_are_lost") {
-            return Err(Over::Fault(Fault("the answer was lost".to_owned())));
+            return Err(StreamEnd::Fault(NodeFault("the answer was lost".to_owned())));
         }
-        let id = answer.request_id;
-        let answer = match answer.outcome {
-            Some(append_response::Outcome::Admitted(a)) => Answer::Admitted {
+        let id = response.request_id;
+        let response = match response.outcome {
+            Some(append_response::Outcome::Admitted(a)) => AppendResponse::Admitted {
                 id,
                 end: Offset::new(a.end),
                 tail: Offset::new(a.tail),
                 duplicate: a.duplicate,
             },
-            Some(append_response::Outcome::Refused(r)) => Answer::Refused {
+            Some(append_response::Outcome::Refused(r)) => AppendResponse::Refused {
                 id,
-                refused: Refused::from_wire(&r),
+                refused: Refusal::from_wire(&r),
             },
-            None => return Err(Over::Fault(Fault("its answer to Append is empty".to_owned()))),
+            None => {
+                return Err(StreamEnd::Fault(NodeFault(
+                    "its answer to Append is empty".to_owned(),
+                )));
+            }
         };
-        match self.window.answered(answer) {
-            Taken::Appended(mut appended) => {
+        match self.window.on_response(response) {
+            ResponseOutcome::Appended(mut appended) => {
                 if planted::on("h14_sent_at_of_answer") {
                     appended.sent_at = self.client.inner.env.now();
                 }
-                self.answered.send(Ok(appended)).await.map_err(|_| Over::Dropped)
+                self.response_sender
+                    .send(Ok(appended))
+                    .await
+                    .map_err(|_| StreamEnd::Dropped)
             }
-            Taken::Again(refused) => Err(Over::Again(refused)),
-            Taken::Doubtful(refused) => Err(Over::Doubtful(refused)),
-            Taken::Final(error) => Err(Over::Final(error)),
-            Taken::Broken(why) => Err(Over::Fault(Fault(why))),
+            ResponseOutcome::Resend(refused) => Err(StreamEnd::Resend(refused)),
+            ResponseOutcome::CheckQuorum(refused) => Err(StreamEnd::CheckQuorum(refused)),
+            ResponseOutcome::Final(error) => Err(StreamEnd::Final(error)),
+            ResponseOutcome::ProtocolViolation(why) => Err(StreamEnd::Fault(NodeFault(why))),
         }
     }
 }

@@ -9,7 +9,7 @@
 use crate::error::AppendError;
 use crate::nouns::Position;
 use crate::reason::Reason;
-use crate::refusal::Refused;
+use crate::refusal::Refusal;
 use bytes::Bytes;
 use redoubt_env::planted;
 use redoubt_types::{BootTime, Chain, Epoch, Offset, ReplId, WallTime, payload_crc};
@@ -43,7 +43,7 @@ pub struct Appended {
 
 /// An entry that is ready to be sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Outgoing {
+pub(crate) struct OutgoingEntry {
     pub(crate) id: u64,
     pub(crate) start: Offset,
     pub(crate) chain: Chain,
@@ -52,8 +52,8 @@ pub(crate) struct Outgoing {
     pub(crate) captured: WallTime,
 }
 
-struct Unanswered {
-    entry: Outgoing,
+struct UnansweredEntry {
+    entry: OutgoingEntry,
     end: Offset,
     chain_end: Chain,
     /// When the entry was passed to the current stream.
@@ -62,7 +62,7 @@ struct Unanswered {
 
 /// A node's decoded response to an append.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum AppendResponse {
     Admitted {
         id: u64,
         end: Offset,
@@ -71,23 +71,23 @@ pub(crate) enum Answer {
     },
     Refused {
         id: u64,
-        refused: Refused,
+        refused: Refusal,
     },
 }
 
 /// The meaning of a response.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Taken {
+pub(crate) enum ResponseOutcome {
     /// The first unanswered entry is committed.
     Appended(Appended),
     /// Nothing is lost. All unanswered entries must be sent again on a new stream.
-    Again(Refused),
-    /// Like `Again`, but the quorum's position may show that resending is useless: see [`Window::is_hopeless`].
-    Doubtful(Refused),
+    Resend(Refusal),
+    /// Like `Resend`, but the quorum's position may show that resending is useless: see [`Window::is_retry_useless`].
+    CheckQuorum(Refusal),
     /// The append stream ends for good.
     Final(AppendError),
     /// The node broke the protocol, so its stream can't be trusted any more.
-    Broken(String),
+    ProtocolViolation(String),
 }
 
 /// The unanswered entries of one append stream, and the state of their retries.
@@ -95,7 +95,7 @@ pub(crate) struct Window {
     end: Offset,
     end_chain: Chain,
     committed: Offset,
-    unanswered: VecDeque<Unanswered>,
+    unanswered: VecDeque<UnansweredEntry>,
     /// How many of `unanswered` have been passed to the current stream.
     sent: usize,
     next_id: u64,
@@ -103,11 +103,11 @@ pub(crate) struct Window {
     /// no other entry can cause its next refusal.
     probing: bool,
     /// How many times in a row the first entry got such a refusal while it was sent alone.
-    strikes: u32,
+    probe_refusals: u32,
 }
 
 /// The stream ends when an entry that is sent alone is refused this many times in a row.
-const STRIKES_MAX: u32 = 2;
+const PROBE_REFUSALS_MAX: u32 = 2;
 
 impl Window {
     pub(crate) fn new(start: Offset, chain: Chain) -> Self {
@@ -119,7 +119,7 @@ impl Window {
             sent: 0,
             next_id: 1,
             probing: false,
-            strikes: 0,
+            probe_refusals: 0,
         }
     }
 
@@ -129,7 +129,7 @@ impl Window {
         self.end = start.advance(payload.len() as u64);
         self.end_chain = chain.extend(&payload);
         let crc = payload_crc(&payload);
-        let entry = Outgoing {
+        let entry = OutgoingEntry {
             id: self.next_id,
             start,
             chain,
@@ -138,7 +138,7 @@ impl Window {
             captured,
         };
         self.next_id += 1;
-        self.unanswered.push_back(Unanswered {
+        self.unanswered.push_back(UnansweredEntry {
             entry,
             end: self.end,
             chain_end: self.end_chain,
@@ -147,13 +147,13 @@ impl Window {
     }
 
     /// Records that a new stream is open, on which nothing has been sent yet.
-    pub(crate) fn opened(&mut self) {
+    pub(crate) fn on_stream_opened(&mut self) {
         self.sent = 0;
     }
 
     /// Returns the next entry to send, if any. The caller MUST read `now` before it sends the entry. The writer uses this time to decide
     /// whether it may release replies (H14), so an earlier time is safe and a later time is not.
-    pub(crate) fn next_to_send(&mut self, now: BootTime) -> Option<Outgoing> {
+    pub(crate) fn next_to_send(&mut self, now: BootTime) -> Option<OutgoingEntry> {
         if self.probing && self.sent > 0 {
             return None;
         }
@@ -180,36 +180,42 @@ impl Window {
     }
 
     /// Handles the next response of the current stream.
-    pub(crate) fn answered(&mut self, answer: Answer) -> Taken {
-        let id = match &answer {
-            Answer::Admitted { id, .. } | Answer::Refused { id, .. } => *id,
+    pub(crate) fn on_response(&mut self, response: AppendResponse) -> ResponseOutcome {
+        let id = match &response {
+            AppendResponse::Admitted { id, .. } | AppendResponse::Refused { id, .. } => *id,
         };
         let first = match self.unanswered.front() {
             Some(first) if self.sent > 0 && first.entry.id == id => first,
             Some(first) => {
-                let (want, sent) = (first.entry.id, self.sent);
-                return Taken::Broken(format!("answered request {id}, not {want} ({sent} were sent)"));
+                let (expected, sent) = (first.entry.id, self.sent);
+                return ResponseOutcome::ProtocolViolation(format!(
+                    "answered request {id}, not {expected} ({sent} were sent)"
+                ));
             }
-            None => return Taken::Broken(format!("answered request {id}, though nothing was asked")),
+            None => {
+                return ResponseOutcome::ProtocolViolation(format!(
+                    "answered request {id}, though nothing was asked"
+                ));
+            }
         };
-        match answer {
-            Answer::Admitted { end, .. } if end != first.end => {
-                Taken::Broken(format!("admitted request {id} up to {end}, not to {}", first.end))
-            }
-            Answer::Admitted { tail, duplicate, .. } => self.admitted(tail, duplicate),
-            Answer::Refused { refused, .. } => self.refused(refused),
+        match response {
+            AppendResponse::Admitted { end, .. } if end != first.end => ResponseOutcome::ProtocolViolation(
+                format!("admitted request {id} up to {end}, not to {}", first.end),
+            ),
+            AppendResponse::Admitted { tail, duplicate, .. } => self.on_admitted(tail, duplicate),
+            AppendResponse::Refused { refused, .. } => self.refused(refused),
         }
     }
 
-    fn admitted(&mut self, tail: Offset, duplicate: bool) -> Taken {
+    fn on_admitted(&mut self, tail: Offset, duplicate: bool) -> ResponseOutcome {
         let Some(first) = self.unanswered.pop_front() else {
-            return Taken::Broken("admitted an entry that was never sent".to_owned());
+            return ResponseOutcome::ProtocolViolation("admitted an entry that was never sent".to_owned());
         };
         self.sent -= 1;
         self.committed = first.end;
         self.probing = false;
-        self.strikes = 0;
-        Taken::Appended(Appended {
+        self.probe_refusals = 0;
+        ResponseOutcome::Appended(Appended {
             end: first.end,
             tail,
             duplicate,
@@ -217,17 +223,17 @@ impl Window {
         })
     }
 
-    fn refused(&mut self, refused: Refused) -> Taken {
+    fn refused(&mut self, refused: Refusal) -> ResponseOutcome {
         match refused.reason {
-            Reason::Fenced => return Taken::Final(AppendError::Fenced(refused.message)),
+            Reason::Fenced => return ResponseOutcome::Final(AppendError::Fenced(refused.message)),
             // These conditions are temporary.
             Reason::NotReady | Reason::NoRoom => {
-                self.strikes = 0;
-                return Taken::Again(refused);
+                self.probe_refusals = 0;
+                return ResponseOutcome::Resend(refused);
             }
             // These refusals concern the node, not the entry.
             Reason::NotLeader | Reason::NotBootstrapped | Reason::WrongCluster | Reason::UnknownJournal => {
-                return Taken::Again(refused);
+                return ResponseOutcome::Resend(refused);
             }
             _ => {}
         }
@@ -235,25 +241,25 @@ impl Window {
             && let (Some(first), Some(position)) = (self.unanswered.front(), refused.position)
             && position.tail >= first.end
         {
-            return self.admitted(position.tail, true);
+            return self.on_admitted(position.tail, true);
         }
         // Other entries may have caused the refusal, for example an earlier entry that was lost with the old stream. A refusal is about
         // this entry only if the entry was sent alone.
         if !self.probing {
             self.probing = true;
-            self.strikes = 0;
-            return Taken::Again(refused);
+            self.probe_refusals = 0;
+            return ResponseOutcome::Resend(refused);
         }
-        self.strikes += 1;
-        if self.strikes < STRIKES_MAX {
-            return Taken::Again(refused);
+        self.probe_refusals += 1;
+        if self.probe_refusals < PROBE_REFUSALS_MAX {
+            return ResponseOutcome::Resend(refused);
         }
         if refused.reason == Reason::Mismatch {
             // A deposed leader that has not noticed yet may refuse an entry that the quorum would accept. So ask the quorum.
-            self.strikes = 0;
-            return Taken::Doubtful(refused);
+            self.probe_refusals = 0;
+            return ResponseOutcome::CheckQuorum(refused);
         }
-        Taken::Final(AppendError::Refused {
+        ResponseOutcome::Final(AppendError::Refused {
             reason: refused.reason,
             message: refused.message,
         })
@@ -261,7 +267,7 @@ impl Window {
 
     /// Whether every retry will be refused, given the quorum's `position`. A retry can succeed only if the position is the start of the
     /// first unanswered entry, or the end of any unanswered entry.
-    pub(crate) fn is_hopeless(&self, position: &Position) -> bool {
+    pub(crate) fn is_retry_useless(&self, position: &Position) -> bool {
         let at = (position.pending_end, position.pending_chain);
         match self.unanswered.front() {
             None => false,

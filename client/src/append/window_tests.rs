@@ -1,11 +1,11 @@
 //! Tests the window against a model of the journal's admission. The model has lost requests and responses, leader changes, late requests
 //! from broken streams, deposed leaders and a takeover by another writer.
 
-use super::window::{Answer, Outgoing, Taken, Window};
+use super::window::{AppendResponse, OutgoingEntry, ResponseOutcome, Window};
 use crate::error::AppendError;
 use crate::nouns::Position;
 use crate::reason::Reason;
-use crate::refusal::Refused;
+use crate::refusal::Refusal;
 use bytes::Bytes;
 use proptest::prelude::*;
 use redoubt_types::{BootTime, Chain, Db, Offset, WallTime, payload_crc};
@@ -16,12 +16,12 @@ fn at(ms: u64) -> BootTime {
     BootTime::new(Duration::from_millis(ms))
 }
 
-fn refusal(reason: Reason, position: Option<Position>) -> Refused {
-    Refused {
+fn refusal(reason: Reason, position: Option<Position>) -> Refusal {
+    Refusal {
         reason,
         message: format!("{reason}"),
         position,
-        ..Refused::default()
+        ..Refusal::default()
     }
 }
 
@@ -50,10 +50,10 @@ impl Model {
         }
     }
 
-    fn apply(&mut self, e: &Outgoing) -> Answer {
+    fn apply(&mut self, e: &OutgoingEntry) -> AppendResponse {
         let id = e.id;
         if self.fenced {
-            return Answer::Refused {
+            return AppendResponse::Refused {
                 id,
                 refused: refusal(Reason::Fenced, Some(self.position())),
             };
@@ -68,12 +68,12 @@ impl Model {
         } else if self.boundaries.contains(&(end, e.chain.extend(&e.payload))) {
             true
         } else {
-            return Answer::Refused {
+            return AppendResponse::Refused {
                 id,
                 refused: refusal(Reason::Mismatch, Some(self.position())),
             };
         };
-        Answer::Admitted {
+        AppendResponse::Admitted {
             id,
             end,
             tail: self.end(),
@@ -83,7 +83,7 @@ impl Model {
 }
 
 /// The window, the model and the messages in flight between them. Messages keep their order only within one stream.
-struct World {
+struct Simulation {
     window: Window,
     model: Model,
     now: u64,
@@ -91,21 +91,21 @@ struct World {
     /// The current stream's number. Responses on older streams are lost.
     stream: u64,
     /// The requests that were sent and not yet proposed, by stream number.
-    requests: BTreeMap<u64, VecDeque<Outgoing>>,
+    requests: BTreeMap<u64, VecDeque<OutgoingEntry>>,
     /// The requests that were proposed and not yet applied, each with its stream number.
-    log: VecDeque<(u64, Outgoing)>,
+    log: VecDeque<(u64, OutgoingEntry)>,
     /// The current stream's responses in order. `None` means that the request is not decided yet.
-    answers: VecDeque<(u64, Option<Answer>)>,
+    responses: VecDeque<(u64, Option<AppendResponse>)>,
     sent_at: BTreeMap<u64, u64>,
-    fenced_at: Option<Offset>,
-    over: Option<AppendError>,
+    taken_over_at: Option<Offset>,
+    final_error: Option<AppendError>,
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
         let mut window = Window::new(Offset::ZERO, Chain::EMPTY);
-        window.opened();
-        World {
+        window.on_stream_opened();
+        Simulation {
             window,
             model: Model::default(),
             now: 0,
@@ -113,10 +113,10 @@ impl World {
             stream: 0,
             requests: BTreeMap::new(),
             log: VecDeque::new(),
-            answers: VecDeque::new(),
+            responses: VecDeque::new(),
             sent_at: BTreeMap::new(),
-            fenced_at: None,
-            over: None,
+            taken_over_at: None,
+            final_error: None,
         }
     }
 
@@ -129,29 +129,29 @@ impl World {
     fn send(&mut self) {
         if let Some(next) = self.window.next_to_send(at(self.now)) {
             self.sent_at.insert(next.id, self.now);
-            self.answers.push_back((next.id, None));
+            self.responses.push_back((next.id, None));
             self.requests.entry(self.stream).or_default().push_back(next);
         }
     }
 
-    fn answer(&mut self, stream: u64, id: u64, answer: Answer) {
+    fn queue_response(&mut self, stream: u64, id: u64, response: AppendResponse) {
         if stream == self.stream
-            && let Some(slot) = self.answers.iter_mut().find(|(i, a)| *i == id && a.is_none())
+            && let Some(slot) = self.responses.iter_mut().find(|(i, a)| *i == id && a.is_none())
         {
-            slot.1 = Some(answer);
+            slot.1 = Some(response);
         }
     }
 
     /// Makes a leader propose or refuse the next request of `stream`.
-    fn deliver(&mut self, stream: u64, refuse: Option<Refused>) {
+    fn deliver(&mut self, stream: u64, refuse: Option<Refusal>) {
         let Some(request) = self.requests.get_mut(&stream).and_then(VecDeque::pop_front) else {
             return;
         };
         match refuse {
-            Some(refused) => self.answer(
+            Some(refused) => self.queue_response(
                 stream,
                 request.id,
-                Answer::Refused {
+                AppendResponse::Refused {
                     id: request.id,
                     refused,
                 },
@@ -162,33 +162,33 @@ impl World {
 
     fn apply(&mut self) {
         if let Some((stream, request)) = self.log.pop_front() {
-            let answer = self.model.apply(&request);
-            self.answer(stream, request.id, answer);
+            let response = self.model.apply(&request);
+            self.queue_response(stream, request.id, response);
         }
     }
 
     fn break_stream(&mut self) {
         self.stream += 1;
-        self.answers.clear();
+        self.responses.clear();
         self.sent_at.clear();
-        self.window.opened();
+        self.window.on_stream_opened();
     }
 
-    fn take(&mut self) {
-        if self.answers.front().is_none_or(|(_, a)| a.is_none()) {
+    fn take_response(&mut self) {
+        if self.responses.front().is_none_or(|(_, a)| a.is_none()) {
             return;
         }
-        let Some((id, Some(answer))) = self.answers.pop_front() else {
+        let Some((id, Some(response))) = self.responses.pop_front() else {
             return;
         };
-        let told = match &answer {
-            Answer::Admitted { end, duplicate, .. } => Some((*end, *duplicate)),
-            Answer::Refused { .. } => None,
+        let admitted = match &response {
+            AppendResponse::Admitted { end, duplicate, .. } => Some((*end, *duplicate)),
+            AppendResponse::Refused { .. } => None,
         };
         let before = self.window.committed();
-        match self.window.answered(answer) {
-            Taken::Appended(appended) => {
-                assert_eq!(Some((appended.end, appended.duplicate)), told);
+        match self.window.on_response(response) {
+            ResponseOutcome::Appended(appended) => {
+                assert_eq!(Some((appended.end, appended.duplicate)), admitted);
                 assert_eq!(
                     appended.sent_at,
                     at(self.sent_at[&id]),
@@ -196,25 +196,27 @@ impl World {
                 );
                 assert_eq!(self.window.committed(), appended.end);
             }
-            Taken::Again(_) => self.break_stream(),
-            Taken::Doubtful(_) => {
+            ResponseOutcome::Resend(_) => self.break_stream(),
+            ResponseOutcome::CheckQuorum(_) => {
                 // Ask the quorum. Retrying is hopeless only if another writer has written.
-                if self.window.is_hopeless(&self.model.position()) {
+                if self.window.is_retry_useless(&self.model.position()) {
                     assert!(self.model.fenced, "nobody else wrote");
-                    self.over = Some(AppendError::Fenced(String::new()));
+                    self.final_error = Some(AppendError::Fenced(String::new()));
                 }
                 self.break_stream();
             }
-            Taken::Final(error) => {
+            ResponseOutcome::Final(error) => {
                 assert!(
                     matches!(error, AppendError::Fenced(_)) && self.model.fenced,
                     "{error:?}"
                 );
-                self.over = Some(error);
+                self.final_error = Some(error);
             }
-            Taken::Broken(why) => panic!("an honest node was taken for a broken one: {why}"),
+            ResponseOutcome::ProtocolViolation(why) => {
+                panic!("an honest node was taken for a broken one: {why}")
+            }
         }
-        if told.is_none() {
+        if admitted.is_none() {
             assert_eq!(self.window.committed(), before, "a refusal commits nothing");
         }
     }
@@ -226,7 +228,7 @@ impl World {
             4..=8 => self.send(),
             9..=12 => self.deliver(self.stream, None),
             13..=16 => self.apply(),
-            17..=20 => self.take(),
+            17..=20 => self.take_response(),
             // A request from a broken stream is proposed late.
             21 => self.deliver(self.stream.saturating_sub(1 + u64::from(n % 3)), None),
             22 => self.deliver(self.stream, Some(refusal(Reason::NotReady, None))),
@@ -248,10 +250,10 @@ impl World {
                 self.requests.clear();
                 self.break_stream();
             }
-            _ if n < 8 && !self.model.fenced => self.fence(),
+            _ if n < 8 && !self.model.fenced => self.take_over(),
             _ => {}
         }
-        let admitted = self.fenced_at.unwrap_or(self.model.end());
+        let admitted = self.taken_over_at.unwrap_or(self.model.end());
         assert!(
             self.window.committed() <= admitted,
             "{} > {admitted}",
@@ -260,8 +262,8 @@ impl World {
     }
 
     /// Another writer takes over, and writes.
-    fn fence(&mut self) {
-        self.fenced_at = Some(self.model.end());
+    fn take_over(&mut self) {
+        self.taken_over_at = Some(self.model.end());
         self.model.fenced = true;
         self.model.bytes.extend_from_slice(&[0xff; 1000]);
     }
@@ -269,14 +271,14 @@ impl World {
     /// Delivers all messages until every entry is answered.
     fn settle(&mut self) {
         for _ in 0..100_000 {
-            if self.window.is_empty() || self.over.is_some() {
+            if self.window.is_empty() || self.final_error.is_some() {
                 return;
             }
             self.now += 1;
             self.send();
             self.deliver(self.stream, None);
             self.apply();
-            self.take();
+            self.take_response();
         }
         panic!("the window never emptied: committed {}", self.window.committed());
     }
@@ -289,50 +291,50 @@ proptest! {
     fn h02_every_pushed_byte_is_admitted_exactly_once_and_in_order(
         steps in prop::collection::vec((0u8..27, any::<u8>()), 0..600),
     ) {
-        let mut world = World::new();
+        let mut simulation = Simulation::new();
         for (action, n) in steps {
-            world.step(action, n);
+            simulation.step(action, n);
         }
-        world.settle();
-        prop_assert_eq!(&world.model.bytes, &world.pushed);
-        prop_assert_eq!(world.window.committed(), world.model.end());
+        simulation.settle();
+        prop_assert_eq!(&simulation.model.bytes, &simulation.pushed);
+        prop_assert_eq!(simulation.window.committed(), simulation.model.end());
     }
 
     #[test]
-    fn h02_a_fenced_writer_never_takes_anothers_bytes_for_its_own(
+    fn h02_a_fenced_writer_never_counts_another_writers_bytes_as_committed(
         steps in prop::collection::vec((0u8..28, any::<u8>()), 0..400),
     ) {
-        let mut world = World::new();
+        let mut simulation = Simulation::new();
         for (action, n) in steps {
-            if world.over.is_some() {
+            if simulation.final_error.is_some() {
                 break;
             }
-            world.step(action, n);
+            simulation.step(action, n);
         }
-        world.settle();
-        match world.fenced_at {
+        simulation.settle();
+        match simulation.taken_over_at {
             Some(end) => {
                 let end = end.get() as usize;
-                prop_assert_eq!(&world.model.bytes[..end], &world.pushed[..end]);
-                prop_assert!(world.window.committed().get() as usize <= end);
+                prop_assert_eq!(&simulation.model.bytes[..end], &simulation.pushed[..end]);
+                prop_assert!(simulation.window.committed().get() as usize <= end);
             }
-            None => prop_assert_eq!(&world.model.bytes, &world.pushed),
+            None => prop_assert_eq!(&simulation.model.bytes, &simulation.pushed),
         }
     }
 }
 
 /// Returns a window with two entries, `ab` and `cd`, sent on its first stream.
-fn two_sent() -> Window {
+fn window_with_two_sent() -> Window {
     let mut window = Window::new(Offset::new(10), Chain::EMPTY);
     window.push(Bytes::from_static(b"ab"), WallTime::default());
     window.push(Bytes::from_static(b"cd"), WallTime::default());
-    window.opened();
+    window.on_stream_opened();
     assert_eq!(window.next_to_send(at(1)).unwrap().id, 1);
     assert_eq!(window.next_to_send(at(2)).unwrap().id, 2);
     window
 }
 
-fn standing(pending_end: u64, pending_chain: Chain) -> Position {
+fn position_at(pending_end: u64, pending_chain: Chain) -> Position {
     Position {
         tail: Offset::new(pending_end),
         tail_chain: pending_chain,
@@ -345,36 +347,42 @@ fn standing(pending_end: u64, pending_chain: Chain) -> Position {
 
 #[test]
 fn h02_the_tail_in_a_refusal_commits_nothing() {
-    let mut window = two_sent();
-    let beyond = standing(500, Chain::from_u64(7));
+    let mut window = window_with_two_sent();
+    let beyond = position_at(500, Chain::from_u64(7));
     for reason in [
         Reason::Mismatch,
         Reason::Lineage,
         Reason::NotReady,
         Reason::Checksum,
     ] {
-        let taken = window.answered(Answer::Refused {
+        let outcome = window.on_response(AppendResponse::Refused {
             id: 1,
             refused: refusal(reason, Some(beyond)),
         });
-        assert!(!matches!(taken, Taken::Appended(_)), "{reason}: {taken:?}");
+        assert!(
+            !matches!(outcome, ResponseOutcome::Appended(_)),
+            "{reason}: {outcome:?}"
+        );
         assert_eq!(window.committed(), Offset::new(10));
-        window.opened();
+        window.on_stream_opened();
         window.next_to_send(at(3)).unwrap();
     }
 }
 
 #[test]
-fn a_mismatch_is_repeated_alone_and_left_to_the_quorum_after_two_in_a_row() {
-    let mut window = two_sent();
-    let elsewhere = standing(500, Chain::from_u64(7));
-    let mismatch = || Answer::Refused {
+fn a_mismatched_entry_is_resent_alone_twice_before_the_quorum_decides() {
+    let mut window = window_with_two_sent();
+    let foreign_position = position_at(500, Chain::from_u64(7));
+    let mismatch = || AppendResponse::Refused {
         id: 1,
-        refused: refusal(Reason::Mismatch, Some(elsewhere)),
+        refused: refusal(Reason::Mismatch, Some(foreign_position)),
     };
     for _ in 0..2 {
-        assert!(matches!(window.answered(mismatch()), Taken::Again(_)));
-        window.opened();
+        assert!(matches!(
+            window.on_response(mismatch()),
+            ResponseOutcome::Resend(_)
+        ));
+        window.on_stream_opened();
         let again = window.next_to_send(at(5)).unwrap();
         assert_eq!(
             (again.start, &again.payload[..]),
@@ -383,21 +391,30 @@ fn a_mismatch_is_repeated_alone_and_left_to_the_quorum_after_two_in_a_row() {
         );
         assert_eq!(window.next_to_send(at(5)), None, "nothing else is in flight");
     }
-    assert!(matches!(window.answered(mismatch()), Taken::Doubtful(_)));
-    assert!(window.is_hopeless(&elsewhere));
+    assert!(matches!(
+        window.on_response(mismatch()),
+        ResponseOutcome::CheckQuorum(_)
+    ));
+    assert!(window.is_retry_useless(&foreign_position));
     let (ab, abcd) = (Chain::EMPTY.extend(b"ab"), Chain::EMPTY.extend(b"abcd"));
-    for ours in [standing(10, Chain::EMPTY), standing(12, ab), standing(14, abcd)] {
-        assert!(!window.is_hopeless(&ours), "{ours:?}");
+    for own_position in [
+        position_at(10, Chain::EMPTY),
+        position_at(12, ab),
+        position_at(14, abcd),
+    ] {
+        assert!(!window.is_retry_useless(&own_position), "{own_position:?}");
     }
-    window.opened();
+    window.on_stream_opened();
     window.next_to_send(at(9)).unwrap();
-    let admitted = Answer::Admitted {
+    let admitted = AppendResponse::Admitted {
         id: 1,
         end: Offset::new(12),
         tail: Offset::new(12),
         duplicate: true,
     };
-    assert!(matches!(window.answered(admitted), Taken::Appended(a) if a.sent_at == at(9) && a.duplicate));
+    assert!(
+        matches!(window.on_response(admitted), ResponseOutcome::Appended(a) if a.sent_at == at(9) && a.duplicate)
+    );
     assert_eq!(
         window.next_to_send(at(9)).unwrap().id,
         2,
@@ -406,48 +423,57 @@ fn a_mismatch_is_repeated_alone_and_left_to_the_quorum_after_two_in_a_row() {
 }
 
 #[test]
-fn what_the_entry_itself_is_to_blame_for_ends_the_stream_after_two_in_a_row() {
+fn an_invalid_entry_ends_the_stream_after_two_resends() {
     for reason in [
         Reason::Framing,
         Reason::Lineage,
         Reason::Checksum,
         Reason::Invalid,
     ] {
-        let mut window = two_sent();
-        let refused = || Answer::Refused {
+        let mut window = window_with_two_sent();
+        let refused = || AppendResponse::Refused {
             id: 1,
             refused: refusal(reason, None),
         };
         for _ in 0..2 {
-            assert!(matches!(window.answered(refused()), Taken::Again(_)), "{reason}");
-            window.opened();
+            assert!(
+                matches!(window.on_response(refused()), ResponseOutcome::Resend(_)),
+                "{reason}"
+            );
+            window.on_stream_opened();
             window.next_to_send(at(5)).unwrap();
         }
-        let taken = window.answered(refused());
+        let outcome = window.on_response(refused());
         assert!(
-            matches!(&taken, Taken::Final(AppendError::Refused { reason: r, .. }) if *r == reason),
-            "{taken:?}"
+            matches!(&outcome, ResponseOutcome::Final(AppendError::Refused { reason: r, .. }) if *r == reason),
+            "{outcome:?}"
         );
     }
 }
 
 #[test]
-fn answers_that_were_not_asked_for_are_not_believed() {
-    let admitted = |id, end| Answer::Admitted {
+fn unexpected_responses_are_protocol_violations() {
+    let admitted = |id, end| AppendResponse::Admitted {
         id,
         end: Offset::new(end),
         tail: Offset::new(end),
         duplicate: false,
     };
     for wrong in [admitted(2, 14), admitted(1, 14), admitted(9, 12)] {
-        let mut window = two_sent();
-        assert!(matches!(window.answered(wrong), Taken::Broken(_)));
+        let mut window = window_with_two_sent();
+        assert!(matches!(
+            window.on_response(wrong),
+            ResponseOutcome::ProtocolViolation(_)
+        ));
         assert_eq!(window.committed(), Offset::new(10));
     }
-    let mut window = two_sent();
-    window.opened();
+    let mut window = window_with_two_sent();
+    window.on_stream_opened();
     assert!(
-        matches!(window.answered(admitted(1, 12)), Taken::Broken(_)),
+        matches!(
+            window.on_response(admitted(1, 12)),
+            ResponseOutcome::ProtocolViolation(_)
+        ),
         "not sent on this stream"
     );
 }

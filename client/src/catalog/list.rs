@@ -109,7 +109,7 @@ impl NodeList {
     }
 
     /// Builds the list of a node without the Catalog service. Such a node has only `default`.
-    pub(super) fn of_older_node(status: NodeStatus) -> Self {
+    pub(super) fn from_older_node(status: NodeStatus) -> Self {
         let described = status.description.as_ref();
         let copy = JournalCopy {
             node: status.identity.name.clone(),
@@ -138,7 +138,7 @@ impl NodeList {
         }
     }
 
-    pub(super) fn confirmed_if(self, confirmed: bool) -> Self {
+    pub(super) fn with_confirmed(self, confirmed: bool) -> Self {
         NodeList { confirmed, ..self }
     }
 
@@ -209,7 +209,7 @@ fn members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
 }
 
 /// Returns each member that has no list in `lists`, once.
-pub(super) fn unheard_members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
+pub(super) fn missing_members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
     let mut seen: std::collections::BTreeSet<_> = lists.iter().map(|list| &list.node).collect();
     members(lists).filter(move |member| seen.insert(&member.name))
 }
@@ -248,7 +248,7 @@ pub(super) fn merge(lists: &[NodeList]) -> Option<JournalList> {
     Some(JournalList {
         confirmed: best.confirmed,
         journals,
-        silent: unheard_members(lists).map(|member| member.name.clone()).collect(),
+        silent: missing_members(lists).map(|member| member.name.clone()).collect(),
     })
 }
 
@@ -281,13 +281,13 @@ mod tests {
             members_done: done,
             ..Default::default()
         };
-        let answer = v1::ListJournalsResponse {
+        let response = v1::ListJournalsResponse {
             refused: None,
             confirmed,
             node: Some(member(node)),
             journals: vec![journal],
         };
-        NodeList::from_wire(&answer).unwrap()
+        NodeList::from_wire(&response).unwrap()
     }
 
     #[test]

@@ -6,58 +6,60 @@
 //!
 //! This module is pure: it knows no stream or clock.
 
-use redoubt_types::limits::{TAIL_DOUBT_AFTER, TAIL_SILENCE_MAX};
+use redoubt_types::limits::{TAIL_SILENCE_MAX, TAIL_STALL_CHECK_AFTER};
 use redoubt_types::{BootTime, Offset};
 
 /// The action for a tail that may be stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Doubted {
+pub(super) enum StallAction {
     /// Do nothing.
     Nothing,
     /// Ask a quorum where the tail is.
-    Ask,
+    AskQuorum,
     /// The node is cut off: a quorum has confirmed this tail, and the node has sent nothing new since.
     CutOff(Offset),
 }
 
 /// Tracks how long a tail has made no progress.
 #[derive(Debug)]
-pub(super) struct Doubt {
+pub(super) struct StallCheck {
     /// The reader's last known position.
     at: Offset,
     since: BootTime,
     /// A confirmed tail beyond `at`, and when it was received.
-    owed: Option<(Offset, BootTime)>,
+    confirmed_tail: Option<(Offset, BootTime)>,
 }
 
-impl Doubt {
+impl StallCheck {
     pub(super) fn new(at: Offset, now: BootTime) -> Self {
-        Doubt {
+        StallCheck {
             at,
             since: now,
-            owed: None,
+            confirmed_tail: None,
         }
     }
 
     /// Returns the action for a tail that is now at `position`.
-    pub(super) fn check(&mut self, position: Offset, now: BootTime) -> Doubted {
+    pub(super) fn check(&mut self, position: Offset, now: BootTime) -> StallAction {
         if position != self.at {
-            *self = Doubt::new(position, now);
+            *self = StallCheck::new(position, now);
         }
-        match self.owed {
-            Some((tail, told)) if now.since(told) > TAIL_SILENCE_MAX => Doubted::CutOff(tail),
-            None if now.since(self.since) > TAIL_DOUBT_AFTER => {
-                self.since = now;
-                Doubted::Ask
+        match self.confirmed_tail {
+            Some((tail, confirmed_at)) if now.since(confirmed_at) > TAIL_SILENCE_MAX => {
+                StallAction::CutOff(tail)
             }
-            _ => Doubted::Nothing,
+            None if now.since(self.since) > TAIL_STALL_CHECK_AFTER => {
+                self.since = now;
+                StallAction::AskQuorum
+            }
+            _ => StallAction::Nothing,
         }
     }
 
     /// Records that a quorum has confirmed `tail`.
-    pub(super) fn told(&mut self, tail: Offset, now: BootTime) {
+    pub(super) fn record_confirmed_tail(&mut self, tail: Offset, now: BootTime) {
         if tail > self.at {
-            self.owed = Some((tail, now));
+            self.confirmed_tail = Some((tail, now));
         }
     }
 }
@@ -74,32 +76,44 @@ mod tests {
     #[test]
     fn a_tail_that_stands_still_behind_the_quorum_is_cut_off() {
         let ten = Offset::new(10);
-        let mut doubt = Doubt::new(ten, at(0));
-        assert_eq!(doubt.check(ten, at(4_000)), Doubted::Nothing);
-        assert_eq!(doubt.check(ten, at(5_001)), Doubted::Ask);
+        let mut stall_check = StallCheck::new(ten, at(0));
+        assert_eq!(stall_check.check(ten, at(4_000)), StallAction::Nothing);
+        assert_eq!(stall_check.check(ten, at(5_001)), StallAction::AskQuorum);
         assert_eq!(
-            doubt.check(ten, at(5_002)),
-            Doubted::Nothing,
+            stall_check.check(ten, at(5_002)),
+            StallAction::Nothing,
             "asked once per so often"
         );
-        doubt.told(Offset::new(20), at(5_100));
+        stall_check.record_confirmed_tail(Offset::new(20), at(5_100));
         assert_eq!(
-            doubt.check(ten, at(8_000)),
-            Doubted::Nothing,
+            stall_check.check(ten, at(8_000)),
+            StallAction::Nothing,
             "it may be on its way"
         );
-        assert_eq!(doubt.check(ten, at(8_101)), Doubted::CutOff(Offset::new(20)));
+        assert_eq!(
+            stall_check.check(ten, at(8_101)),
+            StallAction::CutOff(Offset::new(20))
+        );
     }
 
     #[test]
-    fn a_tail_that_moves_or_is_level_is_left_alone() {
+    fn a_moving_or_up_to_date_tail_keeps_its_node() {
         let ten = Offset::new(10);
-        let mut doubt = Doubt::new(ten, at(0));
-        doubt.told(ten, at(100));
-        assert_eq!(doubt.check(ten, at(4_000)), Doubted::Nothing);
-        doubt.told(Offset::new(20), at(4_000));
-        assert_eq!(doubt.check(Offset::new(11), at(9_000)), Doubted::Nothing);
-        assert_eq!(doubt.check(Offset::new(11), at(13_000)), Doubted::Nothing);
-        assert_eq!(doubt.check(Offset::new(11), at(14_001)), Doubted::Ask);
+        let mut stall_check = StallCheck::new(ten, at(0));
+        stall_check.record_confirmed_tail(ten, at(100));
+        assert_eq!(stall_check.check(ten, at(4_000)), StallAction::Nothing);
+        stall_check.record_confirmed_tail(Offset::new(20), at(4_000));
+        assert_eq!(
+            stall_check.check(Offset::new(11), at(9_000)),
+            StallAction::Nothing
+        );
+        assert_eq!(
+            stall_check.check(Offset::new(11), at(13_000)),
+            StallAction::Nothing
+        );
+        assert_eq!(
+            stall_check.check(Offset::new(11), at(14_001)),
+            StallAction::AskQuorum
+        );
     }
 }

@@ -13,7 +13,7 @@ pub use verify::{TailEvent, TailedEntry};
 
 use crate::client::Client;
 use crate::error::TailError;
-use reader::{Item, Reader};
+use reader::{TailItem, TailTask};
 use redoubt_env::Task;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, TAIL_PREFETCH_BYTES, TAIL_WINDOW_BYTES};
 use redoubt_types::{Lineage, Offset};
@@ -43,7 +43,7 @@ impl ReadAhead {
     };
 
     /// Returns the space that an event takes in the queue.
-    fn room_of(self, event: &TailEvent) -> usize {
+    fn queued_bytes(self, event: &TailEvent) -> usize {
         match event {
             TailEvent::Entry(entry) => entry.bytes.len().min(self.prefetch_bytes),
             _ => 0,
@@ -55,12 +55,12 @@ impl ReadAhead {
 /// silent and damaged nodes, and continues at the same offset on another node. If no node can serve, it retries for ever.
 #[derive(Debug)]
 pub struct Tailer {
-    items: mpsc::Receiver<Item>,
+    items: mpsc::Receiver<TailItem>,
     /// The space for bytes that are read ahead. The consumer frees it by taking events.
-    room: Arc<Semaphore>,
+    prefetch_space: Arc<Semaphore>,
     read_ahead: ReadAhead,
     lineage: Option<Lineage>,
-    ended: Option<Result<TailEvent, TailError>>,
+    final_result: Option<Result<TailEvent, TailError>>,
     _task: Task<()>,
 }
 
@@ -69,15 +69,16 @@ impl Tailer {
     pub(crate) fn new(client: Client, first: usize, from: Offset, follow: bool) -> Self {
         let (sender, items) = mpsc::channel(EVENTS_AHEAD_MAX);
         let read_ahead = client.read_ahead;
-        let room = Arc::new(Semaphore::new(read_ahead.prefetch_bytes));
+        let prefetch_space = Arc::new(Semaphore::new(read_ahead.prefetch_bytes));
         let env = client.inner.env.clone();
-        let task = env.spawn(Reader::new(client, first, from, follow, sender, Arc::clone(&room)).run());
+        let task =
+            env.spawn(TailTask::new(client, first, from, follow, sender, Arc::clone(&prefetch_space)).run());
         Tailer {
             items,
-            room,
+            prefetch_space,
             read_ahead,
             lineage: None,
-            ended: None,
+            final_result: None,
             _task: task,
         }
     }
@@ -90,24 +91,25 @@ impl Tailer {
     /// # Panics
     /// When the tail's task has panicked.
     pub async fn next(&mut self) -> Result<TailEvent, TailError> {
-        if let Some(ended) = &self.ended {
-            return ended.clone();
+        if let Some(final_result) = &self.final_result {
+            return final_result.clone();
         }
         loop {
             match self.items.recv().await {
-                Some(Item::Began(lineage)) => self.lineage = Some(lineage),
-                Some(Item::Event(event)) => {
-                    self.room.add_permits(self.read_ahead.room_of(&event));
+                Some(TailItem::Began(lineage)) => self.lineage = Some(lineage),
+                Some(TailItem::Event(event)) => {
+                    self.prefetch_space
+                        .add_permits(self.read_ahead.queued_bytes(&event));
                     match (&event, &mut self.lineage) {
                         // The task has already verified the step, so the push can't fail.
                         (TailEvent::Lineage(step), Some(lineage)) => drop(lineage.push(*step, step.from)),
-                        (TailEvent::End, _) => self.ended = Some(Ok(TailEvent::End)),
+                        (TailEvent::End, _) => self.final_result = Some(Ok(TailEvent::End)),
                         _ => {}
                     }
                     return Ok(event);
                 }
-                Some(Item::Failed(error)) => {
-                    self.ended = Some(Err(error.clone()));
+                Some(TailItem::Failed(error)) => {
+                    self.final_result = Some(Err(error.clone()));
                     return Err(error);
                 }
                 None => panic!("the tail's task has panicked"),

@@ -1,14 +1,14 @@
 //! Runs a tail: opens a stream to a node and verifies every message. It switches to another node when the node can't be trusted or does not
 //! respond.
 
-use super::doubt::{Doubt, Doubted};
-use super::verify::{Marked, Received, Rejected, TailEvent, Verified, Verifier};
-use crate::client::{Answered, Client};
+use super::doubt::{StallAction, StallCheck};
+use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
+use crate::client::{Client, NodeResponse};
 use crate::error::{ClientError, TailError};
-use crate::health::{Health, Hunt, Next, Want};
-use crate::nodes::Fault;
+use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::NodeFault;
 use crate::reason::Reason;
-use crate::refusal::{Refused, Scope};
+use crate::refusal::{Refusal, RefusalScope};
 use futures_util::future::{BoxFuture, OptionFuture};
 use redoubt_proto::v1::{self, tail_response};
 use redoubt_proto::{InvalidField, cluster_id, epoch, lineage_from, lineage_step_from, replid};
@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 
 /// A message from the task to the consumer.
 #[derive(Debug)]
-pub(super) enum Item {
+pub(super) enum TailItem {
     /// The lineage at the wanted offset.
     Began(Lineage),
     /// An event.
@@ -31,40 +31,40 @@ pub(super) enum Item {
 }
 
 /// Why the stream from one node ended.
-enum Over {
+enum StreamEnd {
     /// The node failed.
-    Fault(Fault),
+    Fault(NodeFault),
     /// The node sent data that must not be delivered.
     Rejected(Rejected),
     /// The node refused.
-    Refused(Refused),
+    Refused(Refusal),
     /// The tail was opened without `follow`, and has reached the journal's confirmed end.
     Done,
     /// The consumer is gone.
     Dropped,
 }
 
-impl From<Fault> for Over {
-    fn from(fault: Fault) -> Self {
-        Over::Fault(fault)
+impl From<NodeFault> for StreamEnd {
+    fn from(fault: NodeFault) -> Self {
+        StreamEnd::Fault(fault)
     }
 }
 
-impl From<Rejected> for Over {
+impl From<Rejected> for StreamEnd {
     fn from(rejected: Rejected) -> Self {
-        Over::Rejected(rejected)
+        StreamEnd::Rejected(rejected)
     }
 }
 
-impl From<InvalidField> for Over {
+impl From<InvalidField> for StreamEnd {
     fn from(e: InvalidField) -> Self {
-        Over::Fault(e.into())
+        StreamEnd::Fault(e.into())
     }
 }
 
 /// The reason why a node can't serve the current position.
 #[derive(Clone, Debug)]
-enum Verdict {
+enum NodeProblem {
     Damaged(String),
     /// The node belongs to another cluster, or lacks the journal.
     Foreign,
@@ -75,44 +75,44 @@ enum Verdict {
 }
 
 /// The task that reads and verifies one tail.
-pub(super) struct Reader {
+pub(super) struct TailTask {
     client: Client,
     follow: bool,
     verifier: Verifier,
-    items: mpsc::Sender<Item>,
-    room: Arc<Semaphore>,
+    items: mpsc::Sender<TailItem>,
+    prefetch_space: Arc<Semaphore>,
     /// This task keeps its own record of the nodes' health, because a node with a damaged copy may still be a good leader for the client.
     health: Health,
-    hunt: Hunt,
-    verdicts: Vec<Option<Verdict>>,
-    /// The position at which the problems in `verdicts` were found.
-    verdicts_at: Offset,
+    search: NodeSearch,
+    problems: Vec<Option<NodeProblem>>,
+    /// The position at which the problems in `problems` were found.
+    problems_at: Offset,
     /// Whether the current stream has delivered a useful message.
-    useful: bool,
+    was_useful: bool,
     /// Whether a warning was logged and no stream has been useful since.
     warned: bool,
 }
 
-impl Reader {
+impl TailTask {
     pub(super) fn new(
         client: Client,
         first: usize,
         from: Offset,
         follow: bool,
-        items: mpsc::Sender<Item>,
-        room: Arc<Semaphore>,
+        items: mpsc::Sender<TailItem>,
+        space: Arc<Semaphore>,
     ) -> Self {
         let nodes = client.inner.nodes.len();
-        Reader {
+        TailTask {
             follow,
             verifier: Verifier::new(from),
             items,
-            room,
+            prefetch_space: space,
             health: Health::new(nodes, first),
-            hunt: client.inner.nodes.hunt(Want::Any),
-            verdicts: vec![None; nodes],
-            verdicts_at: from,
-            useful: false,
+            search: client.inner.nodes.new_search(SearchTarget::Any),
+            problems: vec![None; nodes],
+            problems_at: from,
+            was_useful: false,
             warned: false,
             client,
         }
@@ -120,28 +120,28 @@ impl Reader {
 
     pub(super) async fn run(mut self) {
         loop {
-            let node = match self.hunt.next(&self.health, self.client.inner.env.now()) {
-                Next::Node(node) => node,
-                Next::Pause(pause) => {
+            let node = match self.search.next(&self.health, self.client.inner.env.now()) {
+                SearchStep::Node(node) => node,
+                SearchStep::Pause(pause) => {
                     self.client.inner.env.sleep(pause).await;
                     continue;
                 }
             };
-            self.useful = false;
-            let Err(over) = self.stream(node).await;
+            self.was_useful = false;
+            let Err(stream_end) = self.run_stream(node).await;
             // The events verified before the fault are still valid.
-            if self.pass_on().await.is_err() {
+            if self.deliver_events().await.is_err() {
                 return;
             }
-            let last = match over {
-                Over::Done => Some(Item::Event(TailEvent::End)),
-                Over::Dropped => return,
-                Over::Fault(fault) => {
-                    self.leave(node, &fault.0);
-                    self.silent(node).map(Item::Failed)
+            let last = match stream_end {
+                StreamEnd::Done => Some(TailItem::Event(TailEvent::End)),
+                StreamEnd::Dropped => return,
+                StreamEnd::Fault(fault) => {
+                    self.leave_node(node, &fault.0);
+                    self.on_silent(node).map(TailItem::Failed)
                 }
-                Over::Rejected(rejected) => self.rejected(node, rejected).map(Item::Failed),
-                Over::Refused(refused) => self.refused(node, refused).await.map(Item::Failed),
+                StreamEnd::Rejected(rejected) => self.on_rejected(node, rejected).map(TailItem::Failed),
+                StreamEnd::Refused(refused) => self.on_refused(node, refused).await.map(TailItem::Failed),
             };
             if let Some(last) = last {
                 // The send fails only when the consumer is gone.
@@ -152,12 +152,12 @@ impl Reader {
     }
 
     /// Backs off from the node, so that the tail continues on another.
-    fn leave(&mut self, node: usize, why: &str) {
+    fn leave_node(&mut self, node: usize, why: &str) {
         let (endpoint, offset) = (
             self.client.inner.nodes.endpoint(node),
             self.verifier.position().get(),
         );
-        if self.useful || !self.warned {
+        if self.was_useful || !self.warned {
             tracing::warn!(
                 node = endpoint,
                 offset,
@@ -173,31 +173,31 @@ impl Reader {
                 "a tail found no way to go on at a node"
             );
         }
-        self.health.failed(node, self.client.inner.env.now());
+        self.health.record_failure(node, self.client.inner.env.now());
     }
 
-    fn rejected(&mut self, node: usize, rejected: Rejected) -> Option<TailError> {
+    fn on_rejected(&mut self, node: usize, rejected: Rejected) -> Option<TailError> {
         match rejected {
-            Rejected::Misbehaved(why) => self.leave(node, &why),
-            Rejected::Damaged(why) => return self.damaged(node, why),
-            Rejected::Forked(what) => {
+            Rejected::Misbehaved(why) => self.leave_node(node, &why),
+            Rejected::Damaged(why) => return self.on_damaged(node, why),
+            Rejected::Forked(difference) => {
                 return Some(TailError::Forked {
                     node: self.client.inner.nodes.endpoint(node).to_owned(),
                     at: self.verifier.position(),
                     chain: self.verifier.chain(),
-                    what,
+                    what: difference,
                 });
             }
         }
         None
     }
 
-    fn damaged(&mut self, node: usize, why: String) -> Option<TailError> {
-        self.leave(node, &why);
-        self.judge(node, Verdict::Damaged(why));
+    fn on_damaged(&mut self, node: usize, why: String) -> Option<TailError> {
+        self.leave_node(node, &why);
+        self.record_problem(node, NodeProblem::Damaged(why));
         let mut all = String::new();
-        for (node, verdict) in self.verdicts.iter().enumerate() {
-            let Some(Verdict::Damaged(why)) = verdict else {
+        for (node, problem) in self.problems.iter().enumerate() {
+            let Some(NodeProblem::Damaged(why)) = problem else {
                 return None;
             };
             let separator = if all.is_empty() { "" } else { "; " };
@@ -209,38 +209,40 @@ impl Reader {
         Some(TailError::DamagedEverywhere(all))
     }
 
-    fn judge(&mut self, node: usize, verdict: Verdict) {
+    fn record_problem(&mut self, node: usize, problem: NodeProblem) {
         let position = self.verifier.position();
-        if self.verdicts_at != position {
-            self.verdicts.fill(None);
-            self.verdicts_at = position;
+        if self.problems_at != position {
+            self.problems.fill(None);
+            self.problems_at = position;
         }
-        self.verdicts[node] = Some(verdict);
+        self.problems[node] = Some(problem);
     }
 
-    async fn refused(&mut self, node: usize, refused: Refused) -> Option<TailError> {
+    async fn on_refused(&mut self, node: usize, refused: Refusal) -> Option<TailError> {
         let why = format!("{} ({})", refused.message, refused.reason);
         match (refused.reason, refused.position) {
-            (Reason::Damaged, _) => return self.damaged(node, why),
+            (Reason::Damaged, _) => return self.on_damaged(node, why),
             (Reason::BeyondEnd, Some(position)) => return Some(TailError::BeyondEnd { tail: position.tail }),
-            (Reason::BeyondEnd | Reason::BeforeBeginning, _) => return self.out_of_range(node, &why).await,
+            (Reason::BeyondEnd | Reason::BeforeBeginning, _) => {
+                return self.on_out_of_range(node, &why).await;
+            }
             _ => {}
         }
         match refused.scope() {
-            Scope::Now | Scope::ThisNodeNow => {
-                self.leave(node, &why);
+            RefusalScope::Temporary | RefusalScope::ThisNodeTemporary => {
+                self.leave_node(node, &why);
                 return None;
             }
-            Scope::ThisNode => {
-                self.leave(node, &why);
-                self.judge(node, Verdict::Foreign);
+            RefusalScope::ThisNode => {
+                self.leave_node(node, &why);
+                self.record_problem(node, NodeProblem::Foreign);
                 // Ask the nodes again, because earlier refusals may be out of date: a node that lacked the journal may have it by now.
                 let described = self.client.describe(RPC_DEADLINE).await;
                 if !matches!(described, Err(ClientError::Refused { .. })) {
                     return None;
                 }
             }
-            Scope::Everywhere => {}
+            RefusalScope::Everywhere => {}
         }
         Some(TailError::Refused {
             reason: refused.reason,
@@ -248,54 +250,56 @@ impl Reader {
         })
     }
 
-    fn silent(&mut self, node: usize) -> Option<TailError> {
-        let known = self.verdicts_at == self.verifier.position() && self.verdicts[node].is_some();
+    fn on_silent(&mut self, node: usize) -> Option<TailError> {
+        let known = self.problems_at == self.verifier.position() && self.problems[node].is_some();
         if !known {
-            self.judge(node, Verdict::Silent);
+            self.record_problem(node, NodeProblem::Silent);
         }
-        self.gone()
+        self.trimmed_error()
     }
 
     /// Returns an error if no node can serve the position because it was trimmed. Each node trims independently, so every node must have
     /// been asked. The tail does not wait for a silent minority when the other nodes have trimmed the position.
-    fn gone(&self) -> Option<TailError> {
+    fn trimmed_error(&self) -> Option<TailError> {
         let (mut earliest, mut silent) = (None::<Offset>, 0);
-        for verdict in &self.verdicts {
-            match verdict.as_ref()? {
-                Verdict::Trimmed(begins) => earliest = Some(earliest.map_or(*begins, |e| e.min(*begins))),
-                Verdict::Silent => silent += 1,
-                Verdict::Damaged(_) | Verdict::Foreign => {}
+        for problem in &self.problems {
+            match problem.as_ref()? {
+                NodeProblem::Trimmed(first_offset) => {
+                    earliest = Some(earliest.map_or(*first_offset, |e| e.min(*first_offset)))
+                }
+                NodeProblem::Silent => silent += 1,
+                NodeProblem::Damaged(_) | NodeProblem::Foreign => {}
             }
         }
-        let beginning = earliest.filter(|_| silent * 2 < self.verdicts.len())?;
+        let beginning = earliest.filter(|_| silent * 2 < self.problems.len())?;
         Some(TailError::BeforeBeginning { beginning })
     }
 
     /// Handles a node that refused the position as out of range, without saying which range it holds.
-    async fn out_of_range(&mut self, node: usize, why: &str) -> Option<TailError> {
+    async fn on_out_of_range(&mut self, node: usize, why: &str) -> Option<TailError> {
         let position = self.verifier.position();
         match self.client.describe_at(node, true, RPC_DEADLINE).await {
-            Ok(Answered::Done(d)) if d.confirmed && position > d.position.tail => {
+            Ok(NodeResponse::Done(d)) if d.confirmed && position > d.position.tail => {
                 let tail = d.position.tail;
                 return Some(TailError::BeyondEnd { tail });
             }
-            Ok(Answered::Done(d)) if position < d.beginning => {
-                self.leave(node, why);
-                self.judge(node, Verdict::Trimmed(d.beginning));
-                return self.gone();
+            Ok(NodeResponse::Done(d)) if position < d.beginning => {
+                self.leave_node(node, why);
+                self.record_problem(node, NodeProblem::Trimmed(d.beginning));
+                return self.trimmed_error();
             }
             // The node has the position by now, or gave no clear response.
-            Ok(_) | Err(_) => self.leave(node, why),
+            Ok(_) | Err(_) => self.leave_node(node, why),
         }
         None
     }
 
     /// Runs one stream from `node` until it ends.
-    async fn stream(&mut self, node: usize) -> Result<Infallible, Over> {
+    async fn run_stream(&mut self, node: usize) -> Result<Infallible, StreamEnd> {
         let client = self.client.clone();
         let inner = &client.inner;
-        if let Answered::Refused(refused) = client.know_cluster(node, RPC_DEADLINE).await? {
-            return Err(Over::Refused(refused));
+        if let NodeResponse::Refused(refused) = client.ensure_cluster_known(node, RPC_DEADLINE).await? {
+            return Err(StreamEnd::Refused(refused));
         }
         let request = v1::TailRequest {
             start: None,
@@ -307,11 +311,14 @@ impl Reader {
         let mut journal = inner
             .nodes
             .journal_for_tail(node, client.read_ahead.window_bytes)?;
-        let mut messages: Streaming<_> = inner.nodes.within(RPC_DEADLINE, journal.tail(request)).await?;
-        self.verifier.opened();
-        let mut heard_at = inner.env.now();
-        let mut doubt = Doubt::new(self.verifier.position(), heard_at);
-        let mut asking: Option<BoxFuture<'_, Option<Offset>>> = None;
+        let mut messages: Streaming<_> = inner
+            .nodes
+            .await_response(RPC_DEADLINE, journal.tail(request))
+            .await?;
+        self.verifier.on_stream_opened();
+        let mut last_useful_at = inner.env.now();
+        let mut stall_check = StallCheck::new(self.verifier.position(), last_useful_at);
+        let mut quorum_query: Option<BoxFuture<'_, Option<Offset>>> = None;
         loop {
             // A coarse periodic timer is enough, and saves one timer per message.
             let mut tick = std::pin::pin!(inner.env.sleep(TAIL_SILENCE_MAX / 4));
@@ -319,117 +326,124 @@ impl Reader {
                 tokio::select! {
                     biased;
                     message = messages.message() => {
-                        let brings_on = self.take(node, message).await?;
-                        self.pass_on().await?;
-                        // Read the clock after `pass_on`, so that a slow consumer does not count as a silent node.
-                        if brings_on {
-                            heard_at = inner.env.now();
+                        let is_useful = self.verify_message(node, message).await?;
+                        self.deliver_events().await?;
+                        // Read the clock after `deliver_events`, so that a slow consumer does not count as a silent node.
+                        if is_useful {
+                            last_useful_at = inner.env.now();
                         }
                     }
-                    tail = OptionFuture::from(asking.as_mut()), if asking.is_some() => {
-                        asking = None;
+                    tail = OptionFuture::from(quorum_query.as_mut()), if quorum_query.is_some() => {
+                        quorum_query = None;
                         if let Some(tail) = tail.flatten() {
-                            doubt.told(tail, inner.env.now());
+                            stall_check.record_confirmed_tail(tail, inner.env.now());
                         }
                     }
                     () = &mut tick => break,
                 }
             }
             let now = inner.env.now();
-            let silence = now.since(heard_at);
+            let silence = now.since(last_useful_at);
             if silence > TAIL_SILENCE_MAX {
-                return Err(Over::Fault(Fault(format!(
+                return Err(StreamEnd::Fault(NodeFault(format!(
                     "nothing of use was heard for {silence:?}"
                 ))));
             }
-            match doubt.check(self.verifier.position(), now) {
-                Doubted::Nothing => {}
-                Doubted::Ask => {
+            match stall_check.check(self.verifier.position(), now) {
+                StallAction::Nothing => {}
+                StallAction::AskQuorum => {
                     let client = &client;
-                    asking = Some(Box::pin(async {
+                    quorum_query = Some(Box::pin(async {
                         client.describe(RPC_DEADLINE).await.ok().map(|d| d.position.tail)
                     }));
                 }
-                Doubted::CutOff(tail) => {
+                StallAction::CutOff(tail) => {
                     let why = format!("it seems cut off: a quorum stands at {tail}");
-                    return Err(Over::Fault(Fault(why)));
+                    return Err(StreamEnd::Fault(NodeFault(why)));
                 }
             }
         }
     }
 
     /// Verifies one message, and returns whether it was useful to the tail.
-    async fn take(
+    async fn verify_message(
         &mut self,
         node: usize,
         message: Result<Option<v1::TailResponse>, Status>,
-    ) -> Result<bool, Over> {
-        let Some(message) = message.map_err(Fault::from)? else {
+    ) -> Result<bool, StreamEnd> {
+        let Some(message) = message.map_err(NodeFault::from)? else {
             let done = !self.follow && self.verifier.reached_tail();
             return Err(if done {
-                Over::Done
+                StreamEnd::Done
             } else {
-                Over::Fault(Fault("the node closed the tail".to_owned()))
+                StreamEnd::Fault(NodeFault("the node closed the tail".to_owned()))
             });
         };
         match message.event {
             Some(tail_response::Event::Start(start)) => {
                 let cluster = cluster_id("start.cluster_id", &start.cluster_id)?;
-                self.client.inner.check_cluster(cluster).map_err(Over::Refused)?;
+                self.client
+                    .inner
+                    .check_cluster(cluster)
+                    .map_err(StreamEnd::Refused)?;
                 self.verifier
                     .start(&lineage_from(&start.lineage)?, Offset::new(start.tail))?;
                 return Ok(true);
             }
-            Some(tail_response::Event::Entry(entry)) => self.verifier.entry(received(entry)?)?,
+            Some(tail_response::Event::Entry(entry)) => self.verifier.entry(decode_entry(entry)?)?,
             Some(tail_response::Event::Lineage(step)) => self.verifier.step(lineage_step_from(&step)?)?,
             Some(tail_response::Event::Mark(mark)) => {
                 let chain = Chain::from_u64(mark.tail_chain);
-                if self.verifier.mark(Offset::new(mark.tail), chain)? == Marked::Behind {
+                if self.verifier.mark(Offset::new(mark.tail), chain)? == MarkOutcome::Behind {
                     return Ok(false);
                 }
             }
             Some(tail_response::Event::Refused(refused)) => {
-                return Err(Over::Refused(Refused::from_wire(&refused)));
+                return Err(StreamEnd::Refused(Refusal::from_wire(&refused)));
             }
-            None => return Err(Over::Fault(Fault("an event of the tail is empty".to_owned()))),
+            None => {
+                return Err(StreamEnd::Fault(NodeFault(
+                    "an event of the tail is empty".to_owned(),
+                )));
+            }
         }
-        if !self.useful {
+        if !self.was_useful {
             // A start message does not reset the backoff. Otherwise a node that starts every stream and then fails would be retried too
             // soon.
-            self.useful = true;
+            self.was_useful = true;
             self.warned = false;
-            self.health.answered(node);
-            self.hunt = self.client.inner.nodes.hunt(Want::Any);
+            self.health.record_response(node);
+            self.search = self.client.inner.nodes.new_search(SearchTarget::Any);
         }
         Ok(true)
     }
 
     /// Passes the verified events to the consumer, and waits for space if necessary.
-    async fn pass_on(&mut self) -> Result<(), Over> {
+    async fn deliver_events(&mut self) -> Result<(), StreamEnd> {
         while let Some(verified) = self.verifier.pop() {
             let item = match verified {
-                Verified::Began(lineage) => Item::Began(lineage),
+                Verified::Began(lineage) => TailItem::Began(lineage),
                 Verified::Event(event) => {
-                    let room = self.client.read_ahead.room_of(&event) as u32;
-                    self.room
-                        .acquire_many(room)
+                    let space = self.client.read_ahead.queued_bytes(&event) as u32;
+                    self.prefetch_space
+                        .acquire_many(space)
                         .await
-                        .map_err(|_| Over::Dropped)?
+                        .map_err(|_| StreamEnd::Dropped)?
                         .forget();
-                    Item::Event(event)
+                    TailItem::Event(event)
                 }
             };
-            self.items.send(item).await.map_err(|_| Over::Dropped)?;
+            self.items.send(item).await.map_err(|_| StreamEnd::Dropped)?;
         }
         Ok(())
     }
 }
 
-fn received(tailed: v1::TailEntry) -> Result<Received, InvalidField> {
+fn decode_entry(tailed: v1::TailEntry) -> Result<ReceivedEntry, InvalidField> {
     let e = tailed
         .entry
         .ok_or_else(|| InvalidField::new("entry", "is missing"))?;
-    Ok(Received {
+    Ok(ReceivedEntry {
         start: Offset::new(e.start),
         chain: Chain::from_u64(e.chain),
         crc: e.payload_crc,
@@ -437,9 +451,9 @@ fn received(tailed: v1::TailEntry) -> Result<Received, InvalidField> {
         replid: replid("entry.replid", &e.replid)?,
         first_txid: Txid::new(tailed.first_txid)
             .ok_or_else(|| InvalidField::new("first_txid", "must not be 0"))?,
-        groups: tailed.groups,
+        transactions: tailed.groups,
         db: Db::new(tailed.db),
-        at_group_start: tailed.at_group_start,
+        at_transaction_start: tailed.at_group_start,
         captured: WallTime::from_ms(e.captured_wall_ms),
         payload: e.payload,
     })

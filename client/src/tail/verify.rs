@@ -58,7 +58,7 @@ pub struct TailedEntry {
 
 /// An entry as a node sent it.
 #[derive(Clone, Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedEntry {
     pub(crate) start: Offset,
     pub(crate) chain: Chain,
     pub(crate) payload: Bytes,
@@ -66,9 +66,9 @@ pub(crate) struct Received {
     pub(crate) epoch: Epoch,
     pub(crate) replid: ReplId,
     pub(crate) first_txid: Txid,
-    pub(crate) groups: u32,
+    pub(crate) transactions: u32,
     pub(crate) db: Db,
-    pub(crate) at_group_start: bool,
+    pub(crate) at_transaction_start: bool,
     pub(crate) captured: WallTime,
 }
 
@@ -94,9 +94,9 @@ pub(crate) enum Rejected {
 
 /// Whether a mark (a node's message that it has no more bytes for now) shows that the node has all delivered bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Marked {
+pub(crate) enum MarkOutcome {
     /// The node has them.
-    Level,
+    UpToDate,
     /// The node is behind, and can't serve for now.
     Behind,
 }
@@ -111,12 +111,12 @@ pub(crate) struct Verifier {
     /// The lineage as delivered so far.
     lineage: Option<Lineage>,
     /// The known lineage steps after `position`.
-    ahead: VecDeque<LineageStep>,
+    future_steps: VecDeque<LineageStep>,
     out: VecDeque<Verified>,
     /// The tail that the current stream's start message named, once that message has arrived.
-    started: Option<Offset>,
+    tail_at_start: Option<Offset>,
     /// Whether the current stream has not yet passed its first comparison with `chain`.
-    fresh: bool,
+    is_first_comparison: bool,
 }
 
 impl Verifier {
@@ -125,10 +125,10 @@ impl Verifier {
             position: from,
             chain: None,
             lineage: None,
-            ahead: VecDeque::new(),
+            future_steps: VecDeque::new(),
             out: VecDeque::new(),
-            started: None,
-            fresh: true,
+            tail_at_start: None,
+            is_first_comparison: true,
         }
     }
 
@@ -148,56 +148,62 @@ impl Verifier {
     }
 
     /// Records that a new stream was opened at the position, on any node.
-    pub(crate) fn opened(&mut self) {
-        self.started = None;
-        self.fresh = true;
+    pub(crate) fn on_stream_opened(&mut self) {
+        self.tail_at_start = None;
+        self.is_first_comparison = true;
     }
 
     /// Whether all bytes up to the tail in the current stream's start message have been verified.
     pub(crate) fn reached_tail(&self) -> bool {
-        self.started.is_some_and(|tail| self.position >= tail)
+        self.tail_at_start.is_some_and(|tail| self.position >= tail)
     }
 
     /// Verifies the first message of a stream.
-    pub(crate) fn start(&mut self, seen: &Lineage, tail: Offset) -> Result<(), Rejected> {
-        if self.started.replace(tail).is_some() {
+    pub(crate) fn start(&mut self, node_lineage: &Lineage, tail: Offset) -> Result<(), Rejected> {
+        if self.tail_at_start.replace(tail).is_some() {
             return Err(Rejected::Misbehaved("a second start on one stream".to_owned()));
         }
         match &self.lineage {
             None => {
-                let (past, ahead): (Vec<_>, Vec<_>) =
-                    seen.steps().copied().partition(|s| s.from <= self.position);
+                let (past, future_steps): (Vec<_>, Vec<_>) = node_lineage
+                    .steps()
+                    .copied()
+                    .partition(|s| s.from <= self.position);
                 let lineage = Lineage::from_steps(&past)
                     .ok_or_else(|| Rejected::Misbehaved(format!("no replid at {}", self.position)))?;
-                self.ahead = ahead.into();
+                self.future_steps = future_steps.into();
                 self.out.push_back(Verified::Began(lineage.clone()));
                 self.lineage = Some(lineage);
             }
             Some(lineage) => {
                 // One lineage must be a prefix of the other: the node may know later steps, or be behind.
-                let known: Vec<_> = lineage.steps().chain(&self.ahead).copied().collect();
-                if let Some((a, b)) = known.iter().zip(seen.steps()).find(|(a, b)| a != b) {
+                let known: Vec<_> = lineage.steps().chain(&self.future_steps).copied().collect();
+                if let Some((a, b)) = known.iter().zip(node_lineage.steps()).find(|(a, b)| a != b) {
                     return Err(Rejected::Forked(format!("its lineage has {b:?}, not {a:?}")));
                 }
-                for step in seen.steps().skip(known.len()) {
+                for step in node_lineage.steps().skip(known.len()) {
                     if step.from < self.position {
                         return Err(Rejected::Forked(format!("{step:?} was not there before")));
                     }
-                    self.ahead.push_back(*step);
+                    self.future_steps.push_back(*step);
                 }
             }
         }
-        self.pass_due_steps()
+        self.deliver_due_steps()
     }
 
     /// Verifies a lineage change that arrives at its place in the stream.
     pub(crate) fn step(&mut self, step: LineageStep) -> Result<(), Rejected> {
-        let lineage = self.begun()?;
+        let lineage = self.started_lineage()?;
         // The step is already delivered, or is queued because a start message named it.
-        if lineage.steps().chain(&self.ahead).any(|known| *known == step) {
+        if lineage
+            .steps()
+            .chain(&self.future_steps)
+            .any(|known| *known == step)
+        {
             return Ok(());
         }
-        if step.from < self.position || !self.ahead.is_empty() {
+        if step.from < self.position || !self.future_steps.is_empty() {
             return Err(Rejected::Forked(format!("{step:?} was not there before")));
         }
         if step.from > self.position {
@@ -206,13 +212,13 @@ impl Verifier {
                 self.position
             )));
         }
-        self.ahead.push_back(step);
-        self.pass_due_steps()
+        self.future_steps.push_back(step);
+        self.deliver_due_steps()
     }
 
     /// Verifies an entry and queues it.
-    pub(crate) fn entry(&mut self, e: Received) -> Result<(), Rejected> {
-        let lineage = self.begun()?;
+    pub(crate) fn entry(&mut self, e: ReceivedEntry) -> Result<(), Rejected> {
+        let lineage = self.started_lineage()?;
         let checked = !planted::on("h07_bad_record_passed_on") && !planted::on("h07_unverified_reads");
         if checked && payload_crc(&e.payload) != e.crc {
             return Err(Rejected::Damaged(format!(
@@ -222,13 +228,15 @@ impl Verifier {
         }
         let end = e.start.get().checked_add(e.payload.len() as u64).map(Offset::new);
         // Only a stream's first entry may begin before the position.
-        let ahead_of_position = if self.fresh {
+        let overlap = if self.is_first_comparison {
             self.position.since(e.start)
         } else {
             Some(0)
         };
-        let (end, trim) = match (end, ahead_of_position) {
-            (Some(end), Some(trim)) if end > self.position && (self.fresh || e.start == self.position) => {
+        let (end, trim) = match (end, overlap) {
+            (Some(end), Some(trim))
+                if end > self.position && (self.is_first_comparison || e.start == self.position) =>
+            {
                 (end, trim as usize)
             }
             _ => {
@@ -239,7 +247,7 @@ impl Verifier {
         };
         let chain = e.chain.extend(&e.payload[..trim]);
         if checked {
-            self.compare(chain)?;
+            self.compare_chain(chain)?;
         }
         if lineage.last().replid != e.replid {
             let last = lineage.last().replid;
@@ -248,7 +256,7 @@ impl Verifier {
                 e.start, e.replid
             )));
         }
-        if let Some(step) = self.ahead.front().filter(|step| step.from < end) {
+        if let Some(step) = self.future_steps.front().filter(|step| step.from < end) {
             return Err(Rejected::Damaged(format!(
                 "the entry at {} runs across {step:?}",
                 e.start
@@ -263,38 +271,38 @@ impl Verifier {
             epoch: e.epoch,
             replid: e.replid,
             first_txid: e.first_txid,
-            groups: e.groups,
+            groups: e.transactions,
             db: e.db,
-            at_group_start: e.at_group_start,
+            at_group_start: e.at_transaction_start,
             trimmed: trim > 0,
             captured: e.captured,
         })));
         self.position = end;
         self.chain = Some(chain_end);
-        self.fresh = false;
-        self.pass_due_steps()
+        self.is_first_comparison = false;
+        self.deliver_due_steps()
     }
 
     /// Verifies a mark, and queues it unless the node is behind.
-    pub(crate) fn mark(&mut self, tail: Offset, chain: Chain) -> Result<Marked, Rejected> {
-        self.begun()?;
+    pub(crate) fn mark(&mut self, tail: Offset, chain: Chain) -> Result<MarkOutcome, Rejected> {
+        self.started_lineage()?;
         if tail < self.position {
-            return Ok(Marked::Behind);
+            return Ok(MarkOutcome::Behind);
         }
         if tail > self.position {
             let why = format!("a mark at {tail}, though the stream stands at {}", self.position);
             return Err(Rejected::Misbehaved(why));
         }
-        self.compare(chain)?;
+        self.compare_chain(chain)?;
         self.chain = Some(chain);
-        self.fresh = false;
+        self.is_first_comparison = false;
         self.out
             .push_back(Verified::Event(TailEvent::Mark { tail, chain }));
-        Ok(Marked::Level)
+        Ok(MarkOutcome::UpToDate)
     }
 
-    fn begun(&self) -> Result<&Lineage, Rejected> {
-        match (&self.lineage, self.started) {
+    fn started_lineage(&self) -> Result<&Lineage, Rejected> {
+        match (&self.lineage, self.tail_at_start) {
             (Some(lineage), Some(_)) => Ok(lineage),
             _ => Err(Rejected::Misbehaved(
                 "the stream does not begin with its start".to_owned(),
@@ -303,32 +311,32 @@ impl Verifier {
     }
 
     /// Compares the node's chain at the position with the chain of the delivered bytes.
-    fn compare(&self, chain: Chain) -> Result<(), Rejected> {
+    fn compare_chain(&self, chain: Chain) -> Result<(), Rejected> {
         match self.chain {
             Some(known) if known != chain => {
-                let what = format!("its chain before {} is {chain}, not {known}", self.position);
+                let difference = format!("its chain before {} is {chain}, not {known}", self.position);
                 // A mismatch later in a stream contradicts the node's own earlier bytes, so it is damage and not a fork.
-                Err(if self.fresh {
-                    Rejected::Forked(what)
+                Err(if self.is_first_comparison {
+                    Rejected::Forked(difference)
                 } else {
-                    Rejected::Damaged(what)
+                    Rejected::Damaged(difference)
                 })
             }
             _ => Ok(()),
         }
     }
 
-    fn pass_due_steps(&mut self) -> Result<(), Rejected> {
+    fn deliver_due_steps(&mut self) -> Result<(), Rejected> {
         let Some(lineage) = &mut self.lineage else {
             return Ok(());
         };
         while let Some(step) = self
-            .ahead
+            .future_steps
             .front()
             .copied()
             .filter(|step| step.from <= self.position)
         {
-            self.ahead.pop_front();
+            self.future_steps.pop_front();
             lineage
                 .push(step, step.from)
                 .map_err(|e| Rejected::Misbehaved(e.to_string()))?;

@@ -1,6 +1,6 @@
 //! Tests which messages a tail delivers and which it rejects.
 
-use super::verify::{Marked, Received, Rejected, TailEvent, Verified, Verifier};
+use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
 use bytes::Bytes;
 use proptest::prelude::*;
 use redoubt_types::{Chain, Db, Epoch, Lineage, LineageStep, Offset, ReplId, Txid, WallTime, payload_crc};
@@ -36,9 +36,9 @@ fn lineage(steps: &[LineageStep]) -> Lineage {
     lineage
 }
 
-fn entry_of(replid: u8, from: usize, to: usize) -> Received {
+fn entry_of(replid: u8, from: usize, to: usize) -> ReceivedEntry {
     let payload = Bytes::copy_from_slice(&STREAM[from..to]);
-    Received {
+    ReceivedEntry {
         start: off(from),
         chain: chain_at(from),
         crc: payload_crc(&payload),
@@ -46,32 +46,32 @@ fn entry_of(replid: u8, from: usize, to: usize) -> Received {
         epoch: Epoch::FIRST,
         replid: id(replid),
         first_txid: Txid::FIRST,
-        groups: 1,
+        transactions: 1,
         db: Db::default(),
-        at_group_start: true,
+        at_transaction_start: true,
         captured: WallTime::default(),
     }
 }
 
-fn entry(from: usize, to: usize) -> Received {
+fn entry(from: usize, to: usize) -> ReceivedEntry {
     entry_of(0, from, to)
 }
 
 /// Returns a verifier at `from` whose first stream has started.
-fn begun(from: usize, lineage: &Lineage) -> Verifier {
+fn started_verifier(from: usize, lineage: &Lineage) -> Verifier {
     let mut v = Verifier::new(off(from));
-    v.opened();
+    v.on_stream_opened();
     v.start(lineage, off(STREAM.len())).unwrap();
     v
 }
 
 fn reopen(v: &mut Verifier, lineage: &Lineage) -> Result<(), Rejected> {
-    v.opened();
+    v.on_stream_opened();
     v.start(lineage, off(STREAM.len()))
 }
 
 /// Drains the verified items as text: `began` with its number of steps, bytes with their offset, and steps with their epoch.
-fn passed(v: &mut Verifier) -> Vec<String> {
+fn drain_items(v: &mut Verifier) -> Vec<String> {
     let mut all = Vec::new();
     while let Some(verified) = v.pop() {
         all.push(match verified {
@@ -103,15 +103,15 @@ fn forked(r: Result<(), Rejected>) -> bool {
 
 #[test]
 fn the_first_entry_is_trimmed_to_the_wanted_offset_on_every_stream() {
-    let mut v = begun(3, &lineage(&[]));
+    let mut v = started_verifier(3, &lineage(&[]));
     v.entry(entry(0, 5)).unwrap();
     v.entry(entry(5, 7)).unwrap();
-    assert_eq!(v.mark(off(7), chain_at(7)), Ok(Marked::Level));
-    assert_eq!(passed(&mut v), ["began 1", "3 de trimmed", "5 fg", "mark 7"]);
+    assert_eq!(v.mark(off(7), chain_at(7)), Ok(MarkOutcome::UpToDate));
+    assert_eq!(drain_items(&mut v), ["began 1", "3 de trimmed", "5 fg", "mark 7"]);
     reopen(&mut v, &lineage(&[])).unwrap();
     v.entry(entry(5, 9)).unwrap();
     assert_eq!(
-        passed(&mut v),
+        drain_items(&mut v),
         ["7 hi trimmed"],
         "another node's cuts don't matter"
     );
@@ -119,7 +119,7 @@ fn the_first_entry_is_trimmed_to_the_wanted_offset_on_every_stream() {
 
 #[test]
 fn h07_a_wrong_checksum_or_chain_is_never_passed_on() {
-    let mut v = begun(0, &lineage(&[]));
+    let mut v = started_verifier(0, &lineage(&[]));
     v.entry(entry(0, 4)).unwrap();
     let mut rotten = entry(4, 8);
     rotten.payload = Bytes::from_static(b"eXgh");
@@ -127,7 +127,7 @@ fn h07_a_wrong_checksum_or_chain_is_never_passed_on() {
     let mut other_chain = entry(4, 8);
     other_chain.chain = Chain::from_u64(1);
     assert!(damaged(v.entry(other_chain)));
-    assert_eq!(passed(&mut v), ["began 1", "0 abcd"]);
+    assert_eq!(drain_items(&mut v), ["began 1", "0 abcd"]);
     assert_eq!(v.position(), off(4));
 }
 
@@ -139,10 +139,10 @@ fn gaps_and_repetitions_are_never_passed_on() {
         (4, entry(5, 6)),
         (4, entry(4, 4)),
     ] {
-        let mut v = begun(from, &lineage(&[]));
+        let mut v = started_verifier(from, &lineage(&[]));
         assert!(misbehaved(v.entry(wrong.clone())), "{from} {wrong:?}");
     }
-    let mut v = begun(0, &lineage(&[]));
+    let mut v = started_verifier(0, &lineage(&[]));
     v.entry(entry(0, 4)).unwrap();
     assert!(
         misbehaved(v.entry(entry(2, 6))),
@@ -161,7 +161,7 @@ fn gaps_and_repetitions_are_never_passed_on() {
 #[test]
 fn a_stream_begins_with_its_start() {
     let mut v = Verifier::new(off(0));
-    v.opened();
+    v.on_stream_opened();
     assert!(misbehaved(v.entry(entry(0, 2))));
     v.start(&lineage(&[]), off(0)).unwrap();
     assert!(misbehaved(v.start(&lineage(&[]), off(0))));
@@ -169,7 +169,7 @@ fn a_stream_begins_with_its_start() {
 
 #[test]
 fn another_history_on_another_node_is_a_fork() {
-    let mut v = begun(0, &lineage(&[]));
+    let mut v = started_verifier(0, &lineage(&[]));
     v.entry(entry(0, 4)).unwrap();
     reopen(&mut v, &lineage(&[])).unwrap();
     let mut other = entry(4, 8);
@@ -184,32 +184,32 @@ fn another_history_on_another_node_is_a_fork() {
 }
 
 #[test]
-fn a_mark_tells_the_chain_where_nothing_was_read_yet() {
-    let mut v = begun(4, &lineage(&[]));
-    assert_eq!(v.mark(off(4), chain_at(4)), Ok(Marked::Level));
+fn a_mark_sets_the_chain_before_any_entry_was_read() {
+    let mut v = started_verifier(4, &lineage(&[]));
+    assert_eq!(v.mark(off(4), chain_at(4)), Ok(MarkOutcome::UpToDate));
     assert_eq!(v.chain(), Some(chain_at(4)));
-    assert_eq!(v.mark(off(3), chain_at(3)), Ok(Marked::Behind));
-    assert_eq!(passed(&mut v), ["began 1", "mark 4"]);
+    assert_eq!(v.mark(off(3), chain_at(3)), Ok(MarkOutcome::Behind));
+    assert_eq!(drain_items(&mut v), ["began 1", "mark 4"]);
 }
 
 #[test]
-fn steps_up_to_the_wanted_offset_belong_to_the_beginning_and_later_ones_come_in_their_place() {
-    let mut v = begun(
+fn earlier_steps_form_the_initial_lineage_and_later_steps_arrive_in_order() {
+    let mut v = started_verifier(
         4,
         &lineage(&[step(1, 2), step(2, 4), step(3, 4), step(4, 6), step(5, 6)]),
     );
     v.entry(entry_of(3, 4, 6)).unwrap();
     v.entry(entry_of(5, 6, 8)).unwrap();
     let all = ["began 4", "4 ef", "step 4 at 6", "step 5 at 6", "6 gh"];
-    assert_eq!(passed(&mut v), all);
+    assert_eq!(drain_items(&mut v), all);
     // The node may repeat a step that its start message named.
     v.step(step(5, 6)).unwrap();
-    assert_eq!(passed(&mut v), [""; 0]);
+    assert_eq!(drain_items(&mut v), [""; 0]);
 }
 
 #[test]
-fn h15_each_step_is_passed_on_once_across_nodes_epochs_without_bytes_included() {
-    let mut v = begun(0, &lineage(&[]));
+fn h15_each_step_is_delivered_once_even_for_empty_epochs() {
+    let mut v = started_verifier(0, &lineage(&[]));
     v.entry(entry(0, 4)).unwrap();
     v.step(step(1, 4)).unwrap();
     // A lagging node sends step 1 later.
@@ -240,12 +240,12 @@ fn h15_each_step_is_passed_on_once_across_nodes_epochs_without_bytes_included() 
         "step 4 at 8",
         "8 i",
     ];
-    assert_eq!(passed(&mut v), all);
+    assert_eq!(drain_items(&mut v), all);
 }
 
 #[test]
 fn no_byte_is_passed_on_across_a_step_or_under_another_replid() {
-    let mut v = begun(0, &lineage(&[step(1, 4)]));
+    let mut v = started_verifier(0, &lineage(&[step(1, 4)]));
     assert!(damaged(v.entry(entry(0, 6))), "across a step");
     assert!(damaged(v.entry(entry_of(1, 0, 4))), "under a later replid");
     v.entry(entry(0, 4)).unwrap();
@@ -268,7 +268,7 @@ proptest! {
         cuts in prop::collection::vec((1usize..9, any::<bool>(), any::<bool>()), 60),
     ) {
         let whole = lineage(&[step(1, step_at)]);
-        let mut v = begun(from, &whole);
+        let mut v = started_verifier(from, &whole);
         let mut cuts = cuts.into_iter();
         let mut at = from;
         while at < STREAM.len() {

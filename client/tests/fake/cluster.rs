@@ -18,7 +18,7 @@ impl Cluster for Service {
         &self,
         _: Request<v1::IdentifyRequest>,
     ) -> Result<Response<v1::IdentifyResponse>, Status> {
-        self.silence().await;
+        self.hang_if_silent().await;
         let disk = self.disk.lock().unwrap().clone();
         let address = self.shared.lock().unwrap().addresses[self.index].clone();
         Ok(Response::new(v1::IdentifyResponse {
@@ -36,8 +36,8 @@ impl Cluster for Service {
         &self,
         r: Request<v1::BootstrapRequest>,
     ) -> Result<Response<v1::BootstrapResponse>, Status> {
-        self.called("bootstrap");
-        self.silence().await;
+        self.record_call("bootstrap");
+        self.hang_if_silent().await;
         let (r, mut disk) = (r.into_inner(), self.disk.lock().unwrap());
         let refused = match &disk.seed {
             Some(seed) if *seed != r => {
@@ -58,7 +58,7 @@ impl Cluster for Service {
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
-        self.silence().await;
+        self.hang_if_silent().await;
         let identity = self
             .identify(Request::new(v1::IdentifyRequest {}))
             .await?

@@ -21,7 +21,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::transport::server::TcpIncoming;
 
 /// The journal that all nodes share.
-pub(crate) struct Shared {
+pub(crate) struct SharedJournal {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) leader: Option<usize>,
     pub(crate) epoch: u64,
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(crate) reports: Vec<(usize, String)>,
 }
 
-impl Shared {
+impl SharedJournal {
     pub(crate) fn chain(&self) -> Chain {
         Chain::EMPTY.extend(&self.bytes)
     }
@@ -102,7 +102,7 @@ impl Shared {
     }
 
     /// Adds a lineage step with a new replid at the tail.
-    pub(crate) fn step(&mut self, n: u8) {
+    pub(crate) fn push_lineage_step(&mut self, n: u8) {
         let from = self.bytes.len() as u64;
         self.lineage.push(v1::LineageStep {
             replid: replid(n).to_string(),
@@ -122,9 +122,9 @@ pub(crate) struct Faults {
     /// Accepts requests and never responds.
     pub(crate) silent: bool,
     /// Delays each response to an append by this much.
-    pub(crate) answer_delay: Duration,
+    pub(crate) response_delay: Duration,
     /// Breaks an append stream after this many admitted entries. The last of them gets no response.
-    pub(crate) lose_answer_after: Option<usize>,
+    pub(crate) lose_response_after: Option<usize>,
     /// Breaks a tail after this many entries.
     pub(crate) cut_tail_after: Option<usize>,
     /// Goes silent on a tail after this many entries.
@@ -136,7 +136,7 @@ pub(crate) struct Faults {
     /// Lacks the journal from this byte on, and is unaware of that.
     pub(crate) cut_off_at: Option<u64>,
     /// Has trimmed the journal before this offset.
-    pub(crate) begins: u64,
+    pub(crate) beginning: u64,
     /// Holds another history, so all chains differ.
     pub(crate) fork: bool,
     /// Never finds a quorum.
@@ -183,9 +183,9 @@ impl Node {
 }
 
 /// The fake cluster.
-pub(crate) struct Fake {
+pub(crate) struct FakeCluster {
     pub(crate) env: Env,
-    pub(crate) shared: Arc<Mutex<Shared>>,
+    pub(crate) shared: Arc<Mutex<SharedJournal>>,
     /// Counts changes of `shared`.
     pub(crate) changed: watch::Sender<u64>,
     pub(crate) nodes: Vec<Node>,
@@ -197,14 +197,14 @@ pub(crate) fn replid(n: u8) -> ReplId {
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::new([0xc1; 16]);
 
-impl Fake {
+impl FakeCluster {
     /// Starts nodes that are not bootstrapped.
     pub(crate) async fn empty(count: usize) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_test_writer()
             .with_env_filter("redoubt_client=debug")
             .try_init();
-        let shared = Shared {
+        let shared = SharedJournal {
             cluster: None,
             leader: Some(0),
             epoch: 0,
@@ -221,7 +221,7 @@ impl Fake {
             calls: Vec::new(),
             reports: Vec::new(),
         };
-        let mut fake = Fake {
+        let mut fake = FakeCluster {
             env: Env::real(),
             shared: Arc::new(Mutex::new(shared)),
             changed: watch::channel(0).0,
@@ -250,7 +250,7 @@ impl Fake {
 
     /// Starts a cluster. Node 0 leads, and epoch 1 is granted.
     pub(crate) async fn cluster(count: usize) -> Self {
-        let fake = Fake::empty(count).await;
+        let fake = FakeCluster::empty(count).await;
         {
             let mut shared = fake.shared();
             shared.cluster = Some(CLUSTER);
@@ -259,12 +259,12 @@ impl Fake {
         fake
     }
 
-    pub(crate) fn shared(&self) -> MutexGuard<'_, Shared> {
+    pub(crate) fn shared(&self) -> MutexGuard<'_, SharedJournal> {
         self.shared.lock().unwrap()
     }
 
     /// Changes the journal, and wakes its tails.
-    pub(crate) fn change<T>(&self, f: impl FnOnce(&mut Shared) -> T) -> T {
+    pub(crate) fn change<T>(&self, f: impl FnOnce(&mut SharedJournal) -> T) -> T {
         let result = f(&mut self.shared());
         self.changed.send_modify(|n| *n += 1);
         result
@@ -322,11 +322,11 @@ impl Fake {
     }
 
     /// Returns the nodes that got calls of this kind, in order.
-    pub(crate) fn calls(&self, what: &str) -> Vec<usize> {
+    pub(crate) fn calls(&self, kind: &str) -> Vec<usize> {
         self.shared()
             .calls
             .iter()
-            .filter(|(_, c)| *c == what)
+            .filter(|(_, c)| *c == kind)
             .map(|(n, _)| *n)
             .collect()
     }

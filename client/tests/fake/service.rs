@@ -1,6 +1,6 @@
 //! Implements `redoubt.v1` on the shared journal.
 
-use super::{Disk, Faults, Shared};
+use super::{Disk, Faults, SharedJournal};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::cluster_server::ClusterServer;
@@ -19,13 +19,13 @@ use tonic::{Request, Response, Status, Streaming};
 pub(crate) struct Service {
     pub(crate) index: usize,
     pub(crate) env: Env,
-    pub(crate) shared: Arc<Mutex<Shared>>,
+    pub(crate) shared: Arc<Mutex<SharedJournal>>,
     pub(crate) changed: watch::Sender<u64>,
     pub(crate) faults: Arc<Mutex<Faults>>,
     pub(crate) disk: Arc<Mutex<Disk>>,
 }
 
-type Answers<T> = ReceiverStream<Result<T, Status>>;
+type ResponseStream<T> = ReceiverStream<Result<T, Status>>;
 
 pub(super) fn refusal(reason: v1::Reason, message: &str) -> v1::Refusal {
     v1::Refusal {
@@ -48,11 +48,11 @@ impl Service {
         self.faults.lock().unwrap().clone()
     }
 
-    pub(super) fn called(&self, what: &'static str) {
-        self.shared.lock().unwrap().calls.push((self.index, what));
+    pub(super) fn record_call(&self, kind: &'static str) {
+        self.shared.lock().unwrap().calls.push((self.index, kind));
     }
 
-    pub(super) async fn silence(&self) {
+    pub(super) async fn hang_if_silent(&self) {
         if self.faults().silent {
             std::future::pending::<()>().await;
         }
@@ -66,30 +66,30 @@ impl Service {
             .seed
             .as_ref()
             .map(|s| s.cluster_id.clone());
-        let own = self
+        let cluster_id = self
             .faults()
             .foreign
             .or(self.shared.lock().unwrap().cluster)
             .map(|c| c.to_string());
-        seeded.or(own)
+        seeded.or(cluster_id)
     }
 
-    fn meant_for_us(&self, cluster: &str) -> Result<(), v1::Refusal> {
+    fn check_cluster(&self, cluster: &str) -> Result<(), v1::Refusal> {
         if let Some(reason) = self.faults().lacks_journal {
             return Err(refusal(reason, "no copy"));
         }
         match self.cluster() {
             None => Err(refusal(v1::Reason::NotBootstrapped, "empty")),
-            Some(own) if !cluster.is_empty() && own != cluster => Err(refusal(
+            Some(cluster_id) if !cluster.is_empty() && cluster_id != cluster => Err(refusal(
                 v1::Reason::WrongCluster,
-                &format!("this node is of {own}"),
+                &format!("this node is of {cluster_id}"),
             )),
             Some(_) => Ok(()),
         }
     }
 
-    fn leads(&self, cluster: &str) -> Result<(), v1::Refusal> {
-        self.meant_for_us(cluster)?;
+    fn check_leader(&self, cluster: &str) -> Result<(), v1::Refusal> {
+        self.check_cluster(cluster)?;
         let faults = self.faults();
         if let Some(reason) = faults.refuse {
             return Err(refusal(reason, "as told"));
@@ -112,7 +112,7 @@ impl Service {
     fn append_one(&self, request: v1::AppendRequest, admitted: usize) -> (v1::AppendResponse, bool) {
         let entry = request.entry.unwrap();
         let result = self
-            .leads(&request.cluster_id)
+            .check_leader(&request.cluster_id)
             .and_then(|()| self.shared.lock().unwrap().admit(&entry));
         self.changed.send_modify(|n| *n += 1);
         let (outcome, lost) = match result {
@@ -125,7 +125,9 @@ impl Service {
                 });
                 (
                     outcome,
-                    self.faults().lose_answer_after.is_some_and(|n| admitted + 1 >= n),
+                    self.faults()
+                        .lose_response_after
+                        .is_some_and(|n| admitted + 1 >= n),
                 )
             }
             Err(refused) => (v1::append_response::Outcome::Refused(refused), false),
@@ -143,7 +145,7 @@ impl Service {
         use v1::tail_response::Event;
         let send = async |event| tx.send(Ok(v1::TailResponse { event: Some(event) })).await.is_ok();
         let mut changes = self.changed.subscribe();
-        if let Err(refused) = self.meant_for_us(&request.cluster_id) {
+        if let Err(refused) = self.check_cluster(&request.cluster_id) {
             send(Event::Refused(refused)).await;
             return;
         }
@@ -154,13 +156,13 @@ impl Service {
         let cluster_id = self.cluster().unwrap();
         let (begin, mut steps) = {
             let shared = self.shared.lock().unwrap();
-            let end = self.known(&shared).0;
+            let end = self.known_extent(&shared).0;
             if request.from > shared.bytes.len() as u64 {
                 (
                     Event::Refused(refusal(v1::Reason::BeyondEnd, "beyond")),
                     usize::MAX,
                 )
-            } else if request.from < self.faults().begins {
+            } else if request.from < self.faults().beginning {
                 (
                     Event::Refused(refusal(v1::Reason::BeforeBeginning, "before")),
                     usize::MAX,
@@ -192,8 +194,14 @@ impl Service {
             let event = self.next_event(&faults, at, &mut steps);
             // A mark is repeated only as a keepalive.
             let again = matches!(event, Event::Mark(_)) && marked == Some(at);
-            let life = Duration::from_millis(300);
-            if again && self.env.timeout(life, changes.changed()).await.is_ok() {
+            let keepalive_interval = Duration::from_millis(300);
+            if again
+                && self
+                    .env
+                    .timeout(keepalive_interval, changes.changed())
+                    .await
+                    .is_ok()
+            {
                 continue;
             }
             match &event {
@@ -219,7 +227,7 @@ impl Service {
     }
 
     /// Returns how much of the journal this node has, in bytes and in entries.
-    fn known(&self, shared: &Shared) -> (u64, usize) {
+    fn known_extent(&self, shared: &SharedJournal) -> (u64, usize) {
         let limit = self.faults().cut_off_at.unwrap_or(u64::MAX);
         let mut end = 0;
         for (i, e) in shared.entries.iter().enumerate() {
@@ -240,7 +248,7 @@ impl Service {
             return Event::Lineage(step.clone());
         }
         let fork = u64::from(faults.fork);
-        let (end, count) = self.known(&shared);
+        let (end, count) = self.known_extent(&shared);
         let holds = |byte: Option<u64>, e: &v1::Entry| {
             byte.is_some_and(|b| (e.start..e.start + e.payload.len() as u64).contains(&b))
         };
@@ -289,7 +297,7 @@ impl Service {
                 ..Default::default()
             }),
             leader: shared.leader.map(|l| shared.addresses[l].clone()),
-            beginning: self.faults().begins,
+            beginning: self.faults().beginning,
             base: None,
             holds_base: false,
         }
@@ -298,20 +306,20 @@ impl Service {
 
 #[tonic::async_trait]
 impl Journal for Service {
-    type AppendStream = Answers<v1::AppendResponse>;
-    type TailStream = Answers<v1::TailResponse>;
-    type WatchWriterStream = Answers<v1::WatchWriterResponse>;
-    type WatchEventsStream = Answers<v1::WatchEventsResponse>;
+    type AppendStream = ResponseStream<v1::AppendResponse>;
+    type TailStream = ResponseStream<v1::TailResponse>;
+    type WatchWriterStream = ResponseStream<v1::WatchWriterResponse>;
+    type WatchEventsStream = ResponseStream<v1::WatchEventsResponse>;
 
     async fn describe(
         &self,
         r: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::DescribeResponse>, Status> {
         use v1::describe_response::Outcome;
-        self.called("describe");
-        self.silence().await;
+        self.record_call("describe");
+        self.hang_if_silent().await;
         let r = r.into_inner();
-        let outcome = match self.meant_for_us(&r.cluster_id) {
+        let outcome = match self.check_cluster(&r.cluster_id) {
             Ok(()) => Outcome::Description(self.description(r.confirm)),
             Err(refused) => Outcome::Refused(refused),
         };
@@ -325,10 +333,10 @@ impl Journal for Service {
         r: Request<v1::AcquireWriterRequest>,
     ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
         use v1::acquire_writer_response::Outcome;
-        self.called("acquire");
-        self.silence().await;
+        self.record_call("acquire");
+        self.hang_if_silent().await;
         let r = r.into_inner();
-        let outcome = match self.leads(&r.cluster_id) {
+        let outcome = match self.check_leader(&r.cluster_id) {
             Err(refused) => Outcome::Refused(refused),
             Ok(()) => {
                 let mut shared = self.shared.lock().unwrap();
@@ -361,10 +369,10 @@ impl Journal for Service {
         &self,
         r: Request<v1::RenewWriterRequest>,
     ) -> Result<Response<v1::RenewWriterResponse>, Status> {
-        self.called("renew");
-        self.silence().await;
+        self.record_call("renew");
+        self.hang_if_silent().await;
         let r = r.into_inner();
-        let refused = self.leads(&r.cluster_id).err().or_else(|| {
+        let refused = self.check_leader(&r.cluster_id).err().or_else(|| {
             let fenced = self.shared.lock().unwrap().epoch != r.epoch;
             fenced.then(|| refusal(v1::Reason::Fenced, "another epoch"))
         });
@@ -375,7 +383,7 @@ impl Journal for Service {
         &self,
         r: Request<v1::ReleaseWriterRequest>,
     ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
-        let refused = self.leads(&r.into_inner().cluster_id).err();
+        let refused = self.check_leader(&r.into_inner().cluster_id).err();
         if refused.is_none() {
             self.shared.lock().unwrap().holder = 0;
         }
@@ -386,7 +394,7 @@ impl Journal for Service {
         &self,
         r: Request<v1::RecordSessionRequest>,
     ) -> Result<Response<v1::RecordSessionResponse>, Status> {
-        let refused = self.leads(&r.into_inner().cluster_id).err();
+        let refused = self.check_leader(&r.into_inner().cluster_id).err();
         Ok(Response::new(v1::RecordSessionResponse { refused }))
     }
 
@@ -395,7 +403,7 @@ impl Journal for Service {
         r: Request<v1::RecordLineageRequest>,
     ) -> Result<Response<v1::RecordLineageResponse>, Status> {
         let r = r.into_inner();
-        let mut refused = self.leads(&r.cluster_id).err();
+        let mut refused = self.check_leader(&r.cluster_id).err();
         if refused.is_none() {
             let (step, mut shared) = (r.step.unwrap(), self.shared.lock().unwrap());
             if step.from == shared.bytes.len() as u64 {
@@ -415,22 +423,22 @@ impl Journal for Service {
         &self,
         requests: Request<Streaming<v1::AppendRequest>>,
     ) -> Result<Response<Self::AppendStream>, Status> {
-        self.called("append");
+        self.record_call("append");
         let (tx, rx) = mpsc::channel(64);
         let service = self.clone();
         let mut requests = requests.into_inner();
-        drop_with(tx.clone(), &self.env, async move {
+        spawn_until_closed(tx.clone(), &self.env, async move {
             let mut admitted = 0;
             while let Ok(Some(request)) = requests.message().await {
-                service.silence().await;
-                let (answer, lost) = service.append_one(request, admitted);
+                service.hang_if_silent().await;
+                let (response, lost) = service.append_one(request, admitted);
                 admitted += 1;
-                service.env.sleep(service.faults().answer_delay).await;
+                service.env.sleep(service.faults().response_delay).await;
                 if lost {
                     let _ = tx.send(Err(Status::unavailable("cut"))).await;
                     return;
                 }
-                if tx.send(Ok(answer)).await.is_err() {
+                if tx.send(Ok(response)).await.is_err() {
                     return;
                 }
             }
@@ -439,10 +447,10 @@ impl Journal for Service {
     }
 
     async fn tail(&self, r: Request<v1::TailRequest>) -> Result<Response<Self::TailStream>, Status> {
-        self.called("tail");
+        self.record_call("tail");
         let (tx, rx) = mpsc::channel(4);
         let service = self.clone();
-        drop_with(tx.clone(), &self.env, service.tail_into(r.into_inner(), tx));
+        spawn_until_closed(tx.clone(), &self.env, service.tail_into(r.into_inner(), tx));
         Ok(Response::new(ReceiverStream::new(rx)))
     }
 
@@ -458,8 +466,8 @@ impl Journal for Service {
         Ok(Response::new(v1::ReportReplicasResponse::default()))
     }
 
-    type GetBaseStream = Answers<v1::GetBaseResponse>;
-    type PutBaseStream = Answers<v1::PutBaseResponse>;
+    type GetBaseStream = ResponseStream<v1::GetBaseResponse>;
+    type PutBaseStream = ResponseStream<v1::PutBaseResponse>;
 
     // `journal/tests/bases.rs` tests these calls on real nodes.
     unimplemented_calls! { "this journal has no bases":
@@ -480,7 +488,7 @@ impl Journal for Service {
 }
 
 /// Runs `f` until it ends or the receiver of `listener` is dropped.
-fn drop_with<T: Send + 'static>(
+fn spawn_until_closed<T: Send + 'static>(
     listener: mpsc::Sender<T>,
     env: &Env,
     f: impl Future<Output = ()> + Send + 'static,

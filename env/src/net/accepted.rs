@@ -10,22 +10,22 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-pub(super) struct Accepted {
+pub(super) struct AcceptedSocket {
     /// `None` after a failed move.
     stream: Option<TcpStream>,
     thread: usize,
 }
 
-impl Accepted {
+impl AcceptedSocket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        Accepted {
+        AcceptedSocket {
             stream: Some(stream),
             thread: threads::current(),
         }
     }
 
     /// Returns the socket, registered with the caller's runtime.
-    fn here(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+    fn stream_on_this_thread(&mut self) -> io::Result<Pin<&mut TcpStream>> {
         let thread = threads::current();
         if self.thread != thread
             && let Some(stream) = self.stream.take()
@@ -37,19 +37,19 @@ impl Accepted {
     }
 }
 
-impl AsyncRead for Accepted {
+impl AsyncRead for AcceptedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.here()?.poll_read(cx, buf)
+        self.stream_on_this_thread()?.poll_read(cx, buf)
     }
 }
 
-impl AsyncWrite for Accepted {
+impl AsyncWrite for AcceptedSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write(cx, buf)
+        self.stream_on_this_thread()?.poll_write(cx, buf)
     }
 
     fn poll_write_vectored(
@@ -57,7 +57,7 @@ impl AsyncWrite for Accepted {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write_vectored(cx, bufs)
+        self.stream_on_this_thread()?.poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -65,10 +65,10 @@ impl AsyncWrite for Accepted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.here()?.poll_flush(cx)
+        self.stream_on_this_thread()?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.here()?.poll_shutdown(cx)
+        self.stream_on_this_thread()?.poll_shutdown(cx)
     }
 }

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// A look-up that takes longer than this counts as slow. If older addresses are known, a caller waits no longer and uses them.
-const PATIENCE: Duration = Duration::from_millis(250);
+const SLOW_AFTER: Duration = Duration::from_millis(250);
 /// A successful look-up is reused for this long, so a burst of connections needs a single look-up.
-const REUSE: Duration = Duration::from_millis(250);
+const REUSE_FOR: Duration = Duration::from_millis(250);
 const NAMES_MAX: usize = 4096;
 /// The texts by which glibc and musl say that a name has no address. The standard library hides the error's code.
 const NO_SUCH_NAME: [&str; 4] = [
@@ -27,46 +27,46 @@ const NO_SUCH_NAME: [&str; 4] = [
 type LookUp = Arc<dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync>;
 
 /// The addresses of the names that a program connects to.
-pub(crate) struct Names {
+pub(crate) struct NameCache {
     look_up: LookUp,
-    known: Mutex<BTreeMap<String, watch::Sender<Name>>>,
+    entries: Mutex<BTreeMap<String, watch::Sender<NameEntry>>>,
 }
 
 #[derive(Default)]
-struct Name {
+struct NameEntry {
     /// The result of the last successful look-up. Empty if there was none, or if the name no longer exists.
     addresses: Vec<SocketAddr>,
-    answered: Option<Instant>,
+    resolved_at: Option<Instant>,
     failure: Option<(io::ErrorKind, String)>,
     /// When the running look-up began.
-    running: Option<Instant>,
+    running_since: Option<Instant>,
     /// Whether the last look-up was slow.
     is_slow: bool,
 }
 
-impl Names {
+impl NameCache {
     /// Uses the C library's resolver.
     pub(crate) fn system() -> Self {
-        Names::new(Arc::new(|address| Ok(address.to_socket_addrs()?.collect())))
+        NameCache::new(Arc::new(|address| Ok(address.to_socket_addrs()?.collect())))
     }
 
     fn new(look_up: LookUp) -> Self {
-        Names {
+        NameCache {
             look_up,
-            known: Mutex::default(),
+            entries: Mutex::default(),
         }
     }
 
     /// Returns the addresses of `host:port`. Cancel-safe.
     pub(super) async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
         let entry = self.entry(address);
-        entry.send_if_modified(|name| self.begin(address, name, &entry));
+        entry.send_if_modified(|name| self.start_look_up(address, name, &entry));
         let mut changes = entry.subscribe();
-        let patience = changes.borrow().patience();
-        let finished = async { drop(changes.wait_for(|name| name.running.is_none()).await) };
-        match patience {
+        let wait_limit = changes.borrow().wait_limit();
+        let finished = async { drop(changes.wait_for(|name| name.running_since.is_none()).await) };
+        match wait_limit {
             Some(Duration::ZERO) => {}
-            Some(patience) => drop(tokio::time::timeout(patience, finished).await),
+            Some(wait_limit) => drop(tokio::time::timeout(wait_limit, finished).await),
             None => finished.await,
         }
         let name = entry.borrow();
@@ -79,20 +79,22 @@ impl Names {
     /// See [`Net::finish_look_ups`](super::Net::finish_look_ups).
     pub(super) async fn finish_first_look_ups(&self) -> bool {
         let awaited: Vec<_> = {
-            let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-            let first = known.values().filter(|entry| entry.borrow().patience().is_none());
+            let known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            let first = known
+                .values()
+                .filter(|entry| entry.borrow().wait_limit().is_none());
             first.map(watch::Sender::subscribe).collect()
         };
         let mut has_found = false;
         for mut changes in awaited {
-            let finished = changes.wait_for(|name| name.running.is_none()).await;
+            let finished = changes.wait_for(|name| name.running_since.is_none()).await;
             has_found |= finished.is_ok_and(|name| !name.addresses.is_empty());
         }
         has_found
     }
 
-    fn entry(&self, address: &str) -> watch::Sender<Name> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+    fn entry(&self, address: &str) -> watch::Sender<NameEntry> {
+        let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= NAMES_MAX && !known.contains_key(address) {
             known.pop_first();
         }
@@ -102,17 +104,17 @@ impl Names {
     /// Starts a look-up, unless one is running or the last result is recent. Returns whether `name` has changed.
     ///
     /// The look-up gets its own thread, because the runtime's pool would delay the program's exit until the look-up ends.
-    fn begin(&self, address: &str, name: &mut Name, entry: &watch::Sender<Name>) -> bool {
-        if name.running.is_some() || name.answered.is_some_and(|at| at.elapsed() < REUSE) {
+    fn start_look_up(&self, address: &str, name: &mut NameEntry, entry: &watch::Sender<NameEntry>) -> bool {
+        if name.running_since.is_some() || name.resolved_at.is_some_and(|at| at.elapsed() < REUSE_FOR) {
             return false;
         }
-        name.running = Some(Instant::now());
-        let (look_up, entry, owned) = (Arc::clone(&self.look_up), entry.clone(), address.to_owned());
+        name.running_since = Some(Instant::now());
+        let (look_up, entry, owned_address) = (Arc::clone(&self.look_up), entry.clone(), address.to_owned());
         let spawned = std::thread::Builder::new()
             .name("look-up".to_owned())
             .spawn(move || {
-                let answer = look_up(&owned);
-                entry.send_modify(|name| name.finish(&owned, answer));
+                let result = look_up(&owned_address);
+                entry.send_modify(|name| name.finish(&owned_address, result));
             });
         if let Err(error) = spawned {
             name.finish(address, Err(error));
@@ -121,28 +123,28 @@ impl Names {
     }
 }
 
-impl Name {
+impl NameEntry {
     /// How long a caller waits for the running look-up. `None` means until it ends.
-    fn patience(&self) -> Option<Duration> {
-        match self.running {
+    fn wait_limit(&self) -> Option<Duration> {
+        match self.running_since {
             Some(_) if self.addresses.is_empty() => None,
-            Some(began) if !self.is_slow => Some(PATIENCE.saturating_sub(began.elapsed())),
+            Some(began) if !self.is_slow => Some(SLOW_AFTER.saturating_sub(began.elapsed())),
             _ => Some(Duration::ZERO),
         }
     }
 
-    fn finish(&mut self, address: &str, answer: io::Result<Vec<SocketAddr>>) {
+    fn finish(&mut self, address: &str, result: io::Result<Vec<SocketAddr>>) {
         self.is_slow = self
-            .running
+            .running_since
             .take()
-            .is_some_and(|began| began.elapsed() > PATIENCE);
-        match answer {
+            .is_some_and(|began| began.elapsed() > SLOW_AFTER);
+        match result {
             Ok(addresses) => {
-                (self.addresses, self.answered, self.failure) = (addresses, Some(Instant::now()), None);
+                (self.addresses, self.resolved_at, self.failure) = (addresses, Some(Instant::now()), None);
             }
             Err(error) => {
                 let text = error.to_string();
-                if NO_SUCH_NAME.iter().any(|sign| text.contains(sign)) {
+                if NO_SUCH_NAME.iter().any(|message| text.contains(message)) {
                     // The name no longer exists. Forget its old address, which may be given to another host.
                     self.addresses.clear();
                 } else if self.failure.is_none() && !self.addresses.is_empty() {

@@ -20,7 +20,7 @@ pub struct Prepared<T = Peer> {
     env: Env,
     inner: Box<dyn Listener>,
     prepare: Prepare<T>,
-    under_way: FuturesUnordered<BoxFuture<'static, Option<T>>>,
+    handshakes: FuturesUnordered<BoxFuture<'static, Option<T>>>,
 }
 
 impl<T: Send + 'static> Prepared<T> {
@@ -30,14 +30,14 @@ impl<T: Send + 'static> Prepared<T> {
             env,
             inner,
             prepare,
-            under_way: FuturesUnordered::new(),
+            handshakes: FuturesUnordered::new(),
         }
     }
 
-    fn begin(&self, conn: Box<dyn Conn>, peer: String) {
+    fn start_handshake(&self, conn: Box<dyn Conn>, peer: String) {
         let (env, name) = (self.env.clone(), peer.clone());
         let preparing = (self.prepare)(conn, peer);
-        self.under_way.push(Box::pin(async move {
+        self.handshakes.push(Box::pin(async move {
             let prepared = env.timeout(HANDSHAKE_DEADLINE, preparing).await;
             match prepared.map_err(io::Error::other).flatten() {
                 Ok(prepared) => Some(prepared),
@@ -55,17 +55,17 @@ impl<T: Send + 'static> Prepared<T> {
     /// When the inner listener fails to accept.
     pub async fn next(&mut self) -> io::Result<T> {
         loop {
-            let has_room = self.under_way.len() < HANDSHAKES_MAX;
+            let has_space = self.handshakes.len() < HANDSHAKES_MAX;
             tokio::select! {
                 biased;
-                Some(prepared) = self.under_way.next() => {
+                Some(prepared) = self.handshakes.next() => {
                     if let Some(prepared) = prepared {
                         return Ok(prepared);
                     }
                 }
-                accepted = self.inner.accept(), if has_room => {
+                accepted = self.inner.accept(), if has_space => {
                     let (conn, peer) = accepted?;
-                    self.begin(conn, peer);
+                    self.start_handshake(conn, peer);
                 }
             }
         }

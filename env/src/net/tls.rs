@@ -59,10 +59,10 @@ pub struct ClientFiles {
 }
 
 /// The peer's verified certificate, in DER.
-pub type Shown = Option<Vec<u8>>;
+pub type PeerCertificate = Option<Vec<u8>>;
 
 /// An additional check of a server's certificate, which it receives in DER.
-pub type Demand = Arc<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
+pub type CertificateCheck = Arc<dyn Fn(&[u8]) -> io::Result<()> + Send + Sync>;
 
 /// The certificates that a [`TlsServer`] or a [`TlsNet`] has loaded.
 pub trait Certificates: Send + Sync {
@@ -86,7 +86,7 @@ impl TlsServer {
     /// # Errors
     /// When a file is invalid.
     pub fn new(files: Arc<dyn Files>, from: ServerFiles) -> io::Result<Self> {
-        Credentials::follow(files, Some(from.identity), from.client_ca, config::server).map(TlsServer)
+        Credentials::load_and_watch(files, Some(from.identity), from.client_ca, config::server).map(TlsServer)
     }
 
     /// See [`Certificates::read_again`].
@@ -112,15 +112,18 @@ impl TlsServer {
     pub fn accept_known(
         &self,
         conn: Box<dyn Conn>,
-    ) -> BoxFuture<'static, io::Result<(Box<dyn Conn>, Shown)>> {
+    ) -> BoxFuture<'static, io::Result<(Box<dyn Conn>, PeerCertificate)>> {
         let credentials = Arc::clone(&self.0);
         Box::pin(async move {
             let loaded = credentials.loaded();
             let acceptor = TlsAcceptor::from(Arc::clone(&loaded.config));
             let stream = acceptor.accept(conn).await.map_err(explain)?;
             let session = stream.get_ref().1;
-            let (peer, shown) = (credentials.admit(&loaded, session, None)?, leaf(session));
-            Ok((Box::new(Stream::new(stream, peer)) as Box<dyn Conn>, shown))
+            let (peer, certificate) = (
+                credentials.admit(&loaded, session, None)?,
+                leaf_certificate(session),
+            );
+            Ok((Box::new(Stream::new(stream, peer)) as Box<dyn Conn>, certificate))
         })
     }
 }
@@ -128,38 +131,38 @@ impl TlsServer {
 /// A network whose outgoing connections use TLS. It leaves listening to the network that it wraps, without TLS. Cheap to clone.
 #[derive(Clone)]
 pub struct TlsNet {
-    below: Arc<dyn Net>,
+    inner: Arc<dyn Net>,
     /// The name that a server's certificate must have. The default is the host of the address.
     name: Option<String>,
-    demand: Option<Demand>,
+    extra_check: Option<CertificateCheck>,
     awaits_greeting: bool,
     credentials: Arc<Credentials<ClientConfig>>,
 }
 
 impl TlsNet {
-    /// Adds TLS to `below`. Reads the files, and reloads them whenever they change.
+    /// Adds TLS to `inner`. Reads the files, and reloads them whenever they change.
     ///
     /// # Errors
     /// When a file is invalid.
     pub fn new(
-        below: Arc<dyn Net>,
+        inner: Arc<dyn Net>,
         files: Arc<dyn Files>,
         from: ClientFiles,
         name: Option<String>,
     ) -> io::Result<Self> {
         Ok(TlsNet {
-            below,
+            inner,
             name,
-            demand: None,
+            extra_check: None,
             awaits_greeting: false,
-            credentials: Credentials::follow(files, from.identity, Some(from.ca), config::client)?,
+            credentials: Credentials::load_and_watch(files, from.identity, Some(from.ca), config::client)?,
         })
     }
 
-    /// Makes this network also refuse a server whose certificate fails `demand`.
+    /// Makes this network also refuse a server whose certificate fails `extra_check`.
     #[must_use]
-    pub fn demanding(mut self, demand: Demand) -> Self {
-        self.demand = Some(demand);
+    pub fn demanding(mut self, extra_check: CertificateCheck) -> Self {
+        self.extra_check = Some(extra_check);
         self
     }
 
@@ -193,14 +196,14 @@ impl Net for TlsNet {
         Box::pin(async move {
             let host = self.name.as_deref().unwrap_or_else(|| host_of(addr));
             let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-            let conn = self.below.connect(addr).await?;
+            let conn = self.inner.connect(addr).await?;
             let loaded = self.credentials.loaded();
             let connector = TlsConnector::from(Arc::clone(&loaded.config));
             let mut stream = connector.connect(name.clone(), conn).await.map_err(explain)?;
             let session = stream.get_ref().1;
             let peer = self.credentials.admit(&loaded, session, Some(name))?;
-            if let (Some(demand), Some(shown)) = (&self.demand, leaf(session)) {
-                demand(&shown)?;
+            if let (Some(extra_check), Some(certificate)) = (&self.extra_check, leaf_certificate(session)) {
+                extra_check(&certificate)?;
             }
             if self.awaits_greeting {
                 stream.fill_buf().await.map_err(explain)?;
@@ -210,10 +213,10 @@ impl Net for TlsNet {
     }
 
     fn listen<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
-        self.below.listen(addr)
+        self.inner.listen(addr)
     }
 }
 
-fn leaf(session: &CommonState) -> Shown {
+fn leaf_certificate(session: &CommonState) -> PeerCertificate {
     Some(session.peer_certificates()?.first()?.to_vec())
 }

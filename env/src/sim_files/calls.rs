@@ -1,24 +1,32 @@
 //! Implements the file interface on the simulated disk, including the effects of failed calls.
 
-use super::faults::{Call, Fault, no_power};
+use super::faults::{Call, Fault, power_off_error};
 use super::inode::BLOCK_BYTES;
-use super::{Sim, SimFiles};
+use super::{SimFiles, SimState};
 use crate::files::{DirLock, File, Files, Mode, Volume};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, MutexGuard, PoisonError};
 
-impl Sim {
+impl SimState {
     /// Runs a modifying call. A call that gets an injected fault may or may not take effect.
-    fn change(&mut self, call: Call, effect: impl FnOnce(&mut Sim) -> io::Result<()>) -> io::Result<()> {
-        self.find_room(call)?;
-        let verdict = self.faults.begin(call);
-        let done = if verdict.happens { effect(self) } else { Ok(()) };
-        verdict.answer.and(done)
+    fn run_modifying_call(
+        &mut self,
+        call: Call,
+        effect: impl FnOnce(&mut SimState) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.check_directory_space(call)?;
+        let outcome = self.faults.begin(call);
+        let done = if outcome.takes_effect {
+            effect(self)
+        } else {
+            Ok(())
+        };
+        outcome.result.and(done)
     }
 
     /// Randomly refuses a new name on a full volume, because its directory may need another block. See [`SimFiles::set_crowded`].
-    fn find_room(&mut self, call: Call) -> io::Result<()> {
+    fn check_directory_space(&mut self, call: Call) -> io::Result<()> {
         let adds_a_name = matches!(call, Call::Create | Call::Rename);
         match self.is_crowded && adds_a_name && self.disk.free_space() == 0 && self.faults.below(2) == 0 {
             true => Err(Fault::NoSpace.error()),
@@ -27,8 +35,8 @@ impl Sim {
     }
 
     /// Runs a call that changes nothing.
-    fn ask(&mut self, call: Call) -> io::Result<()> {
-        self.faults.begin(call).answer
+    fn run_read_only_call(&mut self, call: Call) -> io::Result<()> {
+        self.faults.begin(call).result
     }
 }
 
@@ -36,44 +44,46 @@ impl Files for SimFiles {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
         let mut sim = self.sim();
         if mode == Mode::CreateNew {
-            sim.change(Call::Create, |sim| sim.disk.create(path).map(drop))?;
+            sim.run_modifying_call(Call::Create, |sim| sim.disk.create(path).map(drop))?;
         } else {
-            sim.ask(Call::Open)?;
+            sim.run_read_only_call(Call::Open)?;
         }
         let inode = sim.disk.find(path)?;
         sim.disk.inode(inode).handles += 1;
-        let life = sim.life;
+        let generation = sim.generation;
         Ok(Arc::new(SimFile {
             files: self.clone(),
             inode,
-            life,
+            generation,
             writable: mode != Mode::Read,
         }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let mut sim = self.sim();
-        sim.ask(Call::List)?;
+        sim.run_read_only_call(Call::List)?;
         sim.disk.list(dir)
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.sim().change(Call::Create, |sim| {
+        self.sim().run_modifying_call(Call::Create, |sim| {
             sim.disk.create_dir(dir);
             Ok(())
         })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.sim().change(Call::Rename, |sim| sim.disk.rename(from, to))
+        self.sim()
+            .run_modifying_call(Call::Rename, |sim| sim.disk.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.sim().change(Call::Remove, |sim| sim.disk.remove(path))
+        self.sim()
+            .run_modifying_call(Call::Remove, |sim| sim.disk.remove(path))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.sim().change(Call::SyncDir, |sim| {
+        self.sim().run_modifying_call(Call::SyncDir, |sim| {
             sim.disk.sync_dir(dir);
             Ok(())
         })
@@ -81,7 +91,7 @@ impl Files for SimFiles {
 
     fn volume(&self, _dir: &Path) -> io::Result<Volume> {
         let mut sim = self.sim();
-        sim.ask(Call::Read)?;
+        sim.run_read_only_call(Call::Read)?;
         Ok(Volume {
             free: sim.disk.free_space(),
             total: sim.disk.capacity().unwrap_or(u64::MAX),
@@ -91,15 +101,15 @@ impl Files for SimFiles {
 
     fn lock_dir(&self, dir: &Path) -> io::Result<Box<dyn DirLock>> {
         let mut sim = self.sim();
-        sim.ask(Call::Lock)?;
-        let life = sim.life;
-        if !sim.disk.lock(dir, life) {
+        sim.run_read_only_call(Call::Lock)?;
+        let generation = sim.generation;
+        if !sim.disk.lock(dir, generation) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(SimLock {
             files: self.clone(),
             dir: dir.to_owned(),
-            life,
+            generation,
         }))
     }
 }
@@ -107,28 +117,28 @@ impl Files for SimFiles {
 struct SimLock {
     files: SimFiles,
     dir: PathBuf,
-    life: u64,
+    generation: u64,
 }
 
 impl DirLock for SimLock {}
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        self.files.sim().disk.unlock(&self.dir, self.life);
+        self.files.sim().disk.unlock(&self.dir, self.generation);
     }
 }
 
 struct SimFile {
     files: SimFiles,
     inode: u64,
-    life: u64,
+    generation: u64,
     writable: bool,
 }
 
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut sim = self.files.sim();
-        if sim.life == self.life {
+        if sim.generation == self.generation {
             sim.disk.inode(self.inode).handles -= 1;
         }
     }
@@ -136,32 +146,36 @@ impl Drop for SimFile {
 
 impl SimFile {
     /// Locks the file system. Fails if this handle was opened before the last power cut or kill.
-    fn alive(&self) -> io::Result<MutexGuard<'_, Sim>> {
-        self.still_alive(self.files.sim())
+    fn lock_if_valid(&self) -> io::Result<MutexGuard<'_, SimState>> {
+        self.check_valid(self.files.sim())
     }
 
-    fn still_alive<'a>(&self, sim: MutexGuard<'a, Sim>) -> io::Result<MutexGuard<'a, Sim>> {
-        if sim.life != self.life {
+    fn check_valid<'a>(&self, sim: MutexGuard<'a, SimState>) -> io::Result<MutexGuard<'a, SimState>> {
+        if sim.generation != self.generation {
             return Err(io::Error::other("this file was open when the power was cut"));
         }
         Ok(sim)
     }
 
-    fn alive_for_writing(&self) -> io::Result<MutexGuard<'_, Sim>> {
+    fn lock_for_writing(&self) -> io::Result<MutexGuard<'_, SimState>> {
         if !self.writable {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        self.alive()
+        self.lock_if_valid()
     }
 
     /// Waits while a `HeldSyncs` guard blocks the sync with this `number`.
-    fn wait_for_disk<'a>(&'a self, mut sim: MutexGuard<'a, Sim>, number: u64) -> MutexGuard<'a, Sim> {
-        while sim.life == self.life && sim.is_held(number) {
-            sim.waiting += 1;
+    fn wait_for_disk<'a>(
+        &'a self,
+        mut sim: MutexGuard<'a, SimState>,
+        number: u64,
+    ) -> MutexGuard<'a, SimState> {
+        while sim.generation == self.generation && sim.is_held(number) {
+            sim.blocked_syncs += 1;
             self.files.0.changed.notify_all();
             let woken = self.files.0.changed.wait(sim);
             sim = woken.unwrap_or_else(PoisonError::into_inner);
-            sim.waiting -= 1;
+            sim.blocked_syncs -= 1;
         }
         sim
     }
@@ -169,76 +183,76 @@ impl SimFile {
 
 impl File for SimFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        let mut sim = self.alive()?;
-        sim.ask(Call::Read)?;
+        let mut sim = self.lock_if_valid()?;
+        sim.run_read_only_call(Call::Read)?;
         Ok(sim.disk.read(self.inode, buf, pos))
     }
 
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
-        let mut sim = self.alive_for_writing()?;
+        let mut sim = self.lock_for_writing()?;
         let mut bytes = Vec::new();
         bufs.iter().for_each(|buf| bytes.extend_from_slice(buf));
         let off_before = sim.faults.is_off();
-        let verdict = sim.faults.begin(Call::Write);
+        let outcome = sim.faults.begin(Call::Write);
         if off_before {
-            return verdict.answer;
+            return outcome.result;
         }
-        if verdict.answer.is_err() {
+        if outcome.result.is_err() {
             let keep = sim.faults.below(bytes.len() as u64 + 1) as usize;
             bytes.truncate(keep);
         }
         // If the disk is full too, return the injected fault, because `failures` lists that fault as the call's error.
         let written = sim.disk.write(self.inode, pos, bytes);
-        verdict.answer.and(written)
+        outcome.result.and(written)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut sim = self.alive_for_writing()?;
-        let verdict = sim.faults.begin(Call::Sync);
+        let mut sim = self.lock_for_writing()?;
+        let outcome = sim.faults.begin(Call::Sync);
         if sim.faults.is_off() {
-            return verdict.answer;
+            return outcome.result;
         }
         // This sync does not cover writes that arrive while it waits.
-        let changes = sim.disk.inode(self.inode).changes();
+        let changes = sim.disk.inode(self.inode).change_count();
         let number = sim.faults.calls(Some(Call::Sync));
-        let mut sim = self.still_alive(self.wait_for_disk(sim, number))?;
+        let mut sim = self.check_valid(self.wait_for_disk(sim, number))?;
         if sim.faults.is_off() {
-            return Err(no_power());
+            return Err(power_off_error());
         }
-        let Sim {
+        let SimState {
             disk,
             faults,
             sync_is_noop,
             ..
         } = &mut *sim;
         let inode = disk.inode(self.inode);
-        match verdict.answer {
+        match outcome.result {
             Err(_) => inode.fail_sync(faults.random()),
             Ok(()) if *sync_is_noop => {}
             Ok(()) => inode.sync(changes),
         }
-        verdict.answer
+        outcome.result
     }
 
     fn len(&self) -> io::Result<u64> {
-        let mut sim = self.alive()?;
-        sim.ask(Call::Read)?;
+        let mut sim = self.lock_if_valid()?;
+        sim.run_read_only_call(Call::Read)?;
         Ok(sim.disk.inode(self.inode).contents().len() as u64)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut sim = self.alive_for_writing()?;
-        sim.change(Call::Write, |sim| sim.disk.set_len(self.inode, len))
+        let mut sim = self.lock_for_writing()?;
+        sim.run_modifying_call(Call::Write, |sim| sim.disk.set_len(self.inode, len))
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        let mut sim = self.alive_for_writing()?;
-        sim.change(Call::Allocate, |sim| sim.disk.allocate(self.inode, len))
+        let mut sim = self.lock_for_writing()?;
+        sim.run_modifying_call(Call::Allocate, |sim| sim.disk.allocate(self.inode, len))
     }
 
     fn taken(&self) -> io::Result<u64> {
-        let mut sim = self.alive()?;
-        sim.ask(Call::Read)?;
+        let mut sim = self.lock_if_valid()?;
+        sim.run_read_only_call(Call::Read)?;
         Ok(sim.disk.inode(self.inode).space() - BLOCK_BYTES)
     }
 

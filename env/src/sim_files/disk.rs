@@ -1,7 +1,7 @@
 //! Tracks the simulated disk's file names and space, and decides which names survive a power cut.
 
 use super::faults::{Fault, Random};
-use super::inode::{BLOCK_BYTES, Inode, space_of};
+use super::inode::{BLOCK_BYTES, Inode, space_for_len};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -130,16 +130,16 @@ impl Disk {
         self.unsynced_names = kept;
     }
 
-    pub(super) fn lock(&mut self, dir: &Path, life: u64) -> bool {
-        if self.locks.get(dir) == Some(&life) {
+    pub(super) fn lock(&mut self, dir: &Path, generation: u64) -> bool {
+        if self.locks.get(dir) == Some(&generation) {
             return false;
         }
-        self.locks.insert(dir.to_owned(), life);
+        self.locks.insert(dir.to_owned(), generation);
         true
     }
 
-    pub(super) fn unlock(&mut self, dir: &Path, life: u64) {
-        if self.locks.get(dir) == Some(&life) {
+    pub(super) fn unlock(&mut self, dir: &Path, generation: u64) {
+        if self.locks.get(dir) == Some(&generation) {
             self.locks.remove(dir);
         }
     }
@@ -149,8 +149,8 @@ impl Disk {
     }
 
     pub(super) fn read(&mut self, inode: u64, buf: &mut [u8], pos: u64) -> usize {
-        let now = self.inode(inode).contents();
-        let from = now.get(pos as usize..).unwrap_or_default();
+        let contents = self.inode(inode).contents();
+        let from = contents.get(pos as usize..).unwrap_or_default();
         let len = from.len().min(buf.len());
         buf[..len].copy_from_slice(&from[..len]);
         len
@@ -159,7 +159,7 @@ impl Disk {
     /// Writes as much of `bytes` as fits on the disk.
     pub(super) fn write(&mut self, inode: u64, pos: u64, mut bytes: Vec<u8>) -> io::Result<()> {
         let wanted = bytes.len() as u64;
-        let fits = self.reach(inode).saturating_sub(pos).min(wanted);
+        let fits = self.max_len(inode).saturating_sub(pos).min(wanted);
         bytes.truncate(fits as usize);
         self.inode(inode).write(pos, bytes);
         if fits < wanted {
@@ -169,7 +169,7 @@ impl Disk {
     }
 
     pub(super) fn set_len(&mut self, inode: u64, len: u64) -> io::Result<()> {
-        if len > self.reach(inode) {
+        if len > self.max_len(inode) {
             return Err(Fault::NoSpace.error());
         }
         self.inode(inode).set_len(len);
@@ -178,18 +178,18 @@ impl Disk {
 
     /// Preallocates `len` bytes. If space is short, the call fails and the file takes all the free space, as on ext4.
     pub(super) fn allocate(&mut self, inode: u64, len: u64) -> io::Result<()> {
-        let reach = self.reach(inode);
-        self.inode(inode).allocate(len.min(reach));
-        if len > reach {
+        let max_len = self.max_len(inode);
+        self.inode(inode).allocate(len.min(max_len));
+        if len > max_len {
             return Err(Fault::NoSpace.error());
         }
         Ok(())
     }
 
     /// Returns the length to which the file can grow.
-    fn reach(&mut self, inode: u64) -> u64 {
+    fn max_len(&mut self, inode: u64) -> u64 {
         let free = self.free_space();
-        self.inode(inode).space().saturating_add(free) - space_of(0)
+        self.inode(inode).space().saturating_add(free) - space_for_len(0)
     }
 
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {
@@ -210,11 +210,11 @@ impl Disk {
 
     pub(super) fn used_space(&self) -> u64 {
         let named: BTreeSet<u64> = self.names.values().copied().collect();
-        let taking = self
+        let occupying = self
             .inodes
             .iter()
             .filter(|(id, i)| i.handles > 0 || named.contains(id));
-        taking.map(|(_, i)| i.space()).sum()
+        occupying.map(|(_, i)| i.space()).sum()
     }
 
     pub(super) fn contents(&self, path: &Path) -> Option<Vec<u8>> {
@@ -231,20 +231,20 @@ impl Disk {
                 self.next_inode - 1
             }
         };
-        self.settle_name(path);
+        self.discard_name_changes(path);
         self.names.insert(path.to_owned(), inode);
         self.durable_names.insert(path.to_owned(), inode);
         self.inode(inode).put(bytes);
     }
 
     pub(super) fn lose(&mut self, path: &Path) {
-        self.settle_name(path);
+        self.discard_name_changes(path);
         self.names.remove(path);
         self.durable_names.remove(path);
     }
 
     /// Discards the unsynced changes of this name.
-    fn settle_name(&mut self, path: &Path) {
+    fn discard_name_changes(&mut self, path: &Path) {
         self.unsynced_names.retain(|c| c.paths().all(|p| p != path));
     }
 
@@ -258,7 +258,7 @@ impl Disk {
 
     pub(super) fn power_cut(&mut self, seed: u64) {
         let mut random = Random::new(seed);
-        self.names_after_cut(&mut random);
+        self.choose_surviving_names(&mut random);
         for inode in self.inodes.values_mut() {
             inode.power_cut(&mut random);
         }
@@ -268,11 +268,11 @@ impl Disk {
     }
 
     /// Keeps a random subset of the unsynced changes. A change is always lost if an earlier change of the same name is lost.
-    fn names_after_cut(&mut self, random: &mut Random) {
-        let (of, out_of) = [(0, 1), (1, 1), (1, 2), (15, 16), (1, 16)][random.below(5) as usize];
+    fn choose_surviving_names(&mut self, random: &mut Random) {
+        let (numerator, denominator) = [(0, 1), (1, 1), (1, 2), (15, 16), (1, 16)][random.below(5) as usize];
         let mut lost: BTreeSet<PathBuf> = BTreeSet::new();
         for change in std::mem::take(&mut self.unsynced_names) {
-            if random.below(out_of) < of && change.paths().all(|p| !lost.contains(p)) {
+            if random.below(denominator) < numerator && change.paths().all(|p| !lost.contains(p)) {
                 change.apply(&mut self.durable_names);
             } else {
                 lost.extend(change.paths().cloned());

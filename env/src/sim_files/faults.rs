@@ -31,7 +31,7 @@ pub enum Call {
 }
 
 impl Call {
-    const fn changes(self) -> bool {
+    const fn is_modifying(self) -> bool {
         !matches!(self, Call::Open | Call::Read | Call::List | Call::Lock)
     }
 }
@@ -58,14 +58,14 @@ impl Fault {
 }
 
 /// The outcome of a call.
-pub(super) struct Verdict {
+pub(super) struct CallOutcome {
     /// The call's result, unless the operation itself fails.
-    pub(super) answer: io::Result<()>,
+    pub(super) result: io::Result<()>,
     /// Whether the call takes effect. A failed call may do so too.
-    pub(super) happens: bool,
+    pub(super) takes_effect: bool,
 }
 
-struct Plan {
+struct PlannedFault {
     /// `None` for any kind.
     call: Option<Call>,
     nth: u64,
@@ -75,10 +75,10 @@ struct Plan {
 pub(super) struct Faults {
     random: Random,
     calls: BTreeMap<Call, u64>,
-    planned: Vec<Plan>,
+    planned: Vec<PlannedFault>,
     failed: Vec<(Call, Fault)>,
     /// The number of modifying calls that remain before the power fails.
-    left: Option<u64>,
+    calls_until_power_off: Option<u64>,
     off: bool,
 }
 
@@ -89,22 +89,22 @@ impl Faults {
             calls: BTreeMap::new(),
             planned: Vec::new(),
             failed: Vec::new(),
-            left: None,
+            calls_until_power_off: None,
             off: false,
         }
     }
 
     pub(super) fn fail_nth(&mut self, call: Option<Call>, nth: u64, fault: Fault) {
         let nth = self.calls(call) + nth;
-        self.planned.push(Plan { call, nth, fault });
+        self.planned.push(PlannedFault { call, nth, fault });
     }
 
     pub(super) fn power_off_after(&mut self, calls: u64) {
-        self.left = Some(calls);
+        self.calls_until_power_off = Some(calls);
     }
 
     pub(super) fn power_on(&mut self) {
-        self.left = None;
+        self.calls_until_power_off = None;
         self.off = false;
     }
 
@@ -124,39 +124,39 @@ impl Faults {
     }
 
     /// Counts a call and decides its outcome.
-    pub(super) fn begin(&mut self, call: Call) -> Verdict {
+    pub(super) fn begin(&mut self, call: Call) -> CallOutcome {
         let off_before = self.off;
-        if call.changes() && !self.off {
-            match &mut self.left {
+        if call.is_modifying() && !self.off {
+            match &mut self.calls_until_power_off {
                 Some(0) => self.off = true,
                 Some(left) => *left -= 1,
                 None => {}
             }
         }
         if self.off {
-            return Verdict {
-                answer: Err(no_power()),
-                happens: !off_before && self.below(2) == 0,
+            return CallOutcome {
+                result: Err(power_off_error()),
+                takes_effect: !off_before && self.below(2) == 0,
             };
         }
         *self.calls.entry(call).or_insert(0) += 1;
-        let (of_kind, of_all) = (self.calls(Some(call)), self.calls(None));
-        let due = |plan: &Plan| match plan.call {
-            Some(kind) => kind == call && plan.nth == of_kind,
-            None => plan.nth == of_all,
+        let (calls_of_kind, all_calls) = (self.calls(Some(call)), self.calls(None));
+        let due = |plan: &PlannedFault| match plan.call {
+            Some(kind) => kind == call && plan.nth == calls_of_kind,
+            None => plan.nth == all_calls,
         };
         match self.planned.iter().position(due) {
             Some(at) => {
                 let fault = self.planned.swap_remove(at).fault;
                 self.failed.push((call, fault));
-                Verdict {
-                    answer: Err(fault.error()),
-                    happens: self.below(2) == 0,
+                CallOutcome {
+                    result: Err(fault.error()),
+                    takes_effect: self.below(2) == 0,
                 }
             }
-            None => Verdict {
-                answer: Ok(()),
-                happens: true,
+            None => CallOutcome {
+                result: Ok(()),
+                takes_effect: true,
             },
         }
     }
@@ -171,7 +171,7 @@ impl Faults {
     }
 }
 
-pub(super) fn no_power() -> io::Error {
+pub(super) fn power_off_error() -> io::Error {
     io::Error::other("the power is off")
 }
 

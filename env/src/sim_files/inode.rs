@@ -11,12 +11,12 @@ pub(super) const BLOCK_BYTES: u64 = 4096;
 #[derive(Default)]
 pub(super) struct Inode {
     durable: Vec<u8>,
-    now: Vec<u8>,
+    current: Vec<u8>,
     unsynced: Vec<Change>,
     /// The number of earlier changes that are no longer in `unsynced`.
-    settled: u64,
+    settled_changes: u64,
     /// The number of preallocated bytes.
-    allotted: u64,
+    preallocated: u64,
     /// The number of open handles.
     pub(super) handles: u32,
 }
@@ -46,25 +46,29 @@ fn write(to: &mut Vec<u8>, pos: u64, bytes: &[u8]) {
 impl Inode {
     /// Durably replaces the contents with `bytes`.
     pub(super) fn put(&mut self, bytes: &[u8]) {
-        self.settled += self.unsynced.len() as u64;
+        self.settled_changes += self.unsynced.len() as u64;
         self.unsynced.clear();
         self.durable = bytes.to_vec();
-        self.now = bytes.to_vec();
+        self.current = bytes.to_vec();
     }
 
     pub(super) fn contents(&self) -> &[u8] {
-        &self.now
+        &self.current
     }
 
     /// Returns the bytes that the file occupies: whole blocks, including holes, plus one block for the inode.
     pub(super) const fn space(&self) -> u64 {
-        let len = self.now.len() as u64;
-        space_of(if len > self.allotted { len } else { self.allotted })
+        let len = self.current.len() as u64;
+        space_for_len(if len > self.preallocated {
+            len
+        } else {
+            self.preallocated
+        })
     }
 
     /// Preallocates `len` bytes. Here that is durable at once, although no real file system guarantees it.
     pub(super) fn allocate(&mut self, len: u64) {
-        self.allotted = self.allotted.max(len);
+        self.preallocated = self.preallocated.max(len);
     }
 
     pub(super) fn write(&mut self, pos: u64, bytes: Vec<u8>) {
@@ -73,49 +77,49 @@ impl Inode {
 
     /// Sets the length. Frees preallocated space after the new end, unless the file grows.
     pub(super) fn set_len(&mut self, len: u64) {
-        if len <= self.now.len() as u64 {
-            self.allotted = self.allotted.min(len);
+        if len <= self.current.len() as u64 {
+            self.preallocated = self.preallocated.min(len);
         }
         self.change(Change::Len(len));
     }
 
     fn change(&mut self, change: Change) {
-        change.apply(&mut self.now);
+        change.apply(&mut self.current);
         self.unsynced.push(change);
     }
 
     /// Returns the number of changes so far.
-    pub(super) const fn changes(&self) -> u64 {
-        self.settled + self.unsynced.len() as u64
+    pub(super) const fn change_count(&self) -> u64 {
+        self.settled_changes + self.unsynced.len() as u64
     }
 
     /// Makes the file's first `changes` changes durable.
     pub(super) fn sync(&mut self, changes: u64) {
-        let count = changes.saturating_sub(self.settled) as usize;
+        let count = changes.saturating_sub(self.settled_changes) as usize;
         for change in self.unsynced.drain(..count) {
             change.apply(&mut self.durable);
         }
-        self.settled += count as u64;
+        self.settled_changes += count as u64;
     }
 
     /// Simulates a failed sync on Linux, which marks the pages as clean. Some of them are on disk and the others never will be, but reads
     /// still return all written data.
     pub(super) fn fail_sync(&mut self, random: &mut Random) {
         let changes = std::mem::take(&mut self.unsynced);
-        self.settled += changes.len() as u64;
-        self.survive(&changes, random);
+        self.settled_changes += changes.len() as u64;
+        self.keep_random_changes(&changes, random);
     }
 
     pub(super) fn power_cut(&mut self, random: &mut Random) {
         let changes = std::mem::take(&mut self.unsynced);
-        self.settled += changes.len() as u64;
-        self.survive(&changes, random);
-        self.now = self.durable.clone();
+        self.settled_changes += changes.len() as u64;
+        self.keep_random_changes(&changes, random);
+        self.current = self.durable.clone();
         self.handles = 0;
     }
 
     /// Decides which parts of `changes`, the whole list of unsynced changes, have reached the disk anyway.
-    fn survive(&mut self, changes: &[Change], random: &mut Random) {
+    fn keep_random_changes(&mut self, changes: &[Change], random: &mut Random) {
         if changes.is_empty() {
             return;
         }
@@ -135,11 +139,11 @@ impl Inode {
     /// Keeps each sector with probability `numerator / denominator`. A kept sector has the state that it had after one of its writes,
     /// chosen at random. A page reaches the disk with all writes so far, so a write never survives without the earlier writes to the same
     /// sector.
-    fn keep_sectors(&mut self, changes: &[Change], random: &mut Random, of: u64, out_of: u64) {
+    fn keep_sectors(&mut self, changes: &[Change], random: &mut Random, numerator: u64, denominator: u64) {
         let mut sectors: BTreeMap<u64, Vec<(u64, &[u8])>> = BTreeMap::new();
         for change in changes {
             match change {
-                Change::Len(_) if random.below(out_of) < of => change.apply(&mut self.durable),
+                Change::Len(_) if random.below(denominator) < numerator => change.apply(&mut self.durable),
                 Change::Len(_) => {}
                 Change::Write { pos, bytes } => {
                     let mut at = *pos;
@@ -154,7 +158,7 @@ impl Inode {
             }
         }
         for writes in sectors.values() {
-            if random.below(out_of) < of {
+            if random.below(denominator) < numerator {
                 let kept = 1 + random.below(writes.len() as u64) as usize;
                 writes[..kept]
                     .iter()
@@ -187,13 +191,13 @@ impl Inode {
 
     /// Randomly keeps the file's new length, which may reach the disk before the data does.
     fn keep_len(&mut self, random: &mut Random) {
-        if self.durable.len() < self.now.len() && random.below(2) == 0 {
-            self.durable.resize(self.now.len(), 0);
+        if self.durable.len() < self.current.len() && random.below(2) == 0 {
+            self.durable.resize(self.current.len(), 0);
         }
     }
 }
 
 /// Returns the bytes that a file of length `len` occupies.
-pub(super) const fn space_of(len: u64) -> u64 {
+pub(super) const fn space_for_len(len: u64) -> u64 {
     BLOCK_BYTES * (1 + len.div_ceil(BLOCK_BYTES))
 }

@@ -18,7 +18,7 @@ fn put(file: &Arc<dyn File>, pos: u64, bytes: &[u8]) {
 }
 
 #[test]
-fn what_was_synced_is_there_after_a_cut_and_what_was_not_may_be_in_any_state() {
+fn a_power_cut_keeps_synced_data_and_may_tear_unsynced_data() {
     let (mut lost, mut kept, mut sectors, mut bytes_torn) = (0, 0, 0, 0);
     for seed in 0..200 {
         let files = SimFiles::new(seed);
@@ -46,19 +46,19 @@ fn what_was_synced_is_there_after_a_cut_and_what_was_not_may_be_in_any_state() {
     );
 }
 
-/// Runs `make` and cuts the power, with 200 seeds. Returns how often `is` holds afterwards.
-fn cuts(make: impl Fn(&SimFiles), is: impl Fn(&SimFiles) -> bool) -> usize {
-    let came_out = (0..200).filter(|seed| {
+/// Runs `make` and cuts the power, with 200 seeds. Returns how often `condition` holds afterwards.
+fn count_after_power_cuts(make: impl Fn(&SimFiles), condition: impl Fn(&SimFiles) -> bool) -> usize {
+    let matching = (0..200).filter(|seed| {
         let files = SimFiles::new(*seed);
         make(&files);
         files.power_cut(*seed);
-        is(&files)
+        condition(&files)
     });
-    came_out.count()
+    matching.count()
 }
 
 #[test]
-fn a_later_write_may_survive_an_earlier_one() {
+fn a_later_write_may_survive_without_an_earlier_write() {
     let two_files = |files: &SimFiles| {
         let (f, g) = (file(files, "f"), file(files, "g"));
         files.sync_dir(dir()).unwrap();
@@ -75,8 +75,8 @@ fn a_later_write_may_survive_an_earlier_one() {
             .count()
             == 100
     };
-    let within = cuts(two_files, |files| holds(files, "f", 2) && !holds(files, "f", 1));
-    let across = cuts(two_files, |files| holds(files, "g", 3) && !holds(files, "f", 1));
+    let within = count_after_power_cuts(two_files, |files| holds(files, "f", 2) && !holds(files, "f", 1));
+    let across = count_after_power_cuts(two_files, |files| holds(files, "g", 3) && !holds(files, "f", 1));
     assert!(
         within > 5 && across > 5,
         "within a file {within}, across files {across}"
@@ -84,13 +84,13 @@ fn a_later_write_may_survive_an_earlier_one() {
 }
 
 #[test]
-fn a_length_may_survive_what_was_written_up_to_there() {
+fn a_new_length_may_survive_without_its_data() {
     let grown = |files: &SimFiles| {
         let f = file(files, "f");
         files.sync_dir(dir()).unwrap();
         put(&f, 0, &[1; 3000]);
     };
-    let zeros = cuts(grown, |files| {
+    let zeros = count_after_power_cuts(grown, |files| {
         files.contents(&dir().join("f")).unwrap() == [0; 3000]
     });
     assert!(zeros > 2, "{zeros}");
@@ -110,27 +110,33 @@ fn changes_of_names_survive_in_any_order_but_each_file_has_one_name() {
     };
     let later_only = |files: &SimFiles| files.paths() == [at(other, "f")];
     assert!(
-        cuts(make, later_only) > 5,
+        count_after_power_cuts(make, later_only) > 5,
         "the other directory's earlier change is lost"
     );
     let both = |files: &SimFiles| files.paths() == [at(dir(), "early"), at(other, "f")];
-    assert!(cuts(make, both) > 5);
+    assert!(count_after_power_cuts(make, both) > 5);
     let twice = |files: &SimFiles| {
         let paths = files.paths();
         paths.contains(&at(other, "f")) && paths.contains(&at(other, "f.new"))
     };
-    assert_eq!(cuts(make, twice), 0);
+    assert_eq!(count_after_power_cuts(make, twice), 0);
 
     // The same holds within one directory.
     let siblings = |files: &SimFiles| ["a", "b"].iter().for_each(|name| drop(file(files, name)));
     let only_b = |files: &SimFiles| files.paths() == [at(dir(), "b")];
-    assert!(cuts(siblings, only_b) > 5);
+    assert!(count_after_power_cuts(siblings, only_b) > 5);
     let synced = |files: &SimFiles| {
         make(files);
         files.sync_dir(other).unwrap();
     };
-    assert_eq!(cuts(synced, |files| files.paths().contains(&at(other, "f"))), 200);
-    assert!(cuts(synced, later_only) > 5, "the other directory was not synced");
+    assert_eq!(
+        count_after_power_cuts(synced, |files| files.paths().contains(&at(other, "f"))),
+        200
+    );
+    assert!(
+        count_after_power_cuts(synced, later_only) > 5,
+        "the other directory was not synced"
+    );
 }
 
 #[test]
@@ -142,7 +148,10 @@ fn a_rename_to_a_synced_directory_takes_the_file_along() {
         files.rename(&dir().join("f"), &other.join("f")).unwrap();
         files.sync_dir(other).unwrap();
     };
-    assert_eq!(cuts(make, |files| files.paths() == [other.join("f")]), 200);
+    assert_eq!(
+        count_after_power_cuts(make, |files| files.paths() == [other.join("f")]),
+        200
+    );
 }
 
 #[test]
@@ -168,7 +177,7 @@ fn a_name_is_durable_only_with_its_directory() {
 }
 
 #[test]
-fn a_sync_that_does_nothing_loses() {
+fn a_noop_sync_loses_data() {
     let lost = (0..50).filter(move |seed| {
         let files = SimFiles::with_noop_sync(*seed);
         let f = file(&files, "f");
@@ -182,7 +191,7 @@ fn a_sync_that_does_nothing_loses() {
 }
 
 #[test]
-fn a_failed_sync_is_not_mended_by_another() {
+fn a_second_sync_does_not_repair_a_failed_sync() {
     let make = |files: &SimFiles| {
         let f = file(files, "f");
         files.sync_dir(dir()).unwrap();
@@ -192,7 +201,7 @@ fn a_failed_sync_is_not_mended_by_another() {
         f.sync_data().unwrap();
         assert_eq!(files.contents(&dir().join("f")).unwrap(), [1; 512]);
     };
-    let kept = cuts(make, |files| {
+    let kept = count_after_power_cuts(make, |files| {
         files.contents(&dir().join("f")).unwrap() == [1; 512]
     });
     assert!(
@@ -202,7 +211,7 @@ fn a_failed_sync_is_not_mended_by_another() {
 }
 
 #[test]
-fn any_chosen_call_fails_and_may_have_happened() {
+fn any_call_can_fail_and_still_take_effect() {
     let calls = |files: &SimFiles| {
         let step = || {
             let f = file(files, "f");
@@ -239,7 +248,7 @@ fn any_chosen_call_fails_and_may_have_happened() {
 }
 
 #[test]
-fn a_full_disk_takes_nothing_until_there_is_room() {
+fn a_full_disk_refuses_new_data_until_space_is_freed() {
     let full = |error: io::Error| assert_eq!(error.raw_os_error(), Some(28));
     let files = SimFiles::new(1);
     assert_eq!(files.free_space(), u64::MAX);
@@ -268,7 +277,7 @@ fn a_full_disk_takes_nothing_until_there_is_room() {
 }
 
 #[test]
-fn space_that_is_refused_is_kept_until_it_is_given_back() {
+fn a_failed_allocation_keeps_its_space_until_truncation() {
     let files = SimFiles::new(1);
     files.set_capacity(Some(10 * 4096));
     let f = file(&files, "f");
@@ -304,7 +313,7 @@ fn a_name_may_need_a_block_too() {
 }
 
 #[test]
-fn a_sync_that_is_held_waits_while_others_go_on_and_covers_what_was_written_before_it() {
+fn a_held_sync_blocks_no_writes_and_covers_only_earlier_writes() {
     let files = SimFiles::new(1);
     let (f, g) = (file(&files, "f"), file(&files, "g"));
     files.sync_dir(dir()).unwrap();
@@ -410,6 +419,6 @@ fn a_killed_process_loses_nothing_until_the_power_is_cut() {
         drop(lock);
         assert_eq!(files.contents(&dir().join("f")).unwrap(), [1; 512]);
     };
-    let lost = cuts(killed, |files| files.paths().is_empty());
+    let lost = count_after_power_cuts(killed, |files| files.paths().is_empty());
     assert!((50..150).contains(&lost), "{lost} of 200");
 }

@@ -4,8 +4,10 @@
 //! proposal, or another writer's earlier claim for the lease may raise the epoch (H1). The final decision is made here, in log order. A
 //! refused entry stays in the log and has no effect.
 
-use super::verdict::{Frame, Granted, Position, Refused, Session, Standing, Verdict, WriterState};
-use super::{Acquire, Adopt, AppendEntry, Command, Events, Genesis, Happened, NewBase};
+use super::verdict::{
+    AdmissionOutcome, AdmissionState, Frame, Granted, Position, Refused, Session, WriterState,
+};
+use super::{Acquire, Adopt, AppendEntry, Command, EventKind, Events, Genesis, NewBase};
 use redoubt_env::planted;
 use redoubt_resp::stream::StreamScanner;
 use redoubt_types::limits::RETRY_BOUNDARIES;
@@ -15,8 +17,8 @@ use redoubt_types::{
 };
 use std::collections::VecDeque;
 
-impl From<Standing> for Admission {
-    fn from(s: Standing) -> Self {
+impl From<AdmissionState> for Admission {
+    fn from(s: AdmissionState) -> Self {
         Admission {
             cluster: Some(s.cluster),
             lineage: Some(s.lineage),
@@ -67,11 +69,12 @@ impl Admission {
     }
 
     /// Returns the whole state. Returns `None` inside a transaction, and before the journal has begun.
-    pub fn standing(&self) -> Option<Standing> {
-        let between = self.scanner.at_boundary() && self.position.pending_end == self.position.tail
+    pub fn snapshot(&self) -> Option<AdmissionState> {
+        let is_between_transactions = self.scanner.at_boundary()
+            && self.position.pending_end == self.position.tail
             || planted::on("h03_checkpoint_inside_a_group");
-        Some(Standing {
-            cluster: self.cluster.filter(|_| between)?,
+        Some(AdmissionState {
+            cluster: self.cluster.filter(|_| is_between_transactions)?,
             lineage: self.lineage.clone()?,
             tail: self.position.tail,
             tail_chain: self.position.tail_chain,
@@ -88,7 +91,7 @@ impl Admission {
     }
 
     /// Applies the next command of the log.
-    pub fn apply(&mut self, command: &Command) -> Verdict {
+    pub fn apply(&mut self, command: &Command) -> AdmissionOutcome {
         let result = match command {
             Command::Genesis(g) => self.genesis(g),
             _ if self.lineage.is_none() => Err(Refused::NotBootstrapped),
@@ -100,9 +103,9 @@ impl Admission {
             Command::Lineage(l) => self.record_lineage(l),
             Command::Base(b) => self.new_base(b),
             Command::Adopt(a) => self.adopt(a),
-            Command::Catalog(_) => Ok(Verdict::Blank),
+            Command::Catalog(_) => Ok(AdmissionOutcome::Blank),
         };
-        result.unwrap_or_else(Verdict::Refused)
+        result.unwrap_or_else(AdmissionOutcome::Refused)
     }
 
     /// The cluster, once the journal has begun.
@@ -146,15 +149,15 @@ impl Admission {
     }
 
     /// Records an event at the current tail.
-    fn note(&mut self, what: Happened) {
+    fn record_event(&mut self, kind: EventKind) {
         let writer = self.writer.as_ref();
         let at = writer.map_or(WallTime::default(), |w| w.renewed_wall);
         let epoch = writer.map(|w| w.epoch);
-        self.events.push(at, epoch, self.position.tail, what);
+        self.events.push(at, epoch, self.position.tail, kind);
     }
 
     /// The writer's name.
-    fn cell(&self) -> String {
+    fn writer_name(&self) -> String {
         self.writer
             .as_ref()
             .map(|w| w.called().to_owned())
@@ -163,8 +166,8 @@ impl Admission {
 
     /// Whether nothing was ever written and no server was promoted. Adoption requires this.
     pub fn is_untouched(&self) -> bool {
-        let named_once = self.lineage.as_ref().is_some_and(|l| l.len() == 1);
-        named_once && self.base.is_none() && self.position == Position::default()
+        let has_one_replid = self.lineage.as_ref().is_some_and(|l| l.len() == 1);
+        has_one_replid && self.base.is_none() && self.position == Position::default()
     }
 
     /// Returns how many renewals were applied. Grants count as renewals too, and so do appends that were not retries.
@@ -172,28 +175,28 @@ impl Admission {
         self.renewals
     }
 
-    fn genesis(&mut self, g: &Genesis) -> Result<Verdict, Refused> {
+    fn genesis(&mut self, g: &Genesis) -> Result<AdmissionOutcome, Refused> {
         // Two successive leaders may both propose a genesis before either is applied. The first one wins.
         match self.cluster {
             Some(c) if c != g.cluster => Err(Refused::OtherCluster(c)),
-            Some(_) => Ok(Verdict::Done),
+            Some(_) => Ok(AdmissionOutcome::Done),
             None => {
                 self.cluster = Some(g.cluster);
                 self.lineage = Some(Lineage::new(g.replid));
-                Ok(Verdict::Done)
+                Ok(AdmissionOutcome::Done)
             }
         }
     }
 
-    /// Returns the writer if `asked` is the current epoch and has not been released.
-    fn current(&self, asked: Epoch) -> Result<&WriterState, Refused> {
-        let writer = self.writer.as_ref().ok_or(Refused::NeverGranted(asked))?;
-        if asked > writer.epoch {
-            return Err(Refused::NeverGranted(asked));
+    /// Returns the writer if `epoch` is the current epoch and has not been released.
+    fn current_writer(&self, epoch: Epoch) -> Result<&WriterState, Refused> {
+        let writer = self.writer.as_ref().ok_or(Refused::NeverGranted(epoch))?;
+        if epoch > writer.epoch {
+            return Err(Refused::NeverGranted(epoch));
         }
-        if asked < writer.epoch || writer.released {
+        if epoch < writer.epoch || writer.released {
             return Err(Refused::Fenced {
-                asked,
+                asked: epoch,
                 current: writer.epoch,
                 released: writer.released,
             });
@@ -201,7 +204,7 @@ impl Admission {
         Ok(writer)
     }
 
-    fn acquire(&mut self, a: &Acquire) -> Result<Verdict, Refused> {
+    fn acquire(&mut self, a: &Acquire) -> Result<AdmissionOutcome, Refused> {
         // The leader found the lease expired, judging by the renewals that it had applied. Since then the log may have gained an append of
         // the old holder, or another claim. The sender of such an entry has a lease that is valid now, so this claim must fail (H1; model:
         // `acquire_no_renewal_check`, `grant_not_renewal`).
@@ -231,12 +234,12 @@ impl Admission {
         self.position.pending_chain = self.position.tail_chain;
         self.scanner = StreamScanner::with_db(self.position.db);
         self.boundaries = VecDeque::from([(self.position.tail, self.position.tail_chain)]);
-        self.note(Happened::Acquired {
-            cell: self.cell(),
+        self.record_event(EventKind::Acquired {
+            cell: self.writer_name(),
             from: previous.as_ref().map(|w| w.called().to_owned()),
             given_back: previous.as_ref().is_some_and(|w| w.released),
         });
-        Ok(Verdict::Granted(Box::new(Granted {
+        Ok(AdmissionOutcome::Granted(Box::new(Granted {
             epoch,
             position: self.position,
             lineage,
@@ -245,10 +248,10 @@ impl Admission {
         })))
     }
 
-    fn renew(&mut self, epoch: Epoch, holder: HolderId, sent: WallTime) -> Result<Verdict, Refused> {
+    fn renew(&mut self, epoch: Epoch, holder: HolderId, sent: WallTime) -> Result<AdmissionOutcome, Refused> {
         self.writes(epoch, holder)?;
-        self.renewed(sent);
-        Ok(Verdict::Done)
+        self.count_renewal(sent);
+        Ok(AdmissionOutcome::Done)
     }
 
     /// Checks that `holder` is the writer of `epoch`, and that this epoch is current.
@@ -256,7 +259,7 @@ impl Admission {
     /// # Errors
     /// When the epoch is fenced, was never granted, or has another holder.
     pub fn writes(&self, epoch: Epoch, holder: HolderId) -> Result<(), Refused> {
-        let writer = self.current(epoch)?;
+        let writer = self.current_writer(epoch)?;
         if writer.holder == holder {
             Ok(())
         } else {
@@ -268,24 +271,26 @@ impl Admission {
         }
     }
 
-    fn renewed(&mut self, sent: WallTime) {
+    fn count_renewal(&mut self, sent: WallTime) {
         self.renewals += 1;
         if let Some(writer) = &mut self.writer {
             writer.renewed_wall = writer.renewed_wall.max(sent);
         }
     }
 
-    fn release(&mut self, epoch: Epoch, holder: HolderId) -> Result<Verdict, Refused> {
+    fn release(&mut self, epoch: Epoch, holder: HolderId) -> Result<AdmissionOutcome, Refused> {
         self.writes(epoch, holder)?;
         if let Some(writer) = &mut self.writer {
             writer.released = true;
         }
-        self.note(Happened::Released { cell: self.cell() });
-        Ok(Verdict::Done)
+        self.record_event(EventKind::Released {
+            cell: self.writer_name(),
+        });
+        Ok(AdmissionOutcome::Done)
     }
 
-    fn record_session(&mut self, s: &Session) -> Result<Verdict, Refused> {
-        self.current(s.epoch)?;
+    fn record_session(&mut self, s: &Session) -> Result<AdmissionOutcome, Refused> {
+        self.current_writer(s.epoch)?;
         if s.at != self.position.tail {
             return Err(Refused::SessionNotAtTail {
                 at: s.at,
@@ -295,40 +300,40 @@ impl Admission {
         let before = self.session.replace(s.clone());
         // The same record arrives twice if the first response was lost.
         if before.as_ref() != Some(s) {
-            self.note(Happened::Serves {
-                cell: self.cell(),
+            self.record_event(EventKind::Serves {
+                cell: self.writer_name(),
                 server: s.server.clone(),
                 goes_on: before.is_some_and(|before| before.run_id == s.run_id),
             });
         }
-        Ok(Verdict::Done)
+        Ok(AdmissionOutcome::Done)
     }
 
-    fn record_lineage(&mut self, step: &LineageStep) -> Result<Verdict, Refused> {
+    fn record_lineage(&mut self, step: &LineageStep) -> Result<AdmissionOutcome, Refused> {
         let epoch = step
             .epoch
             .ok_or_else(|| Refused::Lineage("a lineage record names no epoch".into()))?;
-        self.current(epoch)?;
+        self.current_writer(epoch)?;
         let tail = self.position.tail;
         let Some(lineage) = &mut self.lineage else {
             return Err(Refused::NotBootstrapped);
         };
         if lineage.last() == step {
-            return Ok(Verdict::Done);
+            return Ok(AdmissionOutcome::Done);
         }
         lineage
             .push(*step, tail)
             .map_err(|e| Refused::Lineage(e.to_string()))?;
-        Ok(Verdict::Done)
+        Ok(AdmissionOutcome::Done)
     }
 
     /// Makes a base the journal's base, after the checks that the state machine can make (H19). The base must be made from the current base
     /// and be newer, and its offset must belong to this history. Each node checks the base's chain against its own log before it trims.
-    fn new_base(&mut self, new: &NewBase) -> Result<Verdict, Refused> {
+    fn new_base(&mut self, new: &NewBase) -> Result<AdmissionOutcome, Refused> {
         let NewBase { base, previous } = new;
         let current = self.base.as_ref().map(|b| b.name);
         if current == Some(base.name) {
-            return Ok(Verdict::Done);
+            return Ok(AdmissionOutcome::Done);
         }
         let refused = |why: String| Err(Refused::Base(format!("{}: {why}", base.name)));
         let named = |name: Option<BaseName>| name.map_or("none".to_owned(), |name| name.to_string());
@@ -356,8 +361,8 @@ impl Admission {
             Some(_) => {}
         }
         self.base = Some(base.clone());
-        self.note(Happened::Base { bytes: base.bytes });
-        Ok(Verdict::Done)
+        self.record_event(EventKind::Base { bytes: base.bytes });
+        Ok(AdmissionOutcome::Done)
     }
 
     /// Starts the journal from a server that already holds data. The stream continues from the base's offset, under the server's replid.
@@ -365,12 +370,12 @@ impl Admission {
     ///
     /// The journal must be untouched, because an adoption replaces its history and would lose any acknowledged write. Only the writer may
     /// adopt, so no other process can have begun a history since the writer's claim (`h22_…`).
-    fn adopt(&mut self, a: &Adopt) -> Result<Verdict, Refused> {
+    fn adopt(&mut self, a: &Adopt) -> Result<AdmissionOutcome, Refused> {
         let Adopt { epoch, base } = a;
-        self.current(*epoch)?;
-        let here = (base.at(), base.chain);
-        if self.begins == here && self.base.as_ref() == Some(base) {
-            return Ok(Verdict::Adopted(base.at()));
+        self.current_writer(*epoch)?;
+        let origin = (base.at(), base.chain);
+        if self.begins == origin && self.base.as_ref() == Some(base) {
+            return Ok(AdmissionOutcome::Adopted(base.at()));
         }
         let refused = |why: String| Err(Refused::Base(format!("{}: {why}", base.name)));
         if !self.is_untouched() && !planted::on("h22_adopts_over_what_is_there") {
@@ -378,36 +383,36 @@ impl Admission {
         }
         if base.at() == Offset::ZERO
             || base.groups != 0
-            || here.1 != Chain::behind_adopted(base.name.checksum)
+            || origin.1 != Chain::behind_adopted(base.name.checksum)
         {
             return refused("it is no base that a journal can begin with".to_owned());
         }
         self.lineage = Some(Lineage::new(base.replid));
         self.position = Position {
-            tail: here.0,
-            tail_chain: here.1,
-            pending_end: here.0,
-            pending_chain: here.1,
+            tail: origin.0,
+            tail_chain: origin.1,
+            pending_end: origin.0,
+            pending_chain: origin.1,
             groups: 0,
             db: base.db,
         };
         self.scanner = StreamScanner::with_db(base.db);
-        self.boundaries = VecDeque::from([here]);
-        self.begins = here;
+        self.boundaries = VecDeque::from([origin]);
+        self.begins = origin;
         self.base = Some(base.clone());
-        self.note(Happened::Adopted);
-        Ok(Verdict::Adopted(base.at()))
+        self.record_event(EventKind::Adopted);
+        Ok(AdmissionOutcome::Adopted(base.at()))
     }
 
-    fn append(&mut self, a: &AppendEntry) -> Result<Verdict, Refused> {
+    fn append(&mut self, a: &AppendEntry) -> Result<AdmissionOutcome, Refused> {
         if planted::on("h02_retry_by_offset") && a.end() <= self.position.pending_end {
-            return Ok(Verdict::Duplicate {
+            return Ok(AdmissionOutcome::Duplicate {
                 end: a.end(),
                 tail: self.position.tail,
             });
         }
         // Check the epoch first: a successor may have written other bytes at the offsets of a dead writer's append (H2).
-        self.current(a.epoch)?;
+        self.current_writer(a.epoch)?;
         let found = payload_crc(&a.payload);
         if found != a.payload_crc && !planted::on("admit_any_checksum") {
             return Err(Refused::Checksum {
@@ -417,11 +422,12 @@ impl Admission {
         }
         self.check_replid(&a.replid)?;
         let chain_end = a.chain.extend(&a.payload);
-        let here = a.start == self.position.pending_end && a.chain == self.position.pending_chain;
-        if !here && !planted::on("h01_admit_at_proposal") {
-            return self.retried(a, chain_end);
+        let is_at_pending_end =
+            a.start == self.position.pending_end && a.chain == self.position.pending_chain;
+        if !is_at_pending_end && !planted::on("h01_admit_at_proposal") {
+            return self.check_retry(a, chain_end);
         }
-        let (scanner, frame) = self.frame(&a.payload)?;
+        let (scanner, frame) = self.check_framing(&a.payload)?;
         self.scanner = scanner;
         self.position.pending_end = self.position.pending_end.advance(a.payload.len() as u64);
         self.position.pending_chain = chain_end;
@@ -435,8 +441,8 @@ impl Admission {
         if self.boundaries.len() > RETRY_BOUNDARIES {
             self.boundaries.pop_front();
         }
-        self.renewed(a.captured);
-        Ok(Verdict::Admitted {
+        self.count_renewal(a.captured);
+        Ok(AdmissionOutcome::Admitted {
             end: self.position.pending_end,
             tail: self.position.tail,
             frame,
@@ -456,10 +462,10 @@ impl Admission {
 
     /// Accepts an append of the current epoch as a retry if its start and its end (offset and chain) both match boundaries of this epoch's
     /// entries. That proves that the journal has the same bytes, even if they were split into entries differently.
-    fn retried(&self, a: &AppendEntry, chain_end: Chain) -> Result<Verdict, Refused> {
-        let known = |end: (Offset, Chain)| self.boundaries.iter().any(|b| *b == end);
-        if !a.payload.is_empty() && known((a.start, a.chain)) && known((a.end(), chain_end)) {
-            return Ok(Verdict::Duplicate {
+    fn check_retry(&self, a: &AppendEntry, chain_end: Chain) -> Result<AdmissionOutcome, Refused> {
+        let is_boundary = |end: (Offset, Chain)| self.boundaries.iter().any(|b| *b == end);
+        if !a.payload.is_empty() && is_boundary((a.start, a.chain)) && is_boundary((a.end(), chain_end)) {
+            return Ok(AdmissionOutcome::Duplicate {
                 end: a.end(),
                 tail: self.position.tail,
             });
@@ -472,39 +478,43 @@ impl Admission {
     }
 
     /// Checks that `payload` holds whole transactions, or a fragment of exactly one. This keeps the tail at the end of an entry.
-    fn frame(&self, payload: &[u8]) -> Result<(StreamScanner, Frame), Refused> {
+    fn check_framing(&self, payload: &[u8]) -> Result<(StreamScanner, Frame), Refused> {
         if payload.is_empty() {
             return Err(Refused::Framing("it is empty".into()));
         }
         let mut scanner = self.scanner.clone();
-        let at_group_start = scanner.at_boundary();
-        let (mut groups, mut last_end) = (0u32, 0);
-        let scanned = scanner.scan(payload, |group| {
-            groups += 1;
-            last_end = group.end;
+        let at_transaction_start = scanner.at_boundary();
+        let (mut transactions, mut last_end) = (0u32, 0);
+        let scanned = scanner.scan(payload, |transaction| {
+            transactions += 1;
+            last_end = transaction.end;
         });
         scanned.map_err(|e| Refused::Framing(e.to_string()))?;
         let whole = scanner.at_boundary();
-        let fits = if at_group_start {
-            whole || groups == 0
+        let fits = if at_transaction_start {
+            whole || transactions == 0
         } else {
-            (whole && groups == 1) || (!whole && groups == 0)
+            (whole && transactions == 1) || (!whole && transactions == 0)
         };
         if !fits || (whole && last_end != payload.len()) {
             return Err(Refused::Framing(format!(
-                "{groups} groups end in its {} bytes, the last at {last_end}, and it begins {}",
+                "{transactions} groups end in its {} bytes, the last at {last_end}, and it begins {}",
                 payload.len(),
-                if at_group_start { "a group" } else { "inside one" }
+                if at_transaction_start {
+                    "a group"
+                } else {
+                    "inside one"
+                }
             )));
         }
         let first_txid = Txid::FIRST.advance(self.position.groups);
         Ok((
             scanner,
             Frame {
-                groups,
+                groups: transactions,
                 first_txid,
                 db: self.position.db,
-                at_group_start,
+                at_group_start: at_transaction_start,
                 whole,
             },
         ))

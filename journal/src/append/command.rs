@@ -220,7 +220,7 @@ impl Command {
                 head(kind::BASE);
                 out.put_u8(previous.is_some().into());
                 if let Some(previous) = previous {
-                    put_name(&mut out, *previous);
+                    put_base_name(&mut out, *previous);
                 }
                 put_base(&mut out, base);
             }
@@ -244,7 +244,7 @@ impl Command {
     /// # Errors
     /// When `bytes` is not exactly one command of a version that is known here.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        let mut r = Reader(bytes.clone());
+        let mut r = CommandReader(bytes.clone());
         let kind = r.u8()?;
         let version = r.u8()?;
         if version != VERSION {
@@ -321,13 +321,13 @@ impl Command {
     }
 }
 
-fn put_name(out: &mut BytesMut, name: BaseName) {
+fn put_base_name(out: &mut BytesMut, name: BaseName) {
     out.put_u64_le(name.at.get());
     out.put_u64_le(name.checksum);
 }
 
 fn put_base(out: &mut BytesMut, base: &Base) {
-    put_name(out, base.name);
+    put_base_name(out, base.name);
     out.put_slice(base.replid.as_bytes());
     out.put_u64_le(base.chain.get());
     out.put_u64_le(base.groups);
@@ -349,9 +349,9 @@ fn put_text(out: &mut BytesMut, text: &str) {
     out.put_slice(&text.as_bytes()[..end]);
 }
 
-struct Reader(Bytes);
+struct CommandReader(Bytes);
 
-impl Reader {
+impl CommandReader {
     fn bytes(&mut self, n: usize) -> Result<Bytes, DecodeError> {
         if self.0.remaining() < n {
             return Err(DecodeError(format!(
@@ -422,8 +422,8 @@ impl Reader {
             .ok()
             .and_then(CatalogChange::from_wire);
         // Refuse a change that has a field unknown to this version. If it were skipped, nodes would disagree on the catalog.
-        let whole = change.filter(|change| change.to_wire().encode_to_vec() == bytes);
-        whole.ok_or_else(|| DecodeError("a change of the catalog is malformed".into()))
+        let fully_understood = change.filter(|change| change.to_wire().encode_to_vec() == bytes);
+        fully_understood.ok_or_else(|| DecodeError("a change of the catalog is malformed".into()))
     }
 
     fn text(&mut self) -> Result<String, DecodeError> {

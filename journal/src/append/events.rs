@@ -10,7 +10,7 @@ const EVENTS_MAX: usize = 1000;
 
 /// The kind and details of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Happened {
+pub enum EventKind {
     /// A cell became the writer.
     Acquired {
         /// The cell's name.
@@ -55,7 +55,7 @@ pub struct Event {
     /// The journal's tail.
     pub offset: Offset,
     /// The kind and details.
-    pub what: Happened,
+    pub what: EventKind,
 }
 
 /// The latest events, oldest first.
@@ -70,7 +70,7 @@ impl FromIterator<Event> for Events {
 
 impl Events {
     /// Adds an event, and drops the oldest if the list is full.
-    pub(super) fn push(&mut self, at: WallTime, epoch: Option<Epoch>, offset: Offset, what: Happened) {
+    pub(super) fn push(&mut self, at: WallTime, epoch: Option<Epoch>, offset: Offset, kind: EventKind) {
         if self.0.len() == EVENTS_MAX {
             self.0.pop_front();
         }
@@ -79,7 +79,7 @@ impl Events {
             at,
             epoch,
             offset,
-            what,
+            what: kind,
         });
     }
 
@@ -99,10 +99,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_go_and_numbers_go_on() {
+    fn old_events_are_dropped_and_numbering_continues() {
         let mut events = Events::default();
         for i in 0..EVENTS_MAX as u64 + 5 {
-            events.push(WallTime::from_ms(i), None, Offset::new(i), Happened::Adopted);
+            events.push(WallTime::from_ms(i), None, Offset::new(i), EventKind::Adopted);
         }
         assert_eq!(events.last(), 1005);
         assert_eq!(events.behind(0).count(), EVENTS_MAX);

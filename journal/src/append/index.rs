@@ -87,17 +87,17 @@ impl EntryIndex {
     }
 
     /// Whether `seek` is at or after the start of this index.
-    fn reaches_back_to(&self, seek: Seek) -> bool {
+    fn covers(&self, seek: Seek) -> bool {
         match seek {
             Seek::Offset(offset) => offset >= self.begins.1,
             Seek::Log(index) => index >= self.begins.0,
         }
     }
 
-    /// Returns up to `most` entries of whole transactions, starting at `seek`. The list is empty at or past the end. Returns `None` if
+    /// Returns up to `count_max` entries of whole transactions, starting at `seek`. The list is empty at or past the end. Returns `None` if
     /// `seek` is before the start of this index.
-    pub fn read(&self, seek: Seek, most: usize) -> Option<Vec<IndexEntry>> {
-        if !self.reaches_back_to(seek) {
+    pub fn read(&self, seek: Seek, count_max: usize) -> Option<Vec<IndexEntry>> {
+        if !self.covers(seek) {
             return None;
         }
         let at = match seek {
@@ -108,7 +108,7 @@ impl EntryIndex {
                 .saturating_sub(1),
             Seek::Log(index) => self.whole.partition_point(|e| e.log_index < index),
         };
-        Some(self.whole.range(at..).take(most).copied().collect())
+        Some(self.whole.range(at..).take(count_max).copied().collect())
     }
 }
 
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_are_seen_only_once_their_group_is_whole() {
+    fn fragments_are_visible_only_once_their_transaction_is_whole() {
         let mut i = whole(&[(0, 10)]);
         i.push(entry(10), None);
         assert_eq!(from(&i, 0).unwrap(), [entry(0)]);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_forgotten_is_unknown_and_not_absent() {
+    fn dropped_entries_are_unknown_rather_than_absent() {
         let mut i = whole(&[(0, 10), (10, 25), (25, 40)]);
         i.forget_before(105, Offset::new(10));
         assert_eq!(from(&i, 9), None);

@@ -46,14 +46,14 @@ impl LeaseKeeper {
         self.renewed_at.plus(writer.lease).since(now)
     }
 
-    /// Decides whether `asking` may become the writer now. The caller must be a leader that has applied an entry of its own term.
-    pub fn decide(&self, writer: Option<&WriterState>, asking: HolderId, now: BootTime) -> LeaseDecision {
+    /// Decides whether `claimant` may become the writer now. The caller must be a leader that has applied an entry of its own term.
+    pub fn decide(&self, writer: Option<&WriterState>, claimant: HolderId, now: BootTime) -> LeaseDecision {
         let free = LeaseDecision::Free {
             seen_renewals: self.renewals,
         };
         let Some(writer) = writer else { return free };
         // The holder itself may claim again at once. The replies that it holds belong to its old epoch, and can't leave under the new one.
-        if writer.released || writer.holder == asking {
+        if writer.released || writer.holder == claimant {
             return free;
         }
         match self.remaining(writer, now) {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn another_waits_until_the_lease_is_over() {
+    fn another_holder_waits_until_the_lease_expires() {
         let mut k = LeaseKeeper::default();
         k.on_applied(1, 1, at(1000));
         let w = writer(7);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_renews_nothing_moves_nothing() {
+    fn an_entry_without_a_renewal_does_not_extend_the_lease() {
         let mut k = LeaseKeeper::default();
         k.on_applied(1, 1, at(1000));
         k.on_applied(1, 1, at(3000));

@@ -17,7 +17,9 @@ mod verdict;
 
 pub use admission::Admission;
 pub use command::{Acquire, Adopt, AppendEntry, Command, DecodeError, Genesis, NewBase};
-pub use events::{Event, Events, Happened};
+pub use events::{Event, EventKind, Events};
 pub use index::{EntryIndex, IndexEntry, Seek};
 pub use lease::{LeaseDecision, LeaseKeeper};
-pub use verdict::{Frame, Granted, Position, Refused, Session, Standing, Verdict, WriterState};
+pub use verdict::{
+    AdmissionOutcome, AdmissionState, Frame, Granted, Position, Refused, Session, WriterState,
+};

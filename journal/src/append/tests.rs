@@ -26,17 +26,17 @@ fn epoch(n: u64) -> Epoch {
     Epoch::new(n).unwrap()
 }
 
-fn begun() -> Admission {
+fn new_journal() -> Admission {
     let mut a = Admission::new();
     let genesis = Genesis {
         cluster: ClusterId::new([1; 16]),
         replid: replid(0),
     };
-    assert_eq!(a.apply(&Command::Genesis(genesis)), Verdict::Done);
+    assert_eq!(a.apply(&Command::Genesis(genesis)), AdmissionOutcome::Done);
     a
 }
 
-fn acquire(a: &mut Admission, n: u64, seen_renewals: u64) -> Verdict {
+fn acquire(a: &mut Admission, n: u64, seen_renewals: u64) -> AdmissionOutcome {
     a.apply(&Command::Acquire(Acquire {
         holder: holder(n),
         name: format!("cell-{n}"),
@@ -49,12 +49,12 @@ fn acquire(a: &mut Admission, n: u64, seen_renewals: u64) -> Verdict {
 fn claim(a: &mut Admission, n: u64) -> Granted {
     let seen = a.renewals();
     match acquire(a, n, seen) {
-        Verdict::Granted(g) => *g,
+        AdmissionOutcome::Granted(g) => *g,
         other => panic!("{other:?}"),
     }
 }
 
-fn bytes_at(e: u64, start: Offset, chain: Chain, payload: &[u8]) -> Command {
+fn append_at(e: u64, start: Offset, chain: Chain, payload: &[u8]) -> Command {
     Command::Append(AppendEntry {
         epoch: epoch(e),
         replid: replid(0),
@@ -68,14 +68,14 @@ fn bytes_at(e: u64, start: Offset, chain: Chain, payload: &[u8]) -> Command {
 
 fn next(a: &Admission, e: u64, payload: &[u8]) -> Command {
     let p = a.position();
-    bytes_at(e, p.pending_end, p.pending_chain, payload)
+    append_at(e, p.pending_end, p.pending_chain, payload)
 }
 
-fn admitted(v: &Verdict) -> bool {
-    matches!(v, Verdict::Admitted { .. })
+fn is_admitted(v: &AdmissionOutcome) -> bool {
+    matches!(v, AdmissionOutcome::Admitted { .. })
 }
 
-fn renew(a: &mut Admission, e: u64, n: u64) -> Verdict {
+fn renew(a: &mut Admission, e: u64, n: u64) -> AdmissionOutcome {
     a.apply(&Command::Renew {
         epoch: epoch(e),
         holder: holder(n),
@@ -84,14 +84,14 @@ fn renew(a: &mut Admission, e: u64, n: u64) -> Verdict {
 }
 
 #[test]
-fn h01_an_append_proposed_before_a_claim_and_applied_after_it_is_nothing() {
-    let mut a = begun();
+fn h01_an_append_applied_after_a_new_claim_is_refused() {
+    let mut a = new_journal();
     claim(&mut a, 1);
     let proposed = next(&a, 1, SET);
     let granted = claim(&mut a, 2);
     assert!(matches!(
         a.apply(&proposed),
-        Verdict::Refused(Refused::Fenced { .. })
+        AdmissionOutcome::Refused(Refused::Fenced { .. })
     ));
     assert_eq!(
         a.position(),
@@ -101,129 +101,141 @@ fn h01_an_append_proposed_before_a_claim_and_applied_after_it_is_nothing() {
 }
 
 #[test]
-fn h01_a_hole_left_by_a_dropped_proposal_refuses_what_came_behind_it() {
-    let mut a = begun();
+fn h01_an_append_after_a_dropped_proposal_is_refused() {
+    let mut a = new_journal();
     claim(&mut a, 1);
     let first = next(&a, 1, SET);
-    let second = bytes_at(1, Offset::new(SET.len() as u64), Chain::EMPTY.extend(SET), SET);
+    let second = append_at(1, Offset::new(SET.len() as u64), Chain::EMPTY.extend(SET), SET);
     assert!(matches!(
         a.apply(&second),
-        Verdict::Refused(Refused::Mismatch { .. })
+        AdmissionOutcome::Refused(Refused::Mismatch { .. })
     ));
-    assert!(admitted(&a.apply(&first)) && admitted(&a.apply(&second)));
+    assert!(is_admitted(&a.apply(&first)) && is_admitted(&a.apply(&second)));
 }
 
 #[test]
-fn h01_a_claim_is_refused_when_an_append_renewed_the_lease_behind_its_decision() {
-    let mut a = begun();
+fn h01_a_claim_is_refused_if_an_append_renewed_the_lease() {
+    let mut a = new_journal();
     claim(&mut a, 1);
     let seen = a.renewals();
     let append = next(&a, 1, SET);
-    assert!(admitted(&a.apply(&append)));
-    assert_eq!(acquire(&mut a, 2, seen), Verdict::Refused(Refused::LeaseRenewed));
+    assert!(is_admitted(&a.apply(&append)));
+    assert_eq!(
+        acquire(&mut a, 2, seen),
+        AdmissionOutcome::Refused(Refused::LeaseRenewed)
+    );
     assert_eq!(a.writer().unwrap().epoch, epoch(1));
 }
 
 #[test]
 fn h01_of_two_claims_in_flight_only_one_is_granted() {
-    let mut a = begun();
+    let mut a = new_journal();
     let seen = a.renewals();
-    assert!(matches!(acquire(&mut a, 1, seen), Verdict::Granted(_)));
-    assert_eq!(acquire(&mut a, 2, seen), Verdict::Refused(Refused::LeaseRenewed));
+    assert!(matches!(acquire(&mut a, 1, seen), AdmissionOutcome::Granted(_)));
+    assert_eq!(
+        acquire(&mut a, 2, seen),
+        AdmissionOutcome::Refused(Refused::LeaseRenewed)
+    );
 }
 
 #[test]
 fn h02_a_retry_is_known_by_epoch_and_chain_not_by_offset() {
-    let mut a = begun();
+    let mut a = new_journal();
     claim(&mut a, 1);
     let lost = next(&a, 1, SET);
-    assert!(admitted(&a.apply(&lost)));
+    assert!(is_admitted(&a.apply(&lost)));
     let renewals = a.renewals();
-    assert!(matches!(a.apply(&lost), Verdict::Duplicate { .. }));
+    assert!(matches!(a.apply(&lost), AdmissionOutcome::Duplicate { .. }));
     assert_eq!(a.renewals(), renewals, "a retry's success renews no lease");
 
     let mut other = SET.to_vec();
     other[SET.len() - 3] = b'w';
-    let same_place = bytes_at(1, Offset::ZERO, Chain::EMPTY, &other);
+    let same_place = append_at(1, Offset::ZERO, Chain::EMPTY, &other);
     assert!(matches!(
         a.apply(&same_place),
-        Verdict::Refused(Refused::Mismatch { .. })
+        AdmissionOutcome::Refused(Refused::Mismatch { .. })
     ));
 
     claim(&mut a, 2);
     assert!(
-        matches!(a.apply(&lost), Verdict::Refused(Refused::Fenced { .. })),
+        matches!(a.apply(&lost), AdmissionOutcome::Refused(Refused::Fenced { .. })),
         "a dead writer's retry"
     );
-    let as_new_epoch = bytes_at(2, Offset::ZERO, Chain::EMPTY, SET);
+    let as_new_epoch = append_at(2, Offset::ZERO, Chain::EMPTY, SET);
     assert!(
-        matches!(a.apply(&as_new_epoch), Verdict::Refused(Refused::Mismatch { .. })),
+        matches!(
+            a.apply(&as_new_epoch),
+            AdmissionOutcome::Refused(Refused::Mismatch { .. })
+        ),
         "of another epoch"
     );
 }
 
 #[test]
 fn h02_a_retry_cut_differently_is_known_by_its_ends() {
-    let mut a = begun();
+    let mut a = new_journal();
     claim(&mut a, 1);
     for _ in 0..3 {
         let append = next(&a, 1, SET);
-        assert!(admitted(&a.apply(&append)));
+        assert!(is_admitted(&a.apply(&append)));
     }
     let three = SET.repeat(3);
     assert!(matches!(
-        a.apply(&bytes_at(1, Offset::ZERO, Chain::EMPTY, &three)),
-        Verdict::Duplicate { .. }
+        a.apply(&append_at(1, Offset::ZERO, Chain::EMPTY, &three)),
+        AdmissionOutcome::Duplicate { .. }
     ));
     let odd = &three[..SET.len() + 5];
     assert!(matches!(
-        a.apply(&bytes_at(1, Offset::ZERO, Chain::EMPTY, odd)),
-        Verdict::Refused(_)
+        a.apply(&append_at(1, Offset::ZERO, Chain::EMPTY, odd)),
+        AdmissionOutcome::Refused(_)
     ));
 }
 
 #[test]
-fn h03_a_group_joins_with_its_last_fragment_only() {
-    let mut a = begun();
+fn h03_a_transaction_joins_only_with_its_last_fragment() {
+    let mut a = new_journal();
     claim(&mut a, 1);
-    let group = [MULTI, SELECT, SET, EXEC].concat();
-    for (cut, whole) in [(0..20, false), (20..50, false), (50..group.len(), true)] {
-        let fragment = next(&a, 1, &group[cut]);
-        let Verdict::Admitted { tail, frame, .. } = a.apply(&fragment) else {
+    let transaction = [MULTI, SELECT, SET, EXEC].concat();
+    for (cut, whole) in [(0..20, false), (20..50, false), (50..transaction.len(), true)] {
+        let fragment = next(&a, 1, &transaction[cut]);
+        let AdmissionOutcome::Admitted { tail, frame, .. } = a.apply(&fragment) else {
             panic!()
         };
         assert_eq!(frame.whole, whole);
-        assert_eq!(tail.get(), if whole { group.len() as u64 } else { 0 });
+        assert_eq!(tail.get(), if whole { transaction.len() as u64 } else { 0 });
     }
     assert_eq!((a.position().groups, a.position().db.get()), (1, 3));
 }
 
 #[test]
-fn h03_a_claim_discards_an_unfinished_group_and_a_later_fragment_of_it() {
-    let mut a = begun();
+fn h03_a_claim_discards_an_unfinished_transaction_and_its_later_fragments() {
+    let mut a = new_journal();
     claim(&mut a, 1);
-    let group = [MULTI, SET, EXEC].concat();
-    let first = next(&a, 1, &group[..25]);
+    let transaction = [MULTI, SET, EXEC].concat();
+    let first = next(&a, 1, &transaction[..25]);
     a.apply(&first);
-    let rest = next(&a, 1, &group[25..]);
+    let rest = next(&a, 1, &transaction[25..]);
     let g = claim(&mut a, 2);
     assert_eq!(
         (g.position.tail, g.position.pending_end),
         (Offset::ZERO, Offset::ZERO)
     );
-    assert!(matches!(a.apply(&rest), Verdict::Refused(Refused::Fenced { .. })));
-    let rest_as_new = bytes_at(2, Offset::ZERO, Chain::EMPTY, &group[25..]);
+    assert!(matches!(
+        a.apply(&rest),
+        AdmissionOutcome::Refused(Refused::Fenced { .. })
+    ));
+    let rest_as_new = append_at(2, Offset::ZERO, Chain::EMPTY, &transaction[25..]);
     assert!(matches!(
         a.apply(&rest_as_new),
-        Verdict::Refused(Refused::Framing(_))
+        AdmissionOutcome::Refused(Refused::Framing(_))
     ));
     let append = next(&a, 2, SET);
-    assert!(admitted(&a.apply(&append)));
+    assert!(is_admitted(&a.apply(&append)));
 }
 
 #[test]
-fn an_entry_never_holds_a_group_and_a_part_of_another() {
-    let mut a = begun();
+fn an_entry_never_mixes_a_whole_transaction_and_a_fragment() {
+    let mut a = new_journal();
     claim(&mut a, 1);
     for bad in [
         [SET, &SET[..7]].concat(),
@@ -232,28 +244,31 @@ fn an_entry_never_holds_a_group_and_a_part_of_another() {
     ] {
         let append = next(&a, 1, &bad);
         assert!(
-            matches!(a.apply(&append), Verdict::Refused(Refused::Framing(_))),
+            matches!(a.apply(&append), AdmissionOutcome::Refused(Refused::Framing(_))),
             "{bad:?}"
         );
     }
     let fragment = next(&a, 1, &SET[..7]);
-    assert!(admitted(&a.apply(&fragment)));
+    assert!(is_admitted(&a.apply(&fragment)));
     let too_much = next(&a, 1, &[&SET[7..], SET].concat());
     assert!(matches!(
         a.apply(&too_much),
-        Verdict::Refused(Refused::Framing(_))
+        AdmissionOutcome::Refused(Refused::Framing(_))
     ));
     let last = next(&a, 1, &SET[7..]);
-    assert!(admitted(&a.apply(&last)));
+    assert!(is_admitted(&a.apply(&last)));
 }
 
 #[test]
-fn given_back_is_over() {
-    let mut a = begun();
+fn a_released_epoch_is_fenced() {
+    let mut a = new_journal();
     claim(&mut a, 1);
-    assert_eq!(renew(&mut a, 1, 1), Verdict::Done);
+    assert_eq!(renew(&mut a, 1, 1), AdmissionOutcome::Done);
     assert!(
-        matches!(renew(&mut a, 1, 2), Verdict::Refused(Refused::Fenced { .. })),
+        matches!(
+            renew(&mut a, 1, 2),
+            AdmissionOutcome::Refused(Refused::Fenced { .. })
+        ),
         "another process"
     );
     assert_eq!(
@@ -261,29 +276,29 @@ fn given_back_is_over() {
             epoch: epoch(1),
             holder: holder(1)
         }),
-        Verdict::Done
+        AdmissionOutcome::Done
     );
     assert!(matches!(
         renew(&mut a, 1, 1),
-        Verdict::Refused(Refused::Fenced { released: true, .. })
+        AdmissionOutcome::Refused(Refused::Fenced { released: true, .. })
     ));
     let append = next(&a, 1, SET);
     assert!(matches!(
         a.apply(&append),
-        Verdict::Refused(Refused::Fenced { .. })
+        AdmissionOutcome::Refused(Refused::Fenced { .. })
     ));
 }
 
 #[test]
-fn h10_the_last_writer_s_clock_is_not_forgotten_by_an_epoch_that_came_to_nothing() {
-    let mut a = begun();
+fn h10_an_unused_epoch_keeps_the_last_writers_clock() {
+    let mut a = new_journal();
     claim(&mut a, 1);
     let ahead = Command::Renew {
         epoch: epoch(1),
         holder: holder(1),
         sent: WallTime::from_ms(90_000),
     };
-    assert_eq!(a.apply(&ahead), Verdict::Done);
+    assert_eq!(a.apply(&ahead), AdmissionOutcome::Done);
     claim(&mut a, 2);
     let granted = claim(&mut a, 3);
     assert_eq!(granted.previous.unwrap().renewed_wall, WallTime::from_ms(90_000));
@@ -291,7 +306,7 @@ fn h10_the_last_writer_s_clock_is_not_forgotten_by_an_epoch_that_came_to_nothing
 
 #[test]
 fn a_session_stands_at_the_tail_and_outlives_its_epoch() {
-    let mut a = begun();
+    let mut a = new_journal();
     claim(&mut a, 1);
     let session = Session {
         epoch: epoch(1),
@@ -305,35 +320,38 @@ fn a_session_stands_at_the_tail_and_outlives_its_epoch() {
     };
     assert!(matches!(
         a.apply(&Command::Session(elsewhere)),
-        Verdict::Refused(Refused::SessionNotAtTail { .. })
+        AdmissionOutcome::Refused(Refused::SessionNotAtTail { .. })
     ));
-    assert_eq!(a.apply(&Command::Session(session.clone())), Verdict::Done);
+    assert_eq!(
+        a.apply(&Command::Session(session.clone())),
+        AdmissionOutcome::Done
+    );
     assert_eq!(claim(&mut a, 2).session, Some(session.clone()));
     assert!(matches!(
         a.apply(&Command::Session(session)),
-        Verdict::Refused(Refused::Fenced { .. })
+        AdmissionOutcome::Refused(Refused::Fenced { .. })
     ));
 }
 
 #[test]
 fn bytes_are_taken_under_the_lineage_s_last_replid_only() {
-    let mut a = begun();
+    let mut a = new_journal();
     claim(&mut a, 1);
     let step = LineageStep {
         replid: replid(1),
         from: Offset::ZERO,
         epoch: Some(epoch(1)),
     };
-    assert_eq!(a.apply(&Command::Lineage(step)), Verdict::Done);
+    assert_eq!(a.apply(&Command::Lineage(step)), AdmissionOutcome::Done);
     assert_eq!(
         a.apply(&Command::Lineage(step)),
-        Verdict::Done,
+        AdmissionOutcome::Done,
         "recorded twice is recorded"
     );
     let under_old = next(&a, 1, SET);
     assert!(matches!(
         a.apply(&under_old),
-        Verdict::Refused(Refused::Lineage(_))
+        AdmissionOutcome::Refused(Refused::Lineage(_))
     ));
     assert_eq!(a.lineage().map(Lineage::len), Some(2));
 }
@@ -345,7 +363,7 @@ enum Step {
     /// An append at the pending end. The number selects the payload.
     Append(u8),
     /// A repeat of the n-th last command of the log.
-    Again(usize),
+    Repeat(usize),
     /// An append whose epoch is older than the current epoch, or was never granted.
     OtherEpoch(u64),
     /// An append that is correct except for its offset.
@@ -358,7 +376,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         1 => (1u64..4).prop_map(Step::Claim),
         8 => any::<u8>().prop_map(Step::Append),
-        2 => (0usize..6).prop_map(Step::Again),
+        2 => (0usize..6).prop_map(Step::Repeat),
         1 => (1u64..6).prop_map(Step::OtherEpoch),
         1 => any::<i8>().prop_map(Step::Shifted),
         1 => Just(Step::Renew),
@@ -367,13 +385,13 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// Returns payload number `n`: whole transactions, or a fragment of one.
-fn payload(n: u8, in_group: bool) -> Vec<u8> {
-    let group = [MULTI, SELECT, SET, EXEC].concat();
-    match (n % 4, in_group) {
+fn payload(n: u8, in_transaction: bool) -> Vec<u8> {
+    let transaction = [MULTI, SELECT, SET, EXEC].concat();
+    match (n % 4, in_transaction) {
         (0, false) => SET.repeat(usize::from(n / 4 % 5) + 1),
         (1, false) => [SELECT, SET].concat(),
-        (_, false) => group[..30].to_vec(),
-        (_, true) => group[30..].to_vec(),
+        (_, false) => transaction[..30].to_vec(),
+        (_, true) => transaction[30..].to_vec(),
     }
 }
 
@@ -383,44 +401,44 @@ proptest! {
     /// For any sequence of commands, the journal is the concatenation of the admitted payloads, with each byte once. Nothing of a fenced
     /// epoch joins, the tail only grows, and the chain matches the bytes.
     #[test]
-    fn the_journal_is_what_was_admitted(steps in prop::collection::vec(step(), 1..80)) {
-        let mut a = begun();
+    fn the_journal_equals_the_admitted_payloads(steps in prop::collection::vec(step(), 1..80)) {
+        let mut a = new_journal();
         let (mut log, mut bytes, mut whole): (Vec<Command>, Vec<u8>, usize) = (Vec::new(), Vec::new(), 0);
         for step in steps {
             let before = a.position();
             let current = a.writer().map_or(0, |w| w.epoch.get());
-            let in_group = before.pending_end != before.tail;
+            let in_transaction = before.pending_end != before.tail;
             let command = match step {
                 Step::Claim(n) => Command::Acquire(Acquire {
                     holder: holder(n), name: String::new(), lease: Duration::from_secs(1),
                     seen_renewals: a.renewals(), sent: WallTime::default(),
                 }),
-                Step::Append(n) => next(&a, current.max(1), &payload(n, in_group)),
-                Step::Again(n) => match log.len().checked_sub(n + 1) { Some(i) => log[i].clone(), None => continue },
-                Step::OtherEpoch(n) => next(&a, n, &payload(0, in_group)),
+                Step::Append(n) => next(&a, current.max(1), &payload(n, in_transaction)),
+                Step::Repeat(n) => match log.len().checked_sub(n + 1) { Some(i) => log[i].clone(), None => continue },
+                Step::OtherEpoch(n) => next(&a, n, &payload(0, in_transaction)),
                 Step::Shifted(by) => {
                     let start = before.pending_end.get().wrapping_add_signed(i64::from(by)) % (1 << 40);
-                    bytes_at(current.max(1), Offset::new(start), before.pending_chain, SET)
+                    append_at(current.max(1), Offset::new(start), before.pending_chain, SET)
                 }
                 Step::Renew | Step::Release if current == 0 => continue,
                 Step::Renew => Command::Renew { epoch: epoch(current), holder: a.writer().unwrap().holder, sent: WallTime::default() },
                 Step::Release => Command::Release { epoch: epoch(current), holder: a.writer().unwrap().holder },
             };
-            let verdict = a.apply(&command);
+            let outcome = a.apply(&command);
             log.push(command.clone());
-            match (&verdict, &command) {
-                (Verdict::Admitted { end, tail, .. }, Command::Append(e)) => {
+            match (&outcome, &command) {
+                (AdmissionOutcome::Admitted { end, tail, .. }, Command::Append(e)) => {
                     prop_assert_eq!(e.epoch.get(), current);
                     prop_assert_eq!(e.start.get(), bytes.len() as u64);
                     bytes.extend_from_slice(&e.payload);
                     prop_assert_eq!(end.get(), bytes.len() as u64);
                     whole = tail.get() as usize;
                 }
-                (Verdict::Duplicate { end, .. }, Command::Append(e)) => {
+                (AdmissionOutcome::Duplicate { end, .. }, Command::Append(e)) => {
                     prop_assert_eq!(e.epoch.get(), current);
                     prop_assert!(bytes[e.start.get() as usize..end.get() as usize] == e.payload[..]);
                 }
-                (Verdict::Granted(g), _) => {
+                (AdmissionOutcome::Granted(g), _) => {
                     bytes.truncate(whole);
                     prop_assert_eq!(g.position.tail.get() as usize, whole);
                 }
@@ -433,7 +451,7 @@ proptest! {
             prop_assert_eq!(p.tail_chain, Chain::EMPTY.extend(&bytes[..whole]));
         }
         // Another node that applies the same log ends in the same state.
-        let mut b = begun();
+        let mut b = new_journal();
         for command in &log {
             b.apply(command);
         }
@@ -447,7 +465,7 @@ proptest! {
 fn catches_the_planted_bugs_of_admission() {
     for (test, bug) in [
         (
-            "h01_a_claim_is_refused_when_an_append_renewed_the_lease_behind_its_decision",
+            "h01_a_claim_is_refused_if_an_append_renewed_the_lease",
             "h01_acquire_ignores_renewals",
         ),
         (
@@ -455,7 +473,7 @@ fn catches_the_planted_bugs_of_admission() {
             "h01_acquire_ignores_renewals",
         ),
         (
-            "h01_a_hole_left_by_a_dropped_proposal_refuses_what_came_behind_it",
+            "h01_an_append_after_a_dropped_proposal_is_refused",
             "h01_admit_at_proposal",
         ),
         (
@@ -463,11 +481,11 @@ fn catches_the_planted_bugs_of_admission() {
             "h02_retry_by_offset",
         ),
         (
-            "h03_a_group_joins_with_its_last_fragment_only",
+            "h03_a_transaction_joins_only_with_its_last_fragment",
             "h03_serve_fragments",
         ),
         (
-            "h22_a_journal_that_holds_nothing_begins_with_a_server_that_served_before",
+            "h22_an_empty_journal_adopts_a_server_with_data",
             "h22_adopts_over_what_is_there",
         ),
     ] {
@@ -499,26 +517,29 @@ fn adopted(checksum: u64) -> Adopt {
 }
 
 #[test]
-fn h22_a_journal_that_holds_nothing_begins_with_a_server_that_served_before() {
-    let mut a = begun();
+fn h22_an_empty_journal_adopts_a_server_with_data() {
+    let mut a = new_journal();
     claim(&mut a, 1);
     let adopt = adopted(9);
     let at = adopt.base.at();
-    assert_eq!(a.apply(&Command::Adopt(adopt.clone())), Verdict::Adopted(at));
     assert_eq!(
         a.apply(&Command::Adopt(adopt.clone())),
-        Verdict::Adopted(at),
+        AdmissionOutcome::Adopted(at)
+    );
+    assert_eq!(
+        a.apply(&Command::Adopt(adopt.clone())),
+        AdmissionOutcome::Adopted(at),
         "said twice"
     );
-    let here = a.position();
+    let position = a.position();
     assert_eq!(
-        (here.tail, here.pending_end, here.groups, here.db),
+        (position.tail, position.pending_end, position.groups, position.db),
         (at, at, 0, Db::new(3))
     );
     assert_eq!(a.begins(), (at, adopt.base.chain));
     assert_eq!(a.lineage().map(Lineage::last).map(|s| s.replid), Some(replid(7)));
     let entry = |start, chain| {
-        let Command::Append(entry) = bytes_at(1, start, chain, SET) else {
+        let Command::Append(entry) = append_at(1, start, chain, SET) else {
             unreachable!()
         };
         Command::Append(AppendEntry {
@@ -526,34 +547,34 @@ fn h22_a_journal_that_holds_nothing_begins_with_a_server_that_served_before() {
             ..entry
         })
     };
-    let next = a.apply(&entry(at, here.tail_chain));
+    let next = a.apply(&entry(at, position.tail_chain));
     assert!(
-        matches!(next, Verdict::Admitted { frame, .. } if frame.first_txid.get() == 1 && frame.db == Db::new(3))
+        matches!(next, AdmissionOutcome::Admitted { frame, .. } if frame.first_txid.get() == 1 && frame.db == Db::new(3))
     );
     // The journal holds data now.
     for other in [adopt, adopted(10)] {
         assert!(matches!(
             a.apply(&Command::Adopt(other)),
-            Verdict::Refused(Refused::Base(_)) | Verdict::Adopted(_)
+            AdmissionOutcome::Refused(Refused::Base(_)) | AdmissionOutcome::Adopted(_)
         ));
         assert_ne!(a.position().tail, at, "nothing is taken back");
     }
-    let standing = a.standing().expect("between two groups");
-    assert_eq!(Admission::from(standing).begins(), a.begins());
+    let snapshot = a.snapshot().expect("between two groups");
+    assert_eq!(Admission::from(snapshot).begins(), a.begins());
 }
 
 #[test]
-fn h22_nobody_but_the_writer_adopts_and_only_what_a_journal_can_begin_with() {
-    let mut a = begun();
+fn h22_adoption_needs_the_current_writer_and_a_valid_base() {
+    let mut a = new_journal();
     assert!(matches!(
         a.apply(&Command::Adopt(adopted(9))),
-        Verdict::Refused(Refused::NeverGranted(_))
+        AdmissionOutcome::Refused(Refused::NeverGranted(_))
     ));
     claim(&mut a, 1);
     claim(&mut a, 2);
     assert!(matches!(
         a.apply(&Command::Adopt(adopted(9))),
-        Verdict::Refused(Refused::Fenced { .. })
+        AdmissionOutcome::Refused(Refused::Fenced { .. })
     ));
     let current = |change: fn(&mut Base)| {
         let mut adopt = Adopt {
@@ -563,21 +584,24 @@ fn h22_nobody_but_the_writer_adopts_and_only_what_a_journal_can_begin_with() {
         change(&mut adopt.base);
         Command::Adopt(adopt)
     };
-    let lies: [fn(&mut Base); 3] = [
+    let corruptions: [fn(&mut Base); 3] = [
         |b| b.chain = Chain::EMPTY,
         |b| b.groups = 1,
         |b| b.name.at = Offset::ZERO,
     ];
-    for lie in lies {
+    for corruption in corruptions {
         assert!(matches!(
-            a.apply(&current(lie)),
-            Verdict::Refused(Refused::Base(_))
+            a.apply(&current(corruption)),
+            AdmissionOutcome::Refused(Refused::Base(_))
         ));
     }
     let start = (a.position().tail, a.position().tail_chain);
-    a.apply(&bytes_at(2, start.0, start.1, SET));
+    a.apply(&append_at(2, start.0, start.1, SET));
     assert!(
-        matches!(a.apply(&current(|_| ())), Verdict::Refused(Refused::Base(_))),
+        matches!(
+            a.apply(&current(|_| ())),
+            AdmissionOutcome::Refused(Refused::Base(_))
+        ),
         "it holds a write"
     );
 }

@@ -159,7 +159,7 @@ pub enum Refused {
 
 /// The result of applying an entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum AdmissionOutcome {
     /// The entry changes nothing here. It is a new leader's first entry, a membership change, or a catalog change that had no effect.
     Blank,
     /// A genesis, renewal, release, session, lineage, base or catalog change succeeded.
@@ -190,7 +190,7 @@ pub enum Verdict {
 
 /// The whole state of an [`Admission`] between two transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct AdmissionState {
     /// The cluster.
     pub cluster: ClusterId,
     /// The lineage.

@@ -12,7 +12,7 @@ mod store;
 mod sums;
 mod turn;
 
-pub use retention::{Kept, Retention};
-pub use shelf::{PutError, ReadBaseError, ShelfRoom};
+pub use retention::{RetainedHistory, Retention};
+pub use shelf::{BaseSpaceReport, PutError, ReadBaseError};
 pub use store::{BaseStore, Incoming};
-pub use turn::{FoldAfter, Folding, Offer, Turns};
+pub use turn::{CompactionSchedule, CompactionState, CompactionThresholds, Offer};

@@ -25,7 +25,7 @@ impl Default for Retention {
 
 /// The part of the history to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct RetainedHistory {
     /// Bases at or after this offset are kept, and so are editlogs that hold a later byte.
     pub from: Offset,
 }
@@ -42,7 +42,13 @@ impl Retention {
     ///
     /// A restore starts from a base, or from the empty start of the journal. The oldest such point is dropped once the next base has
     /// reached the retention age, or when the history exceeds the byte limit. A clock that steps back keeps more.
-    pub fn keeps(&self, beginning: Offset, tail: Offset, bases: &[Base], now: WallTime) -> Kept {
+    pub fn history_to_keep(
+        &self,
+        beginning: Offset,
+        tail: Offset,
+        bases: &[Base],
+        now: WallTime,
+    ) -> RetainedHistory {
         let since = |offset: Offset| tail.since(offset).unwrap_or(0);
         let sizes = |bases: &[Base]| bases.iter().map(|b| b.bytes).sum::<u64>();
         let age_ms = self.age.as_millis() as u64;
@@ -53,15 +59,15 @@ impl Retention {
             _ => beginning,
         };
         for (i, next) in bases.iter().enumerate() {
-            let behind = &bases[i..];
-            let too_much = since(kept) + sizes(&bases[i.saturating_sub(1)..]) > self.bytes;
-            if next.at() <= kept || is_old(next) || too_much {
-                kept = kept.max(behind[0].at());
+            let remaining_bases = &bases[i..];
+            let exceeds_limit = since(kept) + sizes(&bases[i.saturating_sub(1)..]) > self.bytes;
+            if next.at() <= kept || is_old(next) || exceeds_limit {
+                kept = kept.max(remaining_bases[0].at());
             } else {
                 break;
             }
         }
-        Kept { from: kept }
+        RetainedHistory { from: kept }
     }
 }
 
@@ -80,7 +86,7 @@ mod tests {
     }
 
     fn keeps(retention: Retention, beginning: u64, bases: &[Base], now: u64) -> u64 {
-        let kept = retention.keeps(
+        let kept = retention.history_to_keep(
             Offset::new(beginning),
             Offset::new(1000),
             bases,
@@ -89,7 +95,7 @@ mod tests {
         kept.from.get()
     }
 
-    fn within(age_ms: u64, bytes: u64) -> Retention {
+    fn retention_of(age_ms: u64, bytes: u64) -> Retention {
         Retention {
             age: Duration::from_millis(age_ms),
             bytes,
@@ -99,7 +105,7 @@ mod tests {
     #[test]
     fn every_moment_within_the_age_can_be_restored() {
         let bases = [base(100, 1), base(200, 1), base(300, 1)];
-        let all = within(1000, u64::MAX);
+        let all = retention_of(1000, u64::MAX);
         assert_eq!(keeps(all, 0, &[], 5000), 0);
         assert_eq!(keeps(all, 0, &bases, 1099), 0, "from the very first byte");
         assert_eq!(keeps(all, 0, &bases, 1100), 100);
@@ -111,13 +117,13 @@ mod tests {
             200,
             "nothing before the first base is of use"
         );
-        assert_eq!(keeps(within(0, u64::MAX), 0, &bases, 300), 300);
+        assert_eq!(keeps(retention_of(0, u64::MAX), 0, &bases, 300), 300);
     }
 
     #[test]
-    fn no_more_than_the_bound_but_for_the_newest_base() {
+    fn only_the_newest_base_may_exceed_the_byte_limit() {
         let bases = [base(100, 50), base(400, 60), base(900, 70)];
-        let keeps = |bytes| keeps(within(u64::MAX / 2, bytes), 0, &bases, 1000);
+        let keeps = |bytes| keeps(retention_of(u64::MAX / 2, bytes), 0, &bases, 1000);
         assert_eq!(keeps(1180), 0, "1,000 of editlogs and 180 of bases");
         assert_eq!(keeps(1179), 100);
         assert_eq!(keeps(1080), 100);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A base must never take the space that the log needs. The space for an RDB is allocated before its first byte arrives, and an RDB that
-//! doesn't fit takes no space. An abandoned transfer is removed after a while, or at once if the log lacks space ([`Shelf::tidy`]).
+//! doesn't fit takes no space. An abandoned transfer is removed after a while, or at once if the log lacks space ([`BaseDirectory::remove_abandoned`]).
 //!
 //! Storing a base has four steps: write and sync `part`, compare its checksum, rename it to `rdb`, and publish `sums`. After a crash at any
 //! step, the transfer resumes or restarts. Data that no checksum confirms is removed and never served.
@@ -16,12 +16,12 @@ mod error;
 mod part;
 
 pub use error::{PutError, ReadBaseError};
-pub(super) use part::Part;
+pub(super) use part::PartialBase;
 
 use super::sums;
 use bytes::Bytes;
 use error::put_error;
-use redoubt_env::files::{Files, Mode, Volume, is_no_room, read_small, set_aside};
+use redoubt_env::files::{Files, Mode, Volume, is_out_of_space, read_small, set_aside};
 use redoubt_env::planted;
 use redoubt_journal_storage::BASES;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
@@ -32,25 +32,25 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 /// The maximum number of incomplete RDBs. A failed compaction may leave one behind.
-const STRANGERS_MAX: usize = 2;
-/// An abandoned transfer is removed after this many calls of [`Shelf::tidy`]. That is ten minutes, at one call a second.
-const LEFT_MAX: u32 = 600;
-/// After this many calls of `tidy`, a complete base has had enough time to become the journal's base.
-const SETTLED: u32 = 60;
+const PARTIAL_BASES_MAX: usize = 2;
+/// An abandoned transfer is removed after this many calls of [`BaseDirectory::remove_abandoned`]. That is ten minutes, at one call a second.
+const ABANDONED_AFTER_CALLS: u32 = 600;
+/// After this many calls of `remove_abandoned`, a complete base has had enough time to become the journal's base.
+const SETTLED_AFTER_CALLS: u32 = 60;
 /// The maximum size of a `sums` file, which is enough for an RDB of 16 TiB.
 const SUMS_BYTES_MAX: usize = 256 * 1024 * 1024 + 64 * 1024;
 
 /// A complete base on this node's disk.
-struct Held {
+struct StoredBase {
     base: Base,
     sums: Vec<u32>,
     /// The first byte of each chunk that was found to be damaged.
     damage: BTreeSet<u64>,
 }
 
-impl Held {
+impl StoredBase {
     fn new(base: Base, sums: Vec<u32>) -> Self {
-        Held {
+        StoredBase {
             base,
             sums,
             damage: BTreeSet::new(),
@@ -63,7 +63,7 @@ impl Held {
     }
 
     /// Whether `chunk` has the length and checksum that were recorded for the chunk at `at`.
-    fn is_chunk(&self, at: u64, chunk: &[u8]) -> bool {
+    fn chunk_matches(&self, at: u64, chunk: &[u8]) -> bool {
         let sum = self.sums.get((at / BASE_CHUNK_BYTES as u64) as usize);
         chunk.len() as u64 == self.chunk_bytes(at) && sum == Some(&payload_crc(chunk))
     }
@@ -71,7 +71,7 @@ impl Held {
 
 /// A report on the disk space for bases.
 #[derive(Clone, Debug)]
-pub struct ShelfRoom {
+pub struct BaseSpaceReport {
     /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
     pub refused: u64,
     /// The bases that have been complete for a minute.
@@ -83,18 +83,18 @@ pub struct ShelfRoom {
 }
 
 /// The directory of bases.
-pub(super) struct Shelf {
+pub(super) struct BaseDirectory {
     files: Arc<dyn Files>,
     dir: PathBuf,
-    held: BTreeMap<BaseName, Held>,
+    held: BTreeMap<BaseName, StoredBase>,
     /// The size of each RDB that is being received, and a token that lives as long as its transfer.
-    taken: BTreeMap<BaseName, (u64, Weak<()>)>,
-    /// For each base that is not being received, the number of successive `tidy` calls that found it idle.
-    idle: BTreeMap<BaseName, u32>,
+    transfers: BTreeMap<BaseName, (u64, Weak<()>)>,
+    /// For each base that is not being received, the number of successive `remove_abandoned` calls that found it idle.
+    idle_calls: BTreeMap<BaseName, u32>,
     /// Bytes that a new RDB has to leave free.
-    leaves: u64,
+    min_free_bytes: u64,
     /// The size of the last RDB that didn't fit. Storing a base resets it to 0.
-    refused: u64,
+    refused_bytes: u64,
 }
 
 fn stem(name: BaseName) -> String {
@@ -102,29 +102,29 @@ fn stem(name: BaseName) -> String {
 }
 
 /// Splits a file name into the base's name and the extension.
-fn parsed(file: &str) -> Option<(BaseName, &str)> {
-    let (stem, ending) = file.split_once('.')?;
+fn parse_file_name(file: &str) -> Option<(BaseName, &str)> {
+    let (stem, extension) = file.split_once('.')?;
     let (at, checksum) = stem.split_once('-')?;
     let name = BaseName {
         at: Offset::new(at.parse().ok()?),
         checksum: u64::from_str_radix(checksum, 16).ok()?,
     };
-    (self::stem(name) == stem).then_some((name, ending))
+    (self::stem(name) == stem).then_some((name, extension))
 }
 
-impl Shelf {
+impl BaseDirectory {
     /// Opens the directory. Removes the files that are neither part of a complete base nor resumable.
     ///
     /// # Errors
     /// When the directory can't be created, read or cleaned.
     pub(super) fn open(files: Arc<dyn Files>, data: &Path) -> io::Result<Self> {
         files.create_dir(&data.join(BASES))?;
-        let mut shelf = Shelf::empty(files, data);
+        let mut directory = BaseDirectory::empty(files, data);
         let mut rest = Vec::new();
-        for file in shelf.files.list(&shelf.dir)? {
-            match parsed(&file) {
-                Some((name, "sums")) => match shelf.load(name) {
-                    Ok(Some(held)) => drop(shelf.held.insert(name, held)),
+        for file in directory.files.list(&directory.dir)? {
+            match parse_file_name(&file) {
+                Some((name, "sums")) => match directory.load(name) {
+                    Ok(Some(held)) => drop(directory.held.insert(name, held)),
                     Ok(None) => rest.push(file),
                     Err(e) => return Err(e),
                 },
@@ -134,35 +134,35 @@ impl Shelf {
                 None => tracing::warn!(file, "a file among the bases is none of ours"),
             }
         }
-        for file in shelf.files.list(&shelf.dir)? {
-            if let Some((name, "rdb")) = parsed(&file)
-                && !shelf.held.contains_key(&name)
+        for file in directory.files.list(&directory.dir)? {
+            if let Some((name, "rdb")) = parse_file_name(&file)
+                && !directory.held.contains_key(&name)
             {
                 // The RDB has no valid `sums`, for example after a crash just before `sums` was published. Rename it to `part`, so that a
                 // transfer can resume.
-                let (rdb, part) = (shelf.path(name, "rdb"), shelf.path(name, "part"));
-                match shelf.files.rename(&rdb, &part) {
-                    Err(e) if is_no_room(e.kind()) => shelf.files.remove(&rdb)?,
+                let (rdb, part) = (directory.path(name, "rdb"), directory.path(name, "part"));
+                match directory.files.rename(&rdb, &part) {
+                    Err(e) if is_out_of_space(e.kind()) => directory.files.remove(&rdb)?,
                     renamed => renamed?,
                 }
             }
         }
         for file in rest {
-            shelf.files.remove(&shelf.dir.join(file))?;
+            directory.files.remove(&directory.dir.join(file))?;
         }
-        shelf.files.sync_dir(&shelf.dir)?;
-        Ok(shelf)
+        directory.files.sync_dir(&directory.dir)?;
+        Ok(directory)
     }
 
     fn empty(files: Arc<dyn Files>, data: &Path) -> Self {
-        Shelf {
+        BaseDirectory {
             files,
             dir: data.join(BASES),
             held: BTreeMap::new(),
-            taken: BTreeMap::new(),
-            idle: BTreeMap::new(),
-            leaves: 0,
-            refused: 0,
+            transfers: BTreeMap::new(),
+            idle_calls: BTreeMap::new(),
+            min_free_bytes: 0,
+            refused_bytes: 0,
         }
     }
 
@@ -171,26 +171,26 @@ impl Shelf {
     /// # Errors
     /// When the directory can't be read.
     pub(super) fn peek(files: Arc<dyn Files>, data: &Path) -> io::Result<Vec<Base>> {
-        let shelf = Shelf::empty(files, data);
-        let names = match shelf.files.list(&shelf.dir) {
+        let directory = BaseDirectory::empty(files, data);
+        let names = match directory.files.list(&directory.dir) {
             Err(e) if e.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
             names => names?,
         };
-        let whole = names.iter().filter_map(|file| parsed(file));
-        let whole = whole.filter(|(_, ending)| *ending == "sums");
+        let whole = names.iter().filter_map(|file| parse_file_name(file));
+        let whole = whole.filter(|(_, extension)| *extension == "sums");
         let mut held = Vec::new();
         for (name, _) in whole {
-            held.extend(shelf.load(name)?.map(|held| held.base));
+            held.extend(directory.load(name)?.map(|held| held.base));
         }
         Ok(held)
     }
 
-    fn path(&self, name: BaseName, ending: &str) -> PathBuf {
-        self.dir.join(format!("{}.{ending}", stem(name)))
+    fn path(&self, name: BaseName, extension: &str) -> PathBuf {
+        self.dir.join(format!("{}.{extension}", stem(name)))
     }
 
     /// Loads a base from its `sums` file. Returns `None` if that file is damaged, or the RDB is missing or has the wrong length.
-    fn load(&self, name: BaseName) -> io::Result<Option<Held>> {
+    fn load(&self, name: BaseName) -> io::Result<Option<StoredBase>> {
         let bytes = read_small(&*self.files, &self.path(name, "sums"), SUMS_BYTES_MAX)?;
         let Some((base, sums)) = sums::decode(&bytes).filter(|(base, _)| base.name == name) else {
             tracing::error!(base = %name, "what tells of a base is damaged: it is fetched again");
@@ -205,7 +205,7 @@ impl Shelf {
             tracing::error!(base = %name, len, expected = base.bytes, "a base is cut short or lost: it is fetched again");
             return Ok(None);
         }
-        Ok(Some(Held::new(base, sums)))
+        Ok(Some(StoredBase::new(base, sums)))
     }
 
     /// Returns the complete bases, oldest first.
@@ -214,7 +214,7 @@ impl Shelf {
     }
 
     /// Starts or resumes receiving `base`. Returns `None` if it is already held.
-    pub(super) fn begin(&mut self, base: &Base) -> Result<Option<Part>, PutError> {
+    pub(super) fn begin(&mut self, base: &Base) -> Result<Option<PartialBase>, PutError> {
         if self.held.get(&base.name).is_some_and(|h| h.base == *base) {
             return Ok(None);
         }
@@ -223,20 +223,20 @@ impl Shelf {
             return Err(PutError::Bad { name: base.name, why });
         }
         // Allow one transfer per file. Otherwise the first transfer could publish the base while the second is still writing to it.
-        if self.is_taken(base.name) {
+        if self.is_being_received(base.name) {
             return Err(PutError::Busy(base.name));
         }
         let opened = self.open_part(base);
-        let part = opened.map_err(|e| self.failed(base, put_error(base.name, e)))?;
+        let part = opened.map_err(|e| self.record_failure(base, put_error(base.name, e)))?;
         let token = Arc::downgrade(&part.token);
-        self.taken.insert(base.name, (base.bytes, token));
+        self.transfers.insert(base.name, (base.bytes, token));
         Ok(Some(part))
     }
 
     /// Records that `base` could not be stored, and returns `error`. If space was lacking, removes the base's files to free it.
-    pub(super) fn failed(&mut self, base: &Base, error: PutError) -> PutError {
+    pub(super) fn record_failure(&mut self, base: &Base, error: PutError) -> PutError {
         if matches!(error, PutError::NoRoom(_)) {
-            self.refused = base.bytes;
+            self.refused_bytes = base.bytes;
             if let Err(e) = self.remove(base.name) {
                 tracing::warn!(base = %base.name, "what there is of a base that has no room can't be removed: {e}");
             }
@@ -245,90 +245,104 @@ impl Shelf {
     }
 
     /// Whether a transfer of this base is running.
-    fn is_taken(&self, name: BaseName) -> bool {
-        self.taken
+    fn is_being_received(&self, name: BaseName) -> bool {
+        self.transfers
             .get(&name)
             .is_some_and(|(_, token)| token.strong_count() > 0)
     }
 
     /// Removes abandoned transfers after a while, or at once if the log lacks space. Call this once a second. From now on, a new RDB is
-    /// accepted only if `leaves` bytes stay free.
-    pub(super) fn tidy(&mut self, leaves: u64, log_lacks_room: bool) -> io::Result<ShelfRoom> {
-        self.leaves = leaves;
+    /// accepted only if `min_free_bytes` bytes stay free.
+    pub(super) fn remove_abandoned(
+        &mut self,
+        min_free_bytes: u64,
+        log_lacks_space: bool,
+    ) -> io::Result<BaseSpaceReport> {
+        self.min_free_bytes = min_free_bytes;
         let names = self.files.list(&self.dir)?;
         let parts = names
             .iter()
-            .filter_map(|f| parsed(f).filter(|(_, e)| *e == "part"));
-        let parts = parts.map(|(name, _)| name).filter(|name| !self.is_taken(*name));
+            .filter_map(|f| parse_file_name(f).filter(|(_, e)| *e == "part"));
+        let parts = parts
+            .map(|(name, _)| name)
+            .filter(|name| !self.is_being_received(*name));
         let idle: BTreeSet<BaseName> = parts.chain(self.held.keys().copied()).collect();
-        self.idle.retain(|name, _| idle.contains(name));
+        self.idle_calls.retain(|name, _| idle.contains(name));
         for name in idle {
-            let times = self.idle.entry(name).or_default();
+            let times = self.idle_calls.entry(name).or_default();
             *times = times.saturating_add(1);
-            let is_left = *times > LEFT_MAX || (log_lacks_room && *times > 1);
-            if is_left && !self.held.contains_key(&name) {
+            let is_abandoned = *times > ABANDONED_AFTER_CALLS || (log_lacks_space && *times > 1);
+            if is_abandoned && !self.held.contains_key(&name) {
                 tracing::info!(base = %name, "removed what there was of a base that nobody went on with");
                 self.files.remove(&self.path(name, "part"))?;
             }
         }
-        let settled = self.idle.iter().filter(|(_, times)| **times > SETTLED);
-        self.taken.retain(|_, (_, token)| token.strong_count() > 0);
-        Ok(ShelfRoom {
-            coming: self.taken.values().map(|(bytes, _)| bytes).sum(),
-            refused: self.refused,
+        let settled = self
+            .idle_calls
+            .iter()
+            .filter(|(_, times)| **times > SETTLED_AFTER_CALLS);
+        self.transfers.retain(|_, (_, token)| token.strong_count() > 0);
+        Ok(BaseSpaceReport {
+            coming: self.transfers.values().map(|(bytes, _)| bytes).sum(),
+            refused: self.refused_bytes,
             settled: settled.map(|(name, _)| *name).collect(),
             volume: self.files.volume(&self.dir)?,
         })
     }
 
     /// Removes the incomplete RDBs under `data`, for a node that lacks the space to start.
-    pub(super) fn clear(files: &dyn Files, data: &Path) -> io::Result<()> {
+    pub(super) fn remove_incomplete(files: &dyn Files, data: &Path) -> io::Result<()> {
         let dir = data.join(BASES);
         let parts = files.list(&dir)?.into_iter();
-        for part in parts.filter(|f| parsed(f).is_some_and(|(_, ending)| ending == "part")) {
+        for part in parts.filter(|f| parse_file_name(f).is_some_and(|(_, extension)| extension == "part")) {
             tracing::warn!(part, "removed what there was of a base, to have room to start");
             files.remove(&dir.join(part))?;
         }
         Ok(())
     }
 
-    fn open_part(&self, base: &Base) -> io::Result<Part> {
+    fn open_part(&self, base: &Base) -> io::Result<PartialBase> {
         let path = self.path(base.name, "part");
         let file = match self.files.open(&path, Mode::Write) {
             Err(e) if e.kind() == ErrorKind::NotFound => {
-                self.make_way("part")?;
+                self.remove_oldest_files("part")?;
                 self.files.open(&path, Mode::CreateNew)?
             }
             opened => opened?,
         };
         let missing = base.bytes.saturating_sub(file.taken()?);
         let volume = self.files.volume(&self.dir)?;
-        if volume.total > 0 && volume.free < missing.saturating_add(self.leaves) {
+        if volume.total > 0 && volume.free < missing.saturating_add(self.min_free_bytes) {
             return Err(ErrorKind::StorageFull.into());
         }
         set_aside(&*self.files, &self.dir, &*file, base.bytes)?;
-        Part::open(base, file, path)
+        PartialBase::open(base, file, path)
     }
 
-    /// Removes the oldest files with this extension, so that a new file does not raise their number above `STRANGERS_MAX`.
-    fn make_way(&self, ending: &str) -> io::Result<()> {
+    /// Removes the oldest files with this extension, so that a new file does not raise their number above `PARTIAL_BASES_MAX`.
+    fn remove_oldest_files(&self, extension: &str) -> io::Result<()> {
         let all = self.files.list(&self.dir)?;
-        let of = all.iter().filter(|f| parsed(f).is_some_and(|(_, e)| e == ending));
-        let of: Vec<_> = of.collect();
-        for file in of.iter().take((of.len() + 1).saturating_sub(STRANGERS_MAX)) {
+        let matching = all
+            .iter()
+            .filter(|f| parse_file_name(f).is_some_and(|(_, e)| e == extension));
+        let matching: Vec<_> = matching.collect();
+        for file in matching
+            .iter()
+            .take((matching.len() + 1).saturating_sub(PARTIAL_BASES_MAX))
+        {
             self.files.remove(&self.dir.join(file))?;
         }
         Ok(())
     }
 
     /// Verifies and publishes a received base. From now on it is held.
-    pub(super) fn finish(&mut self, mut part: Part) -> Result<(), PutError> {
+    pub(super) fn finish(&mut self, mut part: PartialBase) -> Result<(), PutError> {
         let name = part.base.name;
         let finished = part.write_rest().and_then(|()| {
             part.file.set_len(part.base.bytes)?;
             part.file.sync_data()
         });
-        finished.map_err(|e| self.failed(&part.base, put_error(name, e)))?;
+        finished.map_err(|e| self.record_failure(&part.base, put_error(name, e)))?;
         let found = part.checksum.get();
         if found != name.checksum && !planted::on("h19_unverified_base") {
             // The data is wrong, so the next attempt must start from the beginning.
@@ -341,14 +355,14 @@ impl Shelf {
         }
         part.file.forget(0, part.base.bytes);
         let published = self.publish(&part);
-        published.map_err(|e| self.failed(&part.base, put_error(name, e)))?;
-        self.refused = 0;
-        let Part { base, sums, .. } = part;
-        self.held.insert(name, Held::new(base, sums));
+        published.map_err(|e| self.record_failure(&part.base, put_error(name, e)))?;
+        self.refused_bytes = 0;
+        let PartialBase { base, sums, .. } = part;
+        self.held.insert(name, StoredBase::new(base, sums));
         Ok(())
     }
 
-    fn publish(&self, part: &Part) -> io::Result<()> {
+    fn publish(&self, part: &PartialBase) -> io::Result<()> {
         let (base, files) = (&part.base, &*self.files);
         files.rename(&part.path, &self.path(base.name, "rdb"))?;
         let (new, sums) = (self.path(base.name, "sums.new"), self.path(base.name, "sums"));
@@ -377,7 +391,7 @@ impl Shelf {
         let mut chunk = vec![0; len as usize];
         // A read error counts as damage too: a file system with its own checksums reports corruption that way.
         let read = file.read_at(&mut chunk, begin);
-        if !matches!(read, Ok(n) if n == chunk.len()) || !held.is_chunk(begin, &chunk) {
+        if !matches!(read, Ok(n) if n == chunk.len()) || !held.chunk_matches(begin, &chunk) {
             held.damage.insert(begin);
             return Err(ReadBaseError::Damaged { name, at: begin });
         }
@@ -387,7 +401,7 @@ impl Shelf {
 
     /// Returns the first byte of each chunk that was found damaged.
     pub(super) fn damage(&self) -> Vec<(BaseName, u64)> {
-        let damaged = |(name, held): (&BaseName, &Held)| {
+        let damaged = |(name, held): (&BaseName, &StoredBase)| {
             let name = *name;
             held.damage.clone().into_iter().map(move |at| (name, at))
         };
@@ -395,12 +409,12 @@ impl Shelf {
     }
 
     /// Replaces the damaged chunk at `at` with `chunk`, if `chunk` has the recorded checksum.
-    pub(super) fn mend(&mut self, name: BaseName, at: u64, chunk: &[u8]) -> Result<(), PutError> {
+    pub(super) fn repair_chunk(&mut self, name: BaseName, at: u64, chunk: &[u8]) -> Result<(), PutError> {
         let path = self.path(name, "rdb");
         let Some(held) = self.held.get_mut(&name) else {
             return Ok(());
         };
-        if !held.is_chunk(at, chunk) {
+        if !held.chunk_matches(at, chunk) {
             let why = format!("what came for byte {at} is not what was there");
             return Err(PutError::Bad { name, why });
         }
@@ -418,8 +432,8 @@ impl Shelf {
     pub(super) fn remove(&mut self, name: BaseName) -> io::Result<()> {
         self.held.remove(&name);
         // Remove `sums` first: without it the base no longer counts as held.
-        for ending in ["sums", "rdb", "part"] {
-            match self.files.remove(&self.path(name, ending)) {
+        for extension in ["sums", "rdb", "part"] {
+            match self.files.remove(&self.path(name, extension)) {
                 Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
                 _ => {}
             }
@@ -429,19 +443,19 @@ impl Shelf {
 
     /// Removes all bases that `keep` rejects, complete or not, and returns their names.
     pub(super) fn retain(&mut self, keep: impl Fn(BaseName) -> bool) -> io::Result<Vec<BaseName>> {
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for file in self.files.list(&self.dir)? {
-            if let Some((name, _)) = parsed(&file)
+            if let Some((name, _)) = parse_file_name(&file)
                 && !keep(name)
-                && !gone.contains(&name)
+                && !removed.contains(&name)
             {
-                gone.push(name);
+                removed.push(name);
             }
         }
-        for name in &gone {
+        for name in &removed {
             self.remove(*name)?;
         }
-        Ok(gone)
+        Ok(removed)
     }
 
     /// The total size of the complete RDBs.

@@ -1,7 +1,7 @@
 //! The async interface to the bases. Workers run the blocking jobs, one at a time.
 
-use super::shelf::{Part, PutError, ReadBaseError, Shelf, ShelfRoom};
-use crate::workers::Duty;
+use super::shelf::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
+use crate::workers::RecurringJob;
 use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_types::{Base, BaseName};
@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::mpsc;
 use tokio::sync::{oneshot, watch};
 
-type Job = Box<dyn FnOnce(&mut Shelf) + Send>;
+type Job = Box<dyn FnOnce(&mut BaseDirectory) + Send>;
 
 /// The bases of one node. Cheap to clone.
 #[derive(Clone)]
 pub struct BaseStore {
     jobs: mpsc::Sender<Job>,
-    worker: Duty,
+    worker: RecurringJob,
     held: watch::Sender<Vec<Base>>,
 }
 
@@ -24,10 +24,10 @@ pub struct BaseStore {
 pub struct Incoming {
     store: BaseStore,
     base: Base,
-    part: Part,
+    part: PartialBase,
 }
 
-fn ended() -> io::Error {
+fn worker_ended_error() -> io::Error {
     io::Error::other("the thread that keeps the bases has ended")
 }
 
@@ -37,12 +37,12 @@ impl BaseStore {
     /// # Errors
     /// When the directory can't be read or cleaned, or no thread can be started.
     pub fn open(env: &Env, dir: &Path) -> io::Result<Self> {
-        let mut shelf = Shelf::open(env.files().clone(), dir)?;
-        let held = watch::Sender::new(shelf.held());
+        let mut directory = BaseDirectory::open(env.files().clone(), dir)?;
+        let held = watch::Sender::new(directory.held());
         let (jobs, inbox) = mpsc::channel::<Job>();
-        let worker = Duty::new(env);
+        let worker = RecurringJob::new(env);
         worker.assign(move || {
-            inbox.try_iter().for_each(|job| job(&mut shelf));
+            inbox.try_iter().for_each(|job| job(&mut directory));
             None
         })?;
         Ok(BaseStore { jobs, worker, held })
@@ -53,7 +53,7 @@ impl BaseStore {
     /// # Errors
     /// When they can't be read.
     pub fn peek(env: &Env, dir: &Path) -> io::Result<Vec<Base>> {
-        Shelf::peek(env.files().clone(), dir)
+        BaseDirectory::peek(env.files().clone(), dir)
     }
 
     /// Removes the incomplete bases under `dir`, for a node that lacks the space to start. Blocks.
@@ -61,25 +61,25 @@ impl BaseStore {
     /// # Errors
     /// When they can't be removed.
     pub fn clear(env: &Env, dir: &Path) -> io::Result<()> {
-        Shelf::clear(&**env.files(), dir)
+        BaseDirectory::remove_incomplete(&**env.files(), dir)
     }
 
-    async fn with<T: Send + 'static>(
+    async fn run_job<T: Send + 'static>(
         &self,
-        job: impl FnOnce(&mut Shelf) -> T + Send + 'static,
+        job: impl FnOnce(&mut BaseDirectory) -> T + Send + 'static,
     ) -> io::Result<T> {
-        let (answer, answered) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
         let held = self.held.clone();
-        let job = Box::new(move |shelf: &mut Shelf| {
-            let done = job(shelf);
-            let now = shelf.held();
+        let job = Box::new(move |directory: &mut BaseDirectory| {
+            let done = job(directory);
+            let now = directory.held();
             held.send_if_modified(|held| std::mem::replace(held, now) != *held);
             // The caller may have stopped waiting.
-            drop(answer.send(done));
+            drop(result_sender.send(done));
         });
-        self.jobs.send(job).map_err(|_| ended())?;
+        self.jobs.send(job).map_err(|_| worker_ended_error())?;
         self.worker.wake();
-        answered.await.map_err(|_| ended())
+        result_receiver.await.map_err(|_| worker_ended_error())
     }
 
     /// Subscribes to the list of complete bases, oldest first.
@@ -98,8 +98,8 @@ impl BaseStore {
     /// When another transfer of it is running, it is held with another manifest, or its file can't be allocated.
     pub async fn begin(&self, base: Base) -> Result<Option<Incoming>, PutError> {
         let name = base.name;
-        let of = base.clone();
-        let begun = self.with(move |shelf| shelf.begin(&of)).await;
+        let manifest = base.clone();
+        let begun = self.run_job(move |directory| directory.begin(&manifest)).await;
         let part = begun.map_err(|source| PutError::Io { name, source })??;
         let store = self.clone();
         Ok(part.map(|part| Incoming { store, base, part }))
@@ -110,7 +110,7 @@ impl BaseStore {
     /// # Errors
     /// When the base is not held, is damaged or can't be opened.
     pub async fn read(&self, name: BaseName, from: u64) -> Result<Bytes, ReadBaseError> {
-        let read = self.with(move |shelf| shelf.read(name, from)).await;
+        let read = self.run_job(move |directory| directory.read(name, from)).await;
         read.map_err(|source| ReadBaseError::Io { name, source })?
     }
 
@@ -119,7 +119,7 @@ impl BaseStore {
     /// # Errors
     /// When the worker has ended.
     pub async fn damage(&self) -> io::Result<Vec<(BaseName, u64)>> {
-        self.with(|shelf| shelf.damage()).await
+        self.run_job(|directory| directory.damage()).await
     }
 
     /// Replaces the damaged chunk at `at` with `chunk`.
@@ -127,7 +127,9 @@ impl BaseStore {
     /// # Errors
     /// When `chunk` doesn't have the recorded checksum, or can't be written.
     pub async fn mend(&self, name: BaseName, at: u64, chunk: Bytes) -> Result<(), PutError> {
-        let mended = self.with(move |shelf| shelf.mend(name, at, &chunk)).await;
+        let mended = self
+            .run_job(move |directory| directory.repair_chunk(name, at, &chunk))
+            .await;
         mended.map_err(|source| PutError::Io { name, source })?
     }
 
@@ -139,16 +141,17 @@ impl BaseStore {
         &self,
         keep: impl Fn(BaseName) -> bool + Send + 'static,
     ) -> io::Result<Vec<BaseName>> {
-        self.with(move |shelf| shelf.retain(keep)).await?
+        self.run_job(move |directory| directory.retain(keep)).await?
     }
 
     /// Removes abandoned transfers after a while, or at once if the log lacks space. Call this once a second. From now on, a new base is
-    /// accepted only if `leaves` bytes stay free.
+    /// accepted only if `min_free_bytes` bytes stay free.
     ///
     /// # Errors
     /// When files can't be removed.
-    pub async fn tidy(&self, leaves: u64, log_lacks_room: bool) -> io::Result<ShelfRoom> {
-        self.with(move |shelf| shelf.tidy(leaves, log_lacks_room)).await?
+    pub async fn tidy(&self, min_free_bytes: u64, log_lacks_space: bool) -> io::Result<BaseSpaceReport> {
+        self.run_job(move |directory| directory.remove_abandoned(min_free_bytes, log_lacks_space))
+            .await?
     }
 
     /// Returns the total size of the complete bases.
@@ -156,14 +159,14 @@ impl BaseStore {
     /// # Errors
     /// When the worker has ended.
     pub async fn bytes(&self) -> io::Result<u64> {
-        self.with(|shelf| shelf.bytes()).await
+        self.run_job(|directory| directory.bytes()).await
     }
 }
 
 impl Incoming {
     /// The number of bytes that were received and need not be sent again.
     pub fn came(&self) -> u64 {
-        self.part.came()
+        self.part.received_bytes()
     }
 
     /// Appends the next bytes. Also returns the number of durable bytes, if it has grown.
@@ -177,14 +180,14 @@ impl Incoming {
             mut part,
         } = self;
         let name = base.name;
-        let of = base.clone();
-        let job = move |shelf: &mut Shelf| match part.write(&bytes) {
+        let manifest = base.clone();
+        let job = move |directory: &mut BaseDirectory| match part.write(&bytes) {
             Ok(synced) => Ok((part, synced)),
-            Err(e) => Err(shelf.failed(&of, e)),
+            Err(e) => Err(directory.record_failure(&manifest, e)),
         };
-        let written = store.with(job).await;
+        let written = store.run_job(job).await;
         let (part, synced) = written.map_err(|source| PutError::Io { name, source })??;
-        let durable = synced.then(|| part.stored());
+        let durable = synced.then(|| part.stored_bytes());
         Ok((Incoming { store, base, part }, durable))
     }
 
@@ -200,7 +203,7 @@ impl Incoming {
     pub async fn finish(self) -> Result<(), PutError> {
         let Incoming { store, base, part } = self;
         let name = base.name;
-        let finished = store.with(move |shelf| shelf.finish(part)).await;
+        let finished = store.run_job(move |directory| directory.finish(part)).await;
         finished.map_err(|source| PutError::Io { name, source })?
     }
 }

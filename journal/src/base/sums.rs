@@ -19,7 +19,7 @@ const VERSION: u32 = 1;
 const MANIFEST_AT: usize = 16;
 
 /// The number of chunks in an RDB of size `bytes`.
-fn chunks_of(bytes: u64) -> u64 {
+fn chunk_count(bytes: u64) -> u64 {
     bytes.div_ceil(BASE_CHUNK_BYTES as u64)
 }
 
@@ -52,8 +52,8 @@ pub(super) fn decode(b: &[u8]) -> Option<(Base, Vec<u32>)> {
     }
     let (manifest, sums) = rest.split_at_checked(word(12)? as usize)?;
     let base = redoubt_proto::base_from(&v1::Base::decode(manifest).ok()?).ok()?;
-    let (sums, odd) = sums.as_chunks::<4>();
-    if !odd.is_empty() || sums.len() as u64 != chunks_of(base.bytes) {
+    let (sums, remainder) = sums.as_chunks::<4>();
+    if !remainder.is_empty() || sums.len() as u64 != chunk_count(base.bytes) {
         return None;
     }
     Some((base, sums.iter().map(|s| u32::from_le_bytes(*s)).collect()))
@@ -66,7 +66,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn the_file_round_trips_and_damage_is_rejected() {
         let bytes = vec![7; BASE_CHUNK_BYTES + 1];
         let base = base_of(5, &bytes);
         let file = encode(&base, &[1, 2]);

@@ -12,10 +12,10 @@ fn the_connection_with_the_oldest_waiting_bytes_is_closed() {
     let [mut healthy, mut first, mut second] = [(); 3].map(|()| budget.account());
     drop(healthy.0.hold(KIB));
     let stalled = [first.0.hold(100 * KIB), second.0.hold(300 * KIB)];
-    assert!(!healthy.0.is_tight());
+    assert!(!healthy.0.is_half_used());
 
     let largest = healthy.0.reserve(400 * KIB).unwrap();
-    assert!(healthy.0.is_tight());
+    assert!(healthy.0.is_half_used());
     assert!(is_closed(&mut first.1) && !is_closed(&mut second.1) && !is_closed(&mut healthy.1));
     assert!(first.0.reserve(1).is_err() && first.0.call().is_err());
     drop((stalled, largest));
@@ -37,7 +37,7 @@ fn idle_calls_close_the_connection_that_has_most_of_them() {
     let budget = Budget::new(1024 * KIB);
     let [mut healthy, mut greedy] = [(); 2].map(|()| budget.account());
     let mut tail = healthy.0.call().unwrap();
-    tail.keeps_buffer(64 * KIB);
+    tail.cover_buffer(64 * KIB);
     let in_flight = healthy.0.hold(64 * KIB);
     let calls: Vec<_> = (0..1000).map_while(|_| greedy.0.call().ok()).collect();
     assert!(calls.len() * CALL_BYTES < 1024 * KIB);
@@ -51,7 +51,7 @@ fn many_connections_with_a_few_idle_calls_close_no_healthy_tail() {
     let budget = Budget::new(1024 * KIB);
     let (healthy, mut closed) = budget.account();
     let mut tail = healthy.call().unwrap();
-    tail.keeps_buffer(64 * KIB);
+    tail.cover_buffer(64 * KIB);
     let idle: Vec<_> = (0..40).map(|_| budget.account().0).collect();
     let _calls: Vec<_> = idle
         .iter()

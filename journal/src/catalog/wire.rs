@@ -20,7 +20,7 @@ impl CatalogChange {
                 ..Default::default()
             }),
             CatalogChange::Seed(number, seed) => Change::Seed(v1::CatalogEntry {
-                seed: Some(seed_to(seed)),
+                seed: Some(seed_to_wire(seed)),
                 ..numbered(number)
             }),
             CatalogChange::SetQuota(number, limits) => Change::SetQuota(v1::CatalogEntry {
@@ -37,7 +37,7 @@ impl CatalogChange {
             Change::Create(e) => {
                 CatalogChange::Create(JournalName::parse(&e.name).ok()?, quota_from(e.quota))
             }
-            Change::Seed(e) => CatalogChange::Seed(e.number, seed_from(&e.seed?).ok()?),
+            Change::Seed(e) => CatalogChange::Seed(e.number, seed_from_wire(&e.seed?).ok()?),
             Change::SetQuota(e) => CatalogChange::SetQuota(e.number, quota_from(e.quota)),
             Change::Delete(number) => CatalogChange::Delete(number),
         })
@@ -50,7 +50,7 @@ impl Catalog {
             name: entry.name.to_string(),
             number: *number,
             quota: Some(quota(entry.quota)),
-            seed: entry.seed.as_ref().map(seed_to),
+            seed: entry.seed.as_ref().map(seed_to_wire),
         });
         v1::CatalogState {
             journals: journals.collect(),
@@ -64,7 +64,7 @@ impl Catalog {
             let entry = CatalogEntry {
                 name: JournalName::parse(&e.name).ok()?,
                 quota: quota_from(e.quota),
-                seed: e.seed.as_ref().map(seed_from).transpose().ok()?,
+                seed: e.seed.as_ref().map(seed_from_wire).transpose().ok()?,
             };
             Some((e.number, entry))
         });
@@ -76,7 +76,7 @@ impl Catalog {
     }
 }
 
-pub(crate) fn member_to(m: &SeedMember) -> v1::Member {
+pub(crate) fn member_to_wire(m: &SeedMember) -> v1::Member {
     v1::Member {
         node_id: m.node.get(),
         name: m.name.clone(),
@@ -84,15 +84,15 @@ pub(crate) fn member_to(m: &SeedMember) -> v1::Member {
     }
 }
 
-fn seed_to(seed: &ClusterMembershipSeed) -> v1::BootstrapRequest {
+fn seed_to_wire(seed: &ClusterMembershipSeed) -> v1::BootstrapRequest {
     v1::BootstrapRequest {
         cluster_id: seed.cluster.to_string(),
         replid: seed.replid.to_string(),
-        members: seed.members.iter().map(member_to).collect(),
+        members: seed.members.iter().map(member_to_wire).collect(),
     }
 }
 
-pub(crate) fn member_from(m: &v1::Member) -> Result<SeedMember, InvalidField> {
+pub(crate) fn member_from_wire(m: &v1::Member) -> Result<SeedMember, InvalidField> {
     Ok(SeedMember {
         node: node_id("members.node_id", m.node_id)?,
         name: m.name.clone(),
@@ -100,7 +100,7 @@ pub(crate) fn member_from(m: &v1::Member) -> Result<SeedMember, InvalidField> {
     })
 }
 
-pub(crate) fn seed_from(request: &v1::BootstrapRequest) -> Result<ClusterMembershipSeed, InvalidField> {
+pub(crate) fn seed_from_wire(request: &v1::BootstrapRequest) -> Result<ClusterMembershipSeed, InvalidField> {
     if request.members.is_empty() || request.members.len() > MEMBERS_MAX {
         let why = format!(
             "lists {} nodes, 1 to {MEMBERS_MAX} are wanted",
@@ -114,7 +114,7 @@ pub(crate) fn seed_from(request: &v1::BootstrapRequest) -> Result<ClusterMembers
             "must be sorted by node id, without duplicates",
         ));
     }
-    let members = request.members.iter().map(member_from);
+    let members = request.members.iter().map(member_from_wire);
     Ok(ClusterMembershipSeed {
         cluster: cluster_id("cluster_id", &request.cluster_id)?,
         replid: replid("replid", &request.replid)?,

@@ -21,7 +21,7 @@ pub(super) mod book;
 
 use super::config::NodeConfig;
 use super::consensus::{Consensus, Raft};
-use super::envelope::{envelope, said};
+use super::envelope::{describe_status, envelope};
 use super::peers::Peers;
 use super::proposal::Proposer;
 use super::types::StoredMembership;
@@ -39,11 +39,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How often a leader asks the others whether another process has its identity.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+const DUPLICATE_CHECK_EVERY: Duration = Duration::from_secs(5);
 /// The minimum time between two different log messages about unreachable members.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const LOG_EVERY: Duration = Duration::from_secs(10);
 /// After this many successive checks, a leader assumes that a half-done membership change was abandoned, and finishes it.
-const CUT_AFTER: u32 = 10;
+const FINISH_CHANGE_AFTER_CHECKS: u32 = 10;
 /// The deadline of the call that verifies an address.
 const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
 /// If an address is silent this long, a paused process may be there. A refused connection does not count as silence.
@@ -59,37 +59,40 @@ pub(super) struct Caller {
     pub(super) name: String,
     pub(super) address: String,
     /// A random number that distinguishes two processes with the same identity.
-    pub(super) life: u64,
+    pub(super) process_nonce: u64,
 }
 
 /// A response to `Meet`: the responder and the members that it knows.
-pub(super) struct Met {
+pub(super) struct MeetResponse {
     pub(super) from: v1::Member,
-    life: u64,
+    process_nonce: u64,
     pub(super) members: Vec<v1::Member>,
     /// Whether the responder's membership lacks the caller.
-    stranger: bool,
+    caller_is_unknown: bool,
     /// The reason why the caller's address was refused.
     refused: Option<String>,
     /// Whether another running process has the caller's identity.
-    twin: bool,
+    is_duplicate: bool,
 }
 
 /// The reason why a caller's address is refused.
-struct NotThere {
+struct AddressRefusal {
     why: String,
     /// Another process has the same identity.
-    twin: bool,
+    is_duplicate: bool,
 }
 
-impl NotThere {
+impl AddressRefusal {
     fn because(why: String) -> Self {
-        NotThere { why, twin: false }
+        AddressRefusal {
+            why,
+            is_duplicate: false,
+        }
     }
 }
 
 impl Caller {
-    /// Calls the node `to` at `address`. If `to` is `None`, any node of the cluster may respond. With `tells`, the call also announces this
+    /// Calls the node `to` at `address`. If `to` is `None`, any node of the cluster may respond. With `announces_address`, the call also announces this
     /// node's address.
     ///
     /// # Errors
@@ -99,51 +102,64 @@ impl Caller {
         peers: &Peers,
         to: Option<u64>,
         address: &str,
-        tells: bool,
-    ) -> Result<Met, String> {
+        announces_address: bool,
+    ) -> Result<MeetResponse, String> {
         let request = v1::RaftMeetRequest {
             envelope: Some(envelope(self.cluster, self.me, to.unwrap_or(0))),
-            caller: tells.then(|| v1::Member {
+            caller: announces_address.then(|| v1::Member {
                 node_id: self.me.get(),
                 name: self.name.clone(),
                 address: self.address.clone(),
             }),
-            life: self.life,
+            life: self.process_nonce,
         };
-        let deadline = if tells { MEET_DEADLINE } else { CALL_BACK_DEADLINE };
-        let answer = self.env.timeout(deadline, peers.at(address).meet(request)).await;
-        let answer = answer.map_err(|e| e.to_string())?;
-        let answer = answer.map_err(|status| said(&status))?.into_inner();
-        let from = answer.from.filter(|from| to.is_none_or(|to| from.node_id == to));
-        match (from, answer.refused) {
-            (Some(from), refused) => Ok(Met {
+        let deadline = if announces_address {
+            MEET_DEADLINE
+        } else {
+            CALL_BACK_DEADLINE
+        };
+        let response = self
+            .env
+            .timeout(deadline, peers.shared_client(address).meet(request))
+            .await;
+        let response = response.map_err(|e| e.to_string())?;
+        let response = response.map_err(|status| describe_status(&status))?.into_inner();
+        let from = response
+            .from
+            .filter(|from| to.is_none_or(|to| from.node_id == to));
+        match (from, response.refused) {
+            (Some(from), refused) => Ok(MeetResponse {
                 from,
-                life: answer.life,
-                members: answer.members,
-                stranger: answer.stranger,
+                process_nonce: response.life,
+                members: response.members,
+                caller_is_unknown: response.stranger,
                 refused,
-                twin: answer.twin,
+                is_duplicate: response.twin,
             }),
             (None, refused) => Err(refused.unwrap_or_else(|| "another node answers there".to_owned())),
         }
     }
 
     /// Builds this node's response to a call. `members` are the members that it knows, with their current addresses.
-    pub(super) fn answer(&self, members: Vec<v1::Member>, stranger: bool) -> v1::RaftMeetResponse {
+    pub(super) fn build_response(
+        &self,
+        members: Vec<v1::Member>,
+        caller_is_unknown: bool,
+    ) -> v1::RaftMeetResponse {
         v1::RaftMeetResponse {
             from: Some(v1::Member {
                 node_id: self.me.get(),
                 name: self.name.clone(),
                 address: self.address.clone(),
             }),
-            life: self.life,
+            life: self.process_nonce,
             members,
-            stranger,
+            stranger: caller_is_unknown,
             ..Default::default()
         }
     }
 
-    /// Verifies the new address of member `who`, whose known address is `before`. Returns whether `before` was silent, which means that a
+    /// Verifies the new address of member `member`, whose known address is `old_address`. Returns whether `old_address` was silent, which means that a
     /// paused process may still be there.
     ///
     /// # Errors
@@ -151,35 +167,42 @@ impl Caller {
     async fn verify(
         &self,
         peers: &Peers,
-        who: &v1::Member,
-        life: u64,
-        before: &str,
-    ) -> Result<bool, NotThere> {
-        let (name, address) = (&who.name, &who.address);
-        let there = self.call(peers, Some(who.node_id), address, false);
-        let here = async {
-            let call = self.call(peers, Some(who.node_id), before, false);
-            match before == address {
+        member: &v1::Member,
+        process_nonce: u64,
+        old_address: &str,
+    ) -> Result<bool, AddressRefusal> {
+        let (name, address) = (&member.name, &member.address);
+        let at_new_address = self.call(peers, Some(member.node_id), address, false);
+        let at_old_address = async {
+            let call = self.call(peers, Some(member.node_id), old_address, false);
+            match old_address == address {
                 true => Ok(None),
                 false => self.env.timeout(SILENT_AFTER, call).await.map(Result::ok),
             }
         };
-        let (there, here) = tokio::join!(there, here);
-        let (is_silent, here) = (here.is_err(), here.ok().flatten());
-        let is_other = |met: &&Met| met.life != life;
-        let other = there.as_ref().ok().filter(is_other).map(|_| address.as_str());
-        let other = other.or_else(|| here.as_ref().filter(is_other).map(|_| before));
+        let (at_new_address, at_old_address) = tokio::join!(at_new_address, at_old_address);
+        let (is_silent, at_old_address) = (at_old_address.is_err(), at_old_address.ok().flatten());
+        let is_other = |met: &&MeetResponse| met.process_nonce != process_nonce;
+        let other = at_new_address
+            .as_ref()
+            .ok()
+            .filter(is_other)
+            .map(|_| address.as_str());
+        let other = other.or_else(|| at_old_address.as_ref().filter(is_other).map(|_| old_address));
         if let Some(at) = other
             && !redoubt_env::planted::on("h06_copied_directory")
         {
             let why = format!(
                 "{name} runs at {at} too: one of the two has a copy of the other's data directory, and one must end"
             );
-            return Err(NotThere { why, twin: true });
+            return Err(AddressRefusal {
+                why,
+                is_duplicate: true,
+            });
         }
-        match there {
+        match at_new_address {
             Ok(_) => Ok(is_silent),
-            Err(why) => Err(NotThere::because(format!(
+            Err(why) => Err(AddressRefusal::because(format!(
                 "{name} can't be reached at {address}: {why}"
             ))),
         }
@@ -187,33 +210,34 @@ impl Caller {
 }
 
 /// The state that a node keeps between its periodic address checks.
-pub(super) struct Looks {
+pub(super) struct ProbeHistory {
     /// When the checks began.
     since: BootTime,
     /// When the node, as leader, last asked whether another process has its identity.
-    asked: Option<BootTime>,
+    last_duplicate_check: Option<BootTime>,
     /// The number of successive checks that saw a half-done membership change.
-    cut: u32,
+    unfinished_change_checks: u32,
     /// The last logged message, and its time.
-    told: Option<(String, BootTime)>,
+    last_logged: Option<(String, BootTime)>,
 }
 
-impl Looks {
+impl ProbeHistory {
     pub(super) fn new(since: BootTime) -> Self {
-        Looks {
+        ProbeHistory {
             since,
-            asked: None,
-            cut: 0,
-            told: None,
+            last_duplicate_check: None,
+            unfinished_change_checks: 0,
+            last_logged: None,
         }
     }
 
     /// Logs `text` unless it repeats the last message. The rate is limited, since timeouts and refused connections may alternate.
-    fn tell(&mut self, text: String, now: BootTime) {
-        let is_news = |(told, at): &(String, BootTime)| *told != text && now.since(*at) >= TELL_EVERY;
-        if self.told.as_ref().is_none_or(is_news) {
+    fn log_warning(&mut self, text: String, now: BootTime) {
+        let should_log =
+            |(last_logged, at): &(String, BootTime)| *last_logged != text && now.since(*at) >= LOG_EVERY;
+        if self.last_logged.as_ref().is_none_or(should_log) {
             tracing::warn!("{text}");
-            self.told = Some((text, now));
+            self.last_logged = Some((text, now));
         }
     }
 }
@@ -239,11 +263,11 @@ impl AddressKeeper {
             me: identity.node,
             name: identity.name.clone(),
             address: self.config.address.clone(),
-            life: self.consensus.life,
+            process_nonce: self.consensus.process_nonce,
         })
     }
 
-    pub(super) async fn look_around(&self, looks: &mut Looks) {
+    pub(super) async fn check_addresses(&self, history: &mut ProbeHistory) {
         let (Ok(raft), Some(caller)) = (self.consensus.raft(), self.caller()) else {
             return;
         };
@@ -262,56 +286,58 @@ impl AddressKeeper {
         let membership = stored.membership();
         let now = self.env.now();
         // openraft names the last leader that it voted for, even if that leader no longer reaches this node.
-        let heard = {
+        let last_leader_contact = {
             let mut book = self.consensus.book();
-            book.follow(membership);
-            book.led.map_or(looks.since, |(at, _)| at)
+            book.apply_membership(membership);
+            book.last_leader_contact.map_or(history.since, |(at, _)| at)
         };
-        let is_lost = now.since(heard) >= LOST_AFTER;
+        let is_lost = now.since(last_leader_contact) >= LOST_AFTER;
         let listed = membership.get_node(&me);
         let moved = listed.is_some_and(|peer| peer.address != caller.address);
         if leader == Some(me) {
             if moved {
-                self.consensus.book().meet(me, &caller.address);
+                self.consensus.book().record_address(me, &caller.address);
             }
-            let is_due = looks.asked.is_none_or(|at| now.since(at) >= ASK_EVERY);
+            let is_due = history
+                .last_duplicate_check
+                .is_none_or(|at| now.since(at) >= DUPLICATE_CHECK_EVERY);
             let ask = async {
                 if is_due {
-                    self.is_found(&caller).await;
+                    self.is_reachable_by_peer(&caller).await;
                 }
             };
             if is_due {
-                looks.asked = Some(now);
+                history.last_duplicate_check = Some(now);
             }
-            let (led, ()) = tokio::join!(self.lead_members(&raft, &stored, committed, looks), ask);
+            let (led, ()) = tokio::join!(self.update_membership(&raft, &stored, committed, history), ask);
             if let Err(why) = led {
-                looks.tell(
+                history.log_warning(
                     format!("the membership is not brought up to date yet: {why}"),
                     now,
                 );
             }
         } else if moved || is_lost {
-            self.call_all(&caller, moved, looks).await;
+            self.announce_address(&caller, moved, history).await;
         } else {
-            looks.told = None;
+            history.last_logged = None;
         }
     }
 
     /// Writes changed addresses into the membership, and finishes an interrupted membership change. Only the leader calls this.
-    async fn lead_members(
+    async fn update_membership(
         &self,
         raft: &Raft,
         stored: &StoredMembership,
         committed: bool,
-        looks: &mut Looks,
+        history: &mut ProbeHistory,
     ) -> Result<(), String> {
         let configs = stored.membership().get_joint_config();
         if configs.len() > 1 {
-            looks.cut += 1;
-            if !committed || looks.cut < CUT_AFTER {
+            history.unfinished_change_checks += 1;
+            if !committed || history.unfinished_change_checks < FINISH_CHANGE_AFTER_CHECKS {
                 return Ok(());
             }
-            looks.cut = 0;
+            history.unfinished_change_checks = 0;
             tracing::info!("finishes a change of members that was cut short");
             let voters = configs.last().cloned().unwrap_or_default();
             return self
@@ -320,8 +346,8 @@ impl AddressKeeper {
                 .await
                 .map_err(|e| e.to_string());
         }
-        looks.cut = 0;
-        let mut moved = self.consensus.book().moved();
+        history.unfinished_change_checks = 0;
+        let mut moved = self.consensus.book().moved_members();
         if !committed || moved.is_empty() {
             return Ok(());
         }
@@ -329,22 +355,22 @@ impl AddressKeeper {
         let caller = self.caller().ok_or("this node belongs to no cluster")?;
         let me = caller.me.get();
         let caller = &caller;
-        let asked = moved.iter().map(|(id, peer)| async move {
-            let is_there = match *id == me {
-                true => self.is_found(caller).await,
+        let checks = moved.iter().map(|(id, peer)| async move {
+            let is_reachable = match *id == me {
+                true => self.is_reachable_by_peer(caller).await,
                 false => {
                     let met = caller.call(&self.peers, Some(*id), &peer.address, false).await;
                     met.is_ok()
                 }
             };
-            is_there.then_some(*id)
+            is_reachable.then_some(*id)
         });
-        let there: BTreeSet<u64> = join_all(asked).await.into_iter().flatten().collect();
-        moved.retain(|id, _| there.contains(id));
+        let reachable: BTreeSet<u64> = join_all(checks).await.into_iter().flatten().collect();
+        moved.retain(|id, _| reachable.contains(id));
         if moved.is_empty() {
             return Ok(());
         }
-        let whom: Vec<String> = moved
+        let descriptions: Vec<String> = moved
             .values()
             .map(|p| format!("{} is at {}", p.name, p.address))
             .collect();
@@ -353,19 +379,19 @@ impl AddressKeeper {
             .write_members(raft, stored, ChangeMembers::SetNodes(moved), true)
             .await;
         written.map_err(|e| e.to_string())?;
-        tracing::info!("the membership says so by now: {}", whom.join(", "));
+        tracing::info!("the membership says so by now: {}", descriptions.join(", "));
         Ok(())
     }
 
     /// Whether another member can reach this node at its announced address. A leader can't check that alone. If no other member could reach
     /// the address, the cluster would lose this node at the next leader change.
-    async fn is_found(&self, caller: &Caller) -> bool {
+    async fn is_reachable_by_peer(&self, caller: &Caller) -> bool {
         let others = self.consensus.other_members();
         let called = others.map(|(id, peer)| async move {
             let address = self.consensus.address_of(id.get(), &peer);
             let met = caller.call(&self.peers, Some(id.get()), &address, true).await;
             if let Ok(met) = &met {
-                self.end_if_twin(met);
+                self.exit_if_duplicate(met);
             }
             met.is_ok_and(|met| met.refused.is_none())
         });
@@ -374,14 +400,14 @@ impl AddressKeeper {
     }
 
     /// Ends this process if another running process has its identity.
-    fn end_if_twin(&self, met: &Met) {
-        if let Some(refused) = met.refused.as_ref().filter(|_| met.twin) {
+    fn exit_if_duplicate(&self, met: &MeetResponse) {
+        if let Some(refused) = met.refused.as_ref().filter(|_| met.is_duplicate) {
             self.ends.send_replace(Some(refused.clone()));
         }
     }
 
     /// Announces this node's address to all other members and to `--peers`, and learns their addresses.
-    async fn call_all(&self, caller: &Caller, moved: bool, looks: &mut Looks) {
+    async fn announce_address(&self, caller: &Caller, moved: bool, history: &mut ProbeHistory) {
         let members = self.consensus.other_members();
         let members = members.map(|(id, peer)| (Some(id.get()), peer.name, peer.address));
         let named = self.config.peers.iter().filter(|at| **at != caller.address);
@@ -390,27 +416,27 @@ impl AddressKeeper {
             let met = caller.call(&self.peers, id, &address, true).await;
             if let Ok(met) = &met {
                 // Exit at once, because the other responses may take long and this node may soon start an election.
-                self.end_if_twin(met);
+                self.exit_if_duplicate(met);
             }
             (name, address, met)
         });
-        let answers = join_all(called).await;
-        let answered = answers.iter().filter_map(|(_, _, met)| met.as_ref().ok());
+        let responses = join_all(called).await;
+        let answered = responses.iter().filter_map(|(_, _, met)| met.as_ref().ok());
         let found: BTreeSet<u64> = answered.map(|met| met.from.node_id).collect();
         let mut why = Vec::new();
-        for (name, address, met) in answers {
+        for (name, address, met) in responses {
             match met {
                 Ok(met) => {
                     {
                         let mut book = self.consensus.book();
-                        book.meet(met.from.node_id, &address);
+                        book.record_address(met.from.node_id, &address);
                         let me = caller.me.get();
                         let lost = |id: u64| id != me && !found.contains(&id);
                         for other in met.members.iter().filter(|m| lost(m.node_id)) {
-                            book.meet(other.node_id, &other.address);
+                            book.record_address(other.node_id, &other.address);
                         }
                     }
-                    if met.stranger {
+                    if met.caller_is_unknown {
                         why.push(format!("{name}: this node is no member any more"));
                     }
                     if let Some(refused) = met.refused {
@@ -420,27 +446,31 @@ impl AddressKeeper {
                 Err(e) => why.push(format!("{name} ({address}): {e}")),
             }
         }
-        let what = if moved {
+        let problem = if moved {
             "does not know yet that this node listens at"
         } else {
             "was not found from"
         };
         if why.is_empty() {
-            looks.told = None;
+            history.last_logged = None;
         } else {
-            let text = format!("the cluster {what} {}: {}", caller.address, why.join("; "));
-            looks.tell(text, self.env.now());
+            let text = format!("the cluster {problem} {}: {}", caller.address, why.join("; "));
+            history.log_warning(text, self.env.now());
         }
     }
 
-    /// Whether member `id` is the leader and has reached this node recently, from a process other than `life`.
-    fn is_led_by(&self, id: u64, life: u64) -> bool {
+    /// Whether member `id` is the leader and has reached this node recently, from a process other than `process_nonce`.
+    fn is_led_by(&self, id: u64, process_nonce: u64) -> bool {
         let Ok(raft) = self.consensus.raft() else {
             return false;
         };
         let leader = raft.metrics().borrow_watched().current_leader;
         let (book, now) = (self.consensus.book(), self.env.now());
-        leader == Some(id) && book.is_led_since(now) && book.led.is_some_and(|(_, led)| led != life)
+        leader == Some(id)
+            && book.has_recent_leader_contact(now)
+            && book
+                .last_leader_contact
+                .is_some_and(|(_, led)| led != process_nonce)
     }
 
     /// Handles `Meet`: verifies and records the caller's address, and returns the members.
@@ -473,12 +503,14 @@ impl AddressKeeper {
             name: peer.name.clone(),
             address: peer.address.clone(),
         });
-        let stranger = known.is_none() && !members.is_empty();
-        let mut answer = caller.answer(wire.collect(), stranger);
-        let says = request.caller.filter(|who| who.node_id == envelope.from_node);
-        if let (Some(who), Some((id, peer))) = (says, known) {
+        let caller_is_unknown = known.is_none() && !members.is_empty();
+        let mut answer = caller.build_response(wire.collect(), caller_is_unknown);
+        let announced = request
+            .caller
+            .filter(|member| member.node_id == envelope.from_node);
+        if let (Some(member), Some((id, peer))) = (announced, known) {
             match caller
-                .verify(&self.peers, &who, request.life, &peer.address)
+                .verify(&self.peers, &member, request.life, &peer.address)
                 .await
             {
                 // The leader may only be paused, and the caller may be a copy of it. A node that really moved will call again.
@@ -486,11 +518,11 @@ impl AddressKeeper {
                     let (name, at) = (&peer.name, &peer.address);
                     answer.refused = Some(format!("{name} led from {at} a moment ago"));
                 }
-                Ok(_) => self.consensus.book().meet(id.get(), &who.address),
-                Err(NotThere { why, twin }) => {
-                    tracing::warn!("{} is not taken to be at {}: {why}", who.name, who.address);
+                Ok(_) => self.consensus.book().record_address(id.get(), &member.address),
+                Err(AddressRefusal { why, is_duplicate }) => {
+                    tracing::warn!("{} is not taken to be at {}: {why}", member.name, member.address);
                     answer.refused = Some(why);
-                    answer.twin = twin;
+                    answer.twin = is_duplicate;
                 }
             }
         }

@@ -10,7 +10,7 @@
 use super::calls::Transport;
 use super::consensus::Consensus;
 use super::steward::LeaderTransfer;
-use super::types::{Peer, carried};
+use super::types::{Peer, has_joint_majority};
 use crate::storage::{Rot, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between two checks of the other nodes.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The node logs why it is still running once per this many checks.
-const TELL_EVERY: u32 = 60;
+const LOG_EVERY_CHECKS: u32 = 60;
 
 /// Decides when a copy with a damaged disk closes for its repair.
 pub(super) struct RepairTrigger {
@@ -45,27 +45,27 @@ impl RepairTrigger {
         let Some(rot) = rot else {
             return std::future::pending().await;
         };
-        let mut asked: u32 = 0;
+        let mut checks: u32 = 0;
         loop {
-            let moment = self.env.random_nonzero() % ASK_AGAIN.as_millis() as u64;
-            self.env.sleep(Duration::from_millis(moment)).await;
-            match self.is_dispensable().await {
+            let jitter_ms = self.env.random_nonzero() % CHECK_INTERVAL.as_millis() as u64;
+            self.env.sleep(Duration::from_millis(jitter_ms)).await;
+            match self.check_quorum_without_self().await {
                 Ok(()) => break,
-                Err(why) if asked.is_multiple_of(TELL_EVERY) => tracing::error!(
+                Err(why) if checks.is_multiple_of(LOG_EVERY_CHECKS) => tracing::error!(
                     path = %rot.path.display(),
                     "what rotted is repaired once the others can do without this node: {why}"
                 ),
                 Err(_) => {}
             }
-            asked = asked.wrapping_add(1);
-            self.env.sleep(ASK_AGAIN).await;
+            checks = checks.wrapping_add(1);
+            self.env.sleep(CHECK_INTERVAL).await;
         }
         self.transfer.hand_over().await;
         rot
     }
 
     /// Checks that the other voters that respond form a quorum.
-    async fn is_dispensable(&self) -> Result<(), String> {
+    async fn check_quorum_without_self(&self) -> Result<(), String> {
         let raft = self.consensus.raft().map_err(|e| e.to_string())?;
         let membership = raft.metrics().borrow_watched().membership_config.clone();
         let me = self.consensus.identity().node.get();
@@ -75,19 +75,22 @@ impl RepairTrigger {
             .filter(|(id, _)| **id != me)
             .map(|(id, peer)| (*id, peer.clone()))
             .collect();
-        let asked = others
+        let requests = others
             .iter()
             .map(|(id, peer)| async move { self.transport.check_responds(*id, peer).await.map(|()| *id) });
-        let answers = join_all(asked).await;
-        let there: BTreeSet<u64> = answers.iter().filter_map(|a| a.as_ref().ok().copied()).collect();
+        let responses = join_all(requests).await;
+        let responding: BTreeSet<u64> = responses
+            .iter()
+            .filter_map(|a| a.as_ref().ok().copied())
+            .collect();
         let configs = membership.membership().get_joint_config();
-        if carried(configs, |id| there.contains(&id)) {
+        if has_joint_majority(configs, |id| responding.contains(&id)) {
             Ok(())
         } else {
-            let why: Vec<String> = answers.into_iter().filter_map(Result::err).collect();
+            let why: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
             Err(format!(
                 "{} of {} others answer {}",
-                there.len(),
+                responding.len(),
                 others.len(),
                 why.join(" ")
             ))
@@ -102,8 +105,8 @@ mod tests {
     #[test]
     fn a_node_is_dispensable_only_if_the_rest_is_a_majority_of_all() {
         let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
-        let is_majority = |there: &BTreeSet<u64>, voters: &BTreeSet<u64>| {
-            carried(std::slice::from_ref(voters), |id| there.contains(&id))
+        let is_majority = |responding: &BTreeSet<u64>, voters: &BTreeSet<u64>| {
+            has_joint_majority(std::slice::from_ref(voters), |id| responding.contains(&id))
         };
         assert!(is_majority(&set(&[2, 3]), &set(&[1, 2, 3])));
         assert!(!is_majority(&set(&[3]), &set(&[1, 2, 3])), "one of three");

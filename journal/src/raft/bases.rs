@@ -4,13 +4,13 @@
 use super::calls::Transport;
 use super::config::{NodeConfig, ProposeError};
 use super::consensus::Consensus;
-use super::machine::Machine;
+use super::machine::StateMachine;
 use super::outlook::DiskSpace;
 use super::pages::Pages;
 use super::proposal::Proposer;
-use super::types::carried;
-use crate::append::{Adopt, Command, NewBase, Seek, Verdict};
-use crate::base::{BaseStore, Offer, Turns};
+use super::types::has_joint_majority;
+use crate::append::{AdmissionOutcome, Adopt, Command, NewBase, Seek};
+use crate::base::{BaseStore, CompactionSchedule, Offer};
 use crate::storage::{ReadError, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The reason why this node can't vouch for a base.
 #[derive(Debug, thiserror::Error)]
-pub enum BaseDoubt {
+pub enum BaseCheckError {
     /// This node doesn't hold the RDB.
     #[error("this node does not hold it")]
     NotHeld,
@@ -75,7 +75,7 @@ impl From<BaseCommand> for Command {
 
 /// The stream's state at an offset between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standpoint {
+pub struct StreamPosition {
     /// The chain at the offset.
     pub chain: Chain,
     /// The number of transactions before the offset.
@@ -86,7 +86,7 @@ pub struct Standpoint {
 
 /// Checks bases against this node's log.
 pub(super) struct BaseChecker {
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     pub(super) storage: Storage,
     pub(super) pages: Arc<Pages>,
     pub(super) bases: BaseStore,
@@ -97,63 +97,67 @@ impl BaseChecker {
     ///
     /// # Errors
     /// When the log does not cover `at` or can't be read, or `at` lies inside a transaction.
-    pub(super) async fn standpoint(&self, at: Offset) -> Result<Standpoint, BaseDoubt> {
+    pub(super) async fn stream_position_at(&self, at: Offset) -> Result<StreamPosition, BaseCheckError> {
         let (position, beginning) = {
             let state = self.machine.state();
             (state.admission.position(), state.beginning())
         };
         if at > position.tail {
-            return Err(BaseDoubt::NotThere { tail: position.tail });
+            return Err(BaseCheckError::NotThere { tail: position.tail });
         }
         if at == position.tail {
-            return Ok(Standpoint {
+            return Ok(StreamPosition {
                 chain: position.tail_chain,
                 groups: position.groups,
                 db: position.db,
             });
         }
         if at < beginning {
-            return Err(BaseDoubt::Trimmed { beginning });
+            return Err(BaseCheckError::Trimmed { beginning });
         }
         let found = self.pages.read(&self.machine, Seek::Offset(at), 1).await?;
-        let index = *found.first().ok_or(BaseDoubt::NotThere { tail: position.tail })?;
+        let index = *found
+            .first()
+            .ok_or(BaseCheckError::NotThere { tail: position.tail })?;
         let records = self
             .storage
             .read(index.log_index, index.log_index + 1, u64::MAX)
             .await?;
-        let lies = |what: &str| BaseDoubt::Lies(format!("at {at} {what}"));
+        let contradiction = |detail: &str| BaseCheckError::Lies(format!("at {at} {detail}"));
         let record = records.into_iter().next();
         let record = record.ok_or(ReadError::NotFound {
             index: index.log_index,
         })?;
         let Ok(Command::Append(entry)) = Command::decode(&record.payload) else {
-            return Err(lies("this node's log has something else than its index says"));
+            return Err(contradiction(
+                "this node's log has something else than its index says",
+            ));
         };
         let before = at
             .since(entry.start)
             .and_then(|n| entry.payload.get(..n as usize));
-        let before = before.ok_or_else(|| lies("this node's index has another entry"))?;
+        let before = before.ok_or_else(|| contradiction("this node's index has another entry"))?;
         // Count the transactions that ended before this entry. If the entry begins inside a transaction, that transaction is not counted.
         let ended = index.first_txid.get() - 1;
         if before.is_empty() && index.at_group_start {
-            return Ok(Standpoint {
+            return Ok(StreamPosition {
                 chain: entry.chain,
                 groups: ended,
                 db: index.db,
             });
         }
         if !index.at_group_start {
-            return Err(lies("a group is cut in two"));
+            return Err(contradiction("a group is cut in two"));
         }
         let mut scanner = StreamScanner::with_db(index.db);
-        let mut groups = ended;
-        let scanned = scanner.scan(before, |_| groups += 1);
+        let mut transactions = ended;
+        let scanned = scanner.scan(before, |_| transactions += 1);
         if scanned.is_err() || !scanner.at_boundary() {
-            return Err(lies("a group is cut in two"));
+            return Err(contradiction("a group is cut in two"));
         }
-        Ok(Standpoint {
+        Ok(StreamPosition {
             chain: entry.chain.extend(before),
-            groups,
+            groups: transactions,
             db: scanner.db(),
         })
     }
@@ -162,22 +166,22 @@ impl BaseChecker {
     ///
     /// # Errors
     /// When the base is not held, or the log doesn't confirm it.
-    pub(super) async fn vouch_for(&self, base: &Base) -> Result<(), BaseDoubt> {
+    pub(super) async fn vouch_for(&self, base: &Base) -> Result<(), BaseCheckError> {
         if !self.bases.holds(base) {
-            return Err(BaseDoubt::NotHeld);
+            return Err(BaseCheckError::NotHeld);
         }
         if planted::on("h19_any_base") {
             return Ok(());
         }
-        let here = self.standpoint(base.at()).await?;
-        let said = Standpoint {
+        let in_log = self.stream_position_at(base.at()).await?;
+        let in_manifest = StreamPosition {
             chain: base.chain,
             groups: base.groups,
             db: base.db,
         };
-        if here != said {
-            return Err(BaseDoubt::Lies(format!(
-                "it says that the stream has {said:?} at {}, and there is {here:?}",
+        if in_log != in_manifest {
+            return Err(BaseCheckError::Lies(format!(
+                "it says that the stream has {in_manifest:?} at {}, and there is {in_log:?}",
                 base.at()
             )));
         }
@@ -188,31 +192,34 @@ impl BaseChecker {
     ///
     /// # Errors
     /// When this node does not hold the base.
-    pub(super) fn vouch_for_first(&self, base: &Base) -> Result<(), BaseDoubt> {
-        self.bases.holds(base).then_some(()).ok_or(BaseDoubt::NotHeld)
+    pub(super) fn vouch_for_first(&self, base: &Base) -> Result<(), BaseCheckError> {
+        self.bases
+            .holds(base)
+            .then_some(())
+            .ok_or(BaseCheckError::NotHeld)
     }
 
     /// Returns the held bases that this node's log confirms, oldest first, up to the journal's current base. The node may also hold a base
     /// that never became current, because it lost a race or was refused as wrong. Only the log can show which bases are valid.
     pub(super) async fn bases_vouched_for(&self) -> Vec<Base> {
-        let judged = self.judge_bases().await.into_iter();
-        judged
-            .filter_map(|(base, judged)| judged.is_ok().then_some(base))
+        let checked = self.check_bases().await.into_iter();
+        checked
+            .filter_map(|(base, checked)| checked.is_ok().then_some(base))
             .collect()
     }
 
     /// Returns the held bases that are not newer than the journal's, oldest first, each with the result of its check against the log.
-    pub(super) async fn judge_bases(&self) -> Vec<(Base, Result<(), BaseDoubt>)> {
+    pub(super) async fn check_bases(&self) -> Vec<(Base, Result<(), BaseCheckError>)> {
         let last = self.machine.state().admission.base().map(|base| base.at());
         let held = self.bases.held().borrow().clone();
-        let mut judged = Vec::new();
+        let mut checked = Vec::new();
         for base in held {
             if Some(base.at()) <= last {
                 let vouched = self.vouch_for(&base).await;
-                judged.push((base, vouched));
+                checked.push((base, vouched));
             }
         }
-        judged
+        checked
     }
 }
 
@@ -226,13 +233,13 @@ pub(super) struct Compaction {
     pub(super) proposer: Arc<Proposer>,
     pub(super) space: Arc<DiskSpace>,
     pub(super) storage: Storage,
-    pub(super) turns: Mutex<Turns>,
+    pub(super) schedule: Mutex<CompactionSchedule>,
 }
 
 impl Compaction {
     /// The leader's schedule of compactions.
-    pub(super) fn turns(&self) -> MutexGuard<'_, Turns> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn schedule(&self) -> MutexGuard<'_, CompactionSchedule> {
+        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Makes a base the journal's base, if a majority of the voters vouch for it.
@@ -245,7 +252,7 @@ impl Compaction {
     pub(super) async fn commit_base(
         &self,
         command: BaseCommand,
-    ) -> Result<Result<Verdict, String>, ProposeError> {
+    ) -> Result<Result<AdmissionOutcome, String>, ProposeError> {
         let base = command.base().clone();
         let adopts = matches!(command, BaseCommand::Adopt(_));
         let raft = self.consensus.raft()?;
@@ -256,22 +263,24 @@ impl Compaction {
         };
         let (configs, peers) = (voters(), self.consensus.members());
         let me = self.consensus.identity().node;
-        let asked = peers.iter().filter(|(id, _)| *id != me).map(|(id, peer)| {
+        let requests = peers.iter().filter(|(id, _)| *id != me).map(|(id, peer)| {
             let base = &base;
             async move {
-                let vouched = self.transport.ask_for_base(*id, &peer.address, base, adopts);
+                let vouched = self
+                    .transport
+                    .ask_peer_to_verify_base(*id, &peer.address, base, adopts);
                 (id.get(), vouched.await)
             }
         });
-        let mut answers: Vec<(u64, Result<(), String>)> = join_all(asked).await;
-        let mine = match adopts {
+        let mut responses: Vec<(u64, Result<(), String>)> = join_all(requests).await;
+        let own_result = match adopts {
             true => self.checker.vouch_for_first(&base),
             false => self.checker.vouch_for(&base).await,
         };
-        answers.push((me.get(), mine.map_err(|e| e.to_string())));
-        let vouch = |id: u64| answers.iter().any(|(of, a)| *of == id && a.is_ok());
-        if !carried(&configs, vouch) && !planted::on("h19_base_of_one") {
-            let why: Vec<_> = answers
+        responses.push((me.get(), own_result.map_err(|e| e.to_string())));
+        let vouch = |id: u64| responses.iter().any(|(node_id, a)| *node_id == id && a.is_ok());
+        if !has_joint_majority(&configs, vouch) && !planted::on("h19_base_of_one") {
+            let why: Vec<_> = responses
                 .into_iter()
                 .filter_map(|(id, a)| Some(format!("node {id:016x}: {}", a.err()?)))
                 .collect();
@@ -282,11 +291,11 @@ impl Compaction {
             );
             return Ok(Err(text));
         }
-        let are_those = || match voters() == configs {
+        let if_voters_unchanged = || match voters() == configs {
             true => Ok(command.into()),
             false => Err("the members have changed meanwhile".to_owned()),
         };
-        self.proposer.propose_if(|_| are_those()).await
+        self.proposer.propose_if(|_| if_voters_unchanged()).await
     }
 
     /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
@@ -297,25 +306,25 @@ impl Compaction {
         self.consensus.leading()?;
         let (bytes, editlogs) = self.space.since_base();
         // Lease renewals also fill editlogs, although they are not part of the stream.
-        let gains = editlogs > 0 || self.storage.starts().len() > 2;
-        let due =
-            self.config.fold_after.is_due(bytes, editlogs) || (gains && self.space.folds_for_room(bytes));
-        let mut turns = self.turns();
+        let would_free_editlogs = editlogs > 0 || self.storage.starts().len() > 2;
+        let due = self.config.fold_after.is_due(bytes, editlogs)
+            || (would_free_editlogs && self.space.should_compact_for_space(bytes));
+        let mut schedule = self.schedule();
         if bytes == 0 {
-            turns.nothing_to_fold();
+            schedule.cancel_request();
         }
-        Ok(turns.hear(offer, due, self.env.now()))
+        Ok(schedule.hear(offer, due, self.env.now()))
     }
 
     /// Requests a compaction now. Returns `false` if there is nothing to compact.
     ///
     /// # Errors
     /// When this node does not lead.
-    pub(super) fn want_fold(&self) -> Result<bool, ProposeError> {
+    pub(super) fn request_compaction(&self) -> Result<bool, ProposeError> {
         self.consensus.leading()?;
         let any = self.space.since_base().0 > 0;
         if any {
-            self.turns().want();
+            self.schedule().want();
         }
         Ok(any)
     }

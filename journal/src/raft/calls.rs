@@ -1,7 +1,7 @@
 //! Makes the calls to peers that openraft does not make itself.
 
 use super::consensus::Consensus;
-use super::envelope::{envelope, said};
+use super::envelope::{describe_status, envelope};
 use super::peers::Peers;
 use super::types::{Peer, Vote, vote_from_wire};
 use redoubt_env::Env;
@@ -30,21 +30,21 @@ impl Transport {
         let request = v1::RaftCurrentVoteRequest {
             envelope: self.envelope_to(id),
         };
-        let answer = match self
+        let response = match self
             .peers
-            .at(&self.consensus.address_of(id, peer))
+            .shared_client(&self.consensus.address_of(id, peer))
             .current_vote(request)
             .await
         {
-            Ok(answer) => answer.into_inner(),
-            Err(status) => return (id, Err(format!("({}: {})", peer.name, said(&status)))),
+            Ok(response) => response.into_inner(),
+            Err(status) => return (id, Err(format!("({}: {})", peer.name, describe_status(&status)))),
         };
-        let vote = answer.vote.as_ref().map(vote_from_wire);
+        let vote = response.vote.as_ref().map(vote_from_wire);
         let refused = || {
             format!(
                 "({}: {})",
                 peer.name,
-                answer.refused.unwrap_or_else(|| "its answer is empty".into())
+                response.refused.unwrap_or_else(|| "its answer is empty".into())
             )
         };
         (id, vote.ok_or_else(refused))
@@ -59,7 +59,7 @@ impl Transport {
     }
 
     /// Asks a peer to vouch for `base`. With `adopts`, the peer checks only that it holds the base.
-    pub(super) async fn ask_for_base(
+    pub(super) async fn ask_peer_to_verify_base(
         &self,
         id: NodeId,
         address: &str,
@@ -71,10 +71,10 @@ impl Transport {
             base: Some(redoubt_proto::base(base)),
             adopts,
         };
-        let mut peer = self.peers.at(address);
+        let mut peer = self.peers.shared_client(address);
         match self.env.timeout(RPC_DEADLINE, peer.holds_base(request)).await {
-            Ok(Ok(answer)) => answer.into_inner().refused.map_or(Ok(()), Err),
-            Ok(Err(status)) => Err(said(&status)),
+            Ok(Ok(response)) => response.into_inner().refused.map_or(Ok(()), Err),
+            Ok(Err(status)) => Err(describe_status(&status)),
             Err(elapsed) => Err(elapsed.to_string()),
         }
     }

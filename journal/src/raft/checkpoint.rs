@@ -15,7 +15,7 @@ use super::types::{
     LogId, StoredMembership, log_id_from_wire, log_id_to_disk, log_id_to_wire, membership_from_wire,
     membership_to_wire,
 };
-use crate::append::{Admission, Command, Event, Happened, Seek, Standing, WriterState};
+use crate::append::{Admission, AdmissionState, Command, Event, EventKind, Seek, WriterState};
 use crate::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
@@ -58,7 +58,7 @@ impl Default for CheckpointEvery {
 pub(super) struct Checkpoint {
     pub(super) applied: LogId,
     pub(super) membership: StoredMembership,
-    pub(super) standing: Standing,
+    pub(super) admission_state: AdmissionState,
     pub(super) catalog: Arc<Catalog>,
 }
 
@@ -73,7 +73,7 @@ fn key(index: u64) -> Vec<u8> {
     format!("{BY_INDEX}{index:020}").into_bytes()
 }
 
-fn key_at(tail: Offset, index: u64) -> Vec<u8> {
+fn key_by_tail(tail: Offset, index: u64) -> Vec<u8> {
     format!("{BY_TAIL}{:020}/{index:020}", tail.get()).into_bytes()
 }
 
@@ -84,45 +84,48 @@ fn index_of(key: &[u8]) -> Option<u64> {
 
 impl Checkpoint {
     /// Saves the checkpoint in the metadata of `storage`.
-    pub(super) fn keep(&self, storage: &Storage) {
+    pub(super) fn save(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.keep(key(index), self.encode());
-        storage.keep(key_at(self.standing.tail, index), Vec::new());
+        storage.keep(key_by_tail(self.admission_state.tail, index), Vec::new());
     }
 
     /// Returns the newest checkpoint that a start may use. `committed` is the commit that the log itself records.
     pub(super) fn newest(storage: &Storage, committed: Option<LogId>, cluster: ClusterId) -> Option<Self> {
-        let most = if planted::on("h08_checkpoint_beyond_committed") {
+        let max_index = if planted::on("h08_checkpoint_beyond_committed") {
             u64::MAX
         } else {
             committed?.index
         };
-        Self::at_or_before(storage, most, cluster)
+        Self::at_or_before(storage, max_index, cluster)
     }
 
     /// Returns the newest checkpoint before `seek`.
     pub(super) fn before(storage: &Storage, seek: Seek, cluster: ClusterId) -> Option<Self> {
-        let most = match seek {
+        let max_index = match seek {
             Seek::Log(index) => index.checked_sub(1)?,
             Seek::Offset(offset) => {
-                let last = storage.kept(&key_at(Offset::ZERO, 0), &key_at(offset, u64::MAX));
+                let last = storage.kept(&key_by_tail(Offset::ZERO, 0), &key_by_tail(offset, u64::MAX));
                 index_of(&last?.0)?
             }
         };
-        let found = Self::at_or_before(storage, most, cluster)?;
+        let found = Self::at_or_before(storage, max_index, cluster)?;
         // The key that maps a tail to an index is unreliable metadata too, so verify the result.
         let lies_before = match seek {
             Seek::Log(_) => true,
-            Seek::Offset(offset) => found.standing.tail <= offset,
+            Seek::Offset(offset) => found.admission_state.tail <= offset,
         };
         lies_before.then_some(found)
     }
 
     /// Removes this checkpoint and all earlier ones, once the log begins after it.
-    pub(super) fn forget_up_to(&self, storage: &Storage) {
+    pub(super) fn remove_up_to(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.forget_between(key(0), key(index));
-        storage.forget_between(key_at(Offset::ZERO, 0), key_at(self.standing.tail, index));
+        storage.forget_between(
+            key_by_tail(Offset::ZERO, 0),
+            key_by_tail(self.admission_state.tail, index),
+        );
     }
 
     /// Returns the newest checkpoint in `metadata`, of any cluster and unverified. Use it only to find peers to ask.
@@ -131,13 +134,13 @@ impl Checkpoint {
         Self::decode(&value)
     }
 
-    fn at_or_before(storage: &Storage, mut most: u64, cluster: ClusterId) -> Option<Self> {
+    fn at_or_before(storage: &Storage, mut max_index: u64, cluster: ClusterId) -> Option<Self> {
         // Older checkpoints refer to trimmed entries. At the trimming point itself, the log's beginning is the better source.
-        let least = storage.trimmed().map_or(0, |id| id.index + 1);
+        let min_index = storage.trimmed().map_or(0, |id| id.index + 1);
         loop {
-            let (key, value) = storage.kept(&key(least), &key(most))?;
+            let (key, value) = storage.kept(&key(min_index), &key(max_index))?;
             let index = index_of(&key)?;
-            let found = Self::decode(&value).filter(|c| c.is_of(storage, index, cluster));
+            let found = Self::decode(&value).filter(|c| c.belongs_to_log(storage, index, cluster));
             if found.is_some() {
                 return found;
             }
@@ -145,19 +148,19 @@ impl Checkpoint {
                 index,
                 "a checkpoint is not of this log, or damaged: an older one is used"
             );
-            most = index.checked_sub(1)?;
+            max_index = index.checked_sub(1)?;
         }
     }
 
     /// Whether the checkpoint was made from the log in `storage`.
-    fn is_of(&self, storage: &Storage, index: u64, cluster: ClusterId) -> bool {
+    fn belongs_to_log(&self, storage: &Storage, index: u64, cluster: ClusterId) -> bool {
         let in_log = storage.log_id_at(index) == Some(log_id_to_disk(&self.applied))
             || planted::on("h08_checkpoint_of_any_log");
-        self.applied.index == index && self.standing.cluster == cluster && in_log
+        self.applied.index == index && self.admission_state.cluster == cluster && in_log
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let s = &self.standing;
+        let s = &self.admission_state;
         let membership = self.membership.membership();
         let message = v1::Checkpoint {
             applied: Some(log_id_to_wire(&self.applied)),
@@ -188,7 +191,7 @@ impl Checkpoint {
             base: s.base.as_ref().map(redoubt_proto::base),
             begins: s.begins.0.get(),
             begins_chain: s.begins.1.get(),
-            events: s.events.behind(0).map(event_to).collect(),
+            events: s.events.behind(0).map(event_to_wire).collect(),
             catalog: (!self.catalog.is_unused()).then(|| self.catalog.to_wire()),
         };
         let mut bytes = vec![version_of(&message)];
@@ -235,7 +238,7 @@ impl Checkpoint {
                 membership_from_wire(m.membership?).ok()?,
             ),
             catalog: Arc::new(Catalog::from_wire(m.catalog.unwrap_or_default())?),
-            standing: Standing {
+            admission_state: AdmissionState {
                 cluster: redoubt_proto::cluster_id("cluster_id", &m.cluster_id).ok()?,
                 lineage: redoubt_proto::lineage_from(&m.lineage).ok()?,
                 tail: Offset::new(m.tail),
@@ -253,17 +256,17 @@ impl Checkpoint {
                     None => None,
                 },
                 begins: (Offset::new(m.begins), Chain::from_u64(m.begins_chain)),
-                events: m.events.into_iter().filter_map(event_from).collect(),
+                events: m.events.into_iter().filter_map(event_from_wire).collect(),
             },
         })
     }
 }
 
 /// Converts an event to its protobuf message.
-pub(crate) fn event_to(event: &Event) -> v1::JournalEvent {
+pub(crate) fn event_to_wire(event: &Event) -> v1::JournalEvent {
     use v1::journal_event::{Acquired, Serves, What};
-    let what = match &event.what {
-        Happened::Acquired {
+    let kind = match &event.what {
+        EventKind::Acquired {
             cell,
             from,
             given_back,
@@ -272,8 +275,8 @@ pub(crate) fn event_to(event: &Event) -> v1::JournalEvent {
             from: from.clone(),
             given_back: *given_back,
         }),
-        Happened::Released { cell } => What::Released(cell.clone()),
-        Happened::Serves {
+        EventKind::Released { cell } => What::Released(cell.clone()),
+        EventKind::Serves {
             cell,
             server,
             goes_on,
@@ -282,57 +285,60 @@ pub(crate) fn event_to(event: &Event) -> v1::JournalEvent {
             server: server.clone(),
             goes_on: *goes_on,
         }),
-        Happened::Base { bytes } => What::BaseBytes(*bytes),
-        Happened::Adopted => What::Adopted(true),
+        EventKind::Base { bytes } => What::BaseBytes(*bytes),
+        EventKind::Adopted => What::Adopted(true),
     };
     v1::JournalEvent {
         number: event.number,
         at_wall_ms: event.at.ms(),
         epoch: event.epoch.map_or(0, Epoch::get),
         offset: event.offset.get(),
-        what: Some(what),
+        what: Some(kind),
     }
 }
 
 /// Converts a protobuf message to an event. Returns `None` for a kind that only a later version knows.
-fn event_from(event: v1::JournalEvent) -> Option<Event> {
+fn event_from_wire(event: v1::JournalEvent) -> Option<Event> {
     use v1::journal_event::What;
-    let what = match event.what? {
-        What::Acquired(a) => Happened::Acquired {
+    let kind = match event.what? {
+        What::Acquired(a) => EventKind::Acquired {
             cell: a.cell,
             from: a.from,
             given_back: a.given_back,
         },
-        What::Released(cell) => Happened::Released { cell },
-        What::Serves(s) => Happened::Serves {
+        What::Released(cell) => EventKind::Released { cell },
+        What::Serves(s) => EventKind::Serves {
             cell: s.cell,
             server: s.server,
             goes_on: s.goes_on,
         },
-        What::BaseBytes(bytes) => Happened::Base { bytes },
-        What::Adopted(_) => Happened::Adopted,
+        What::BaseBytes(bytes) => EventKind::Base { bytes },
+        What::Adopted(_) => EventKind::Adopted,
     };
     Some(Event {
         number: event.number,
         at: WallTime::from_ms(event.at_wall_ms),
         epoch: Epoch::new(event.epoch),
         offset: Offset::new(event.offset),
-        what,
+        what: kind,
     })
 }
 
 /// The size of one read in the search for the log's genesis.
-const FIRST_BYTES: u64 = 4096;
+const GENESIS_READ_BYTES: u64 = 4096;
 
 /// Returns the cluster id with which the log began. It comes from `beginning`, or else from the log's `Genesis` entry. The log's
 /// checkpoints keep this id, even after a recovery has given the cluster a new id (`survivor.rs`).
-pub(super) async fn began_as(beginning: Option<&Checkpoint>, storage: &Storage) -> Option<ClusterId> {
+pub(super) async fn original_cluster_id(
+    beginning: Option<&Checkpoint>,
+    storage: &Storage,
+) -> Option<ClusterId> {
     if let Some(beginning) = beginning {
-        return Some(beginning.standing.cluster);
+        return Some(beginning.admission_state.cluster);
     }
     let mut next = 0;
     loop {
-        let records = storage.read(next, u64::MAX, FIRST_BYTES).await.ok()?;
+        let records = storage.read(next, u64::MAX, GENESIS_READ_BYTES).await.ok()?;
         next = records.last()?.id.index + 1;
         let commands = records.iter().filter(|r| r.kind == RecordKind::Normal);
         let began = commands.filter_map(|r| match Command::decode(&r.payload) {
@@ -349,7 +355,7 @@ pub(super) async fn began_as(beginning: Option<&Checkpoint>, storage: &Storage) 
 /// Decodes the state at a log's beginning, and returns it with the index of the first record. Returns `None` if the bytes are invalid.
 pub(crate) fn admission_at(beginning: &[u8]) -> Option<(Admission, u64)> {
     let checkpoint = Checkpoint::decode(beginning)?;
-    Some((checkpoint.standing.into(), checkpoint.applied.index + 1))
+    Some((checkpoint.admission_state.into(), checkpoint.applied.index + 1))
 }
 
 /// Decodes `bytes` as a checkpoint, for `cargo fuzz`.

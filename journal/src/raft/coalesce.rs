@@ -21,7 +21,7 @@ const COMMIT_HOLD: Duration = Duration::from_millis(2);
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-struct State<S> {
+struct Coalescer<S> {
     env: Env,
     input: S,
     held: Option<Request>,
@@ -34,7 +34,7 @@ where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
     unfold(
-        State {
+        Coalescer {
             env,
             input: input.fuse(),
             held: None,
@@ -47,7 +47,7 @@ where
     .fuse()
 }
 
-impl<S: Stream<Item = Request> + Unpin> State<S> {
+impl<S: Stream<Item = Request> + Unpin> Coalescer<S> {
     async fn next(&mut self) -> Option<Request> {
         loop {
             let next = match self.held {
@@ -76,55 +76,55 @@ impl<S: Stream<Item = Request> + Unpin> State<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::{blank, log_id, vote_of};
+    use crate::raft::types::{blank, log_id, new_vote};
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::ReceiverStream;
 
     fn request(committed: u64, entries: u64) -> Request {
         AppendEntriesRequest {
-            vote: vote_of(1, 1, true),
+            vote: new_vote(1, 1, true),
             prev_log_id: Some(log_id(1, 9)),
             entries: (0..entries).map(|i| blank(10 + i)).collect(),
             leader_commit: Some(log_id(1, committed)),
         }
     }
 
-    fn told(r: &Request) -> (u64, usize) {
+    fn commit_and_entry_count(r: &Request) -> (u64, usize) {
         (r.leader_commit.unwrap().index, r.entries.len())
     }
 
     #[tokio::test]
-    async fn a_commit_rides_with_the_entries_that_follow_it() {
+    async fn a_commit_is_sent_with_the_next_entries() {
         let (tx, rx) = mpsc::channel(8);
         let mut out = Box::pin(coalesced(Env::real(), ReceiverStream::new(rx)));
         for r in [request(5, 0), request(6, 0), request(6, 2), request(7, 1)] {
             tx.send(r).await.unwrap();
         }
-        assert_eq!(told(&out.next().await.unwrap()), (6, 2));
-        assert_eq!(told(&out.next().await.unwrap()), (7, 1));
+        assert_eq!(commit_and_entry_count(&out.next().await.unwrap()), (6, 2));
+        assert_eq!(commit_and_entry_count(&out.next().await.unwrap()), (7, 1));
     }
 
     #[tokio::test]
-    async fn a_commit_that_nothing_follows_is_sent_all_the_same() {
+    async fn a_commit_is_sent_even_if_no_entries_follow() {
         let (tx, rx) = mpsc::channel(8);
         let mut out = Box::pin(coalesced(Env::real(), ReceiverStream::new(rx)));
         tx.send(request(5, 0)).await.unwrap();
-        assert_eq!(told(&out.next().await.unwrap()), (5, 0));
+        assert_eq!(commit_and_entry_count(&out.next().await.unwrap()), (5, 0));
         tx.send(request(6, 0)).await.unwrap();
         drop(tx);
-        assert_eq!(told(&out.next().await.unwrap()), (6, 0));
+        assert_eq!(commit_and_entry_count(&out.next().await.unwrap()), (6, 0));
         assert!(out.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn the_end_may_be_asked_for_again() {
+    async fn the_stream_may_be_polled_after_its_end() {
         // This stream panics if it is polled after its end, as openraft's own stream does.
         let input = Box::pin(unfold(
             Some(request(5, 0)),
             |r| async move { r.map(|r| (r, None)) },
         ));
         let mut out = Box::pin(coalesced(Env::real(), input));
-        assert_eq!(told(&out.next().await.unwrap()), (5, 0));
+        assert_eq!(commit_and_entry_count(&out.next().await.unwrap()), (5, 0));
         assert!(out.next().await.is_none());
         assert!(out.next().await.is_none());
     }

@@ -8,9 +8,9 @@
 //! since only that entry frees space. A full node accepts that entry, and any earlier entries that it lacks, as long as it can write at
 //! all.
 
-use super::outlook::Outlook;
-use super::types::carried;
-use crate::storage::{Room, Storage};
+use super::outlook::DiskBudget;
+use super::types::has_joint_majority;
+use crate::storage::{FreeSpace, Storage};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
 use redoubt_types::limits::HEARTBEAT_INTERVAL;
@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A node that has been silent this long counts as unavailable.
-const FRESH: Duration = HEARTBEAT_INTERVAL.saturating_mul(10);
+const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_mul(10);
 
 /// The condition of a node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,12 +36,12 @@ pub enum Condition {
 
 impl Condition {
     /// Returns the current condition of `storage`.
-    pub(super) fn of(storage: &Storage) -> Condition {
-        match *storage.room().borrow() {
-            Room::None => Condition::Full,
-            Room::Low => Condition::Low,
-            Room::Plenty if storage.is_slow() => Condition::Slow,
-            Room::Plenty => Condition::Well,
+    pub(super) fn from_storage(storage: &Storage) -> Condition {
+        match *storage.space().borrow() {
+            FreeSpace::None => Condition::Full,
+            FreeSpace::Low => Condition::Low,
+            FreeSpace::Plenty if storage.is_slow() => Condition::Slow,
+            FreeSpace::Plenty => Condition::Well,
         }
     }
 
@@ -55,7 +55,7 @@ impl Condition {
         }
     }
 
-    fn has_room(self) -> bool {
+    fn has_space(self) -> bool {
         self < Condition::Low
     }
 
@@ -81,80 +81,86 @@ impl Condition {
 
 /// The conditions that followers have reported.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Conditions(Arc<Mutex<Board>>);
+pub(super) struct Conditions(Arc<Mutex<FollowerDisks>>);
 
 impl Conditions {
-    pub(super) fn board(&self) -> MutexGuard<'_, Board> {
+    pub(super) fn disks(&self) -> MutexGuard<'_, FollowerDisks> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The latest report of each follower. It is pure.
 #[derive(Debug, Default)]
-pub(super) struct Board {
-    heard: BTreeMap<u64, (Condition, BootTime)>,
+pub(super) struct FollowerDisks {
+    last_report: BTreeMap<u64, (Condition, BootTime)>,
     /// The term that this node leads in, and since when.
-    leads: Option<(u64, BootTime)>,
+    leading_since: Option<(u64, BootTime)>,
     /// The forecast of the space on this node's disk.
-    pub(super) outlook: Outlook,
+    pub(super) disk_budget: DiskBudget,
 }
 
-impl Board {
+impl FollowerDisks {
     /// Records a follower's response.
-    pub(super) fn note(&mut self, node: u64, condition: Condition, now: BootTime) {
-        self.heard.insert(node, (condition, now));
+    pub(super) fn record_report(&mut self, node: u64, condition: Condition, now: BootTime) {
+        self.last_report.insert(node, (condition, now));
     }
 
     /// How long ago a follower last answered.
-    pub(super) fn heard(&self, node: u64, now: BootTime) -> Option<Duration> {
-        self.heard.get(&node).map(|(_, at)| now.since(*at))
+    pub(super) fn last_report(&self, node: u64, now: BootTime) -> Option<Duration> {
+        self.last_report.get(&node).map(|(_, at)| now.since(*at))
     }
 
     /// Whether `me`, the leader of `term`, may admit data. A majority of each of `configs` must have space. Early in a term, a follower
     /// without a recent report is assumed to have space.
-    pub(super) fn has_room(
+    pub(super) fn has_space(
         &mut self,
-        (me, mine): (u64, Condition),
+        (me, own_condition): (u64, Condition),
         term: u64,
         configs: &[BTreeSet<u64>],
         now: BootTime,
     ) -> bool {
-        if self.leads.is_none_or(|(led, _)| led != term) {
-            self.leads = Some((term, now));
+        if self.leading_since.is_none_or(|(led, _)| led != term) {
+            self.leading_since = Some((term, now));
         }
-        let begins = self.leads.is_some_and(|(_, since)| now.since(since) < FRESH);
-        carried(configs, |id| {
+        let is_early_in_term = self
+            .leading_since
+            .is_some_and(|(_, since)| now.since(since) < SILENCE_MAX);
+        has_joint_majority(configs, |id| {
             if id == me {
-                return mine.has_room();
+                return own_condition.has_space();
             }
-            match self.heard.get(&id) {
-                Some((condition, at)) if now.since(*at) < FRESH => condition.has_room(),
-                _ => begins,
+            match self.last_report.get(&id) {
+                Some((condition, at)) if now.since(*at) < SILENCE_MAX => condition.has_space(),
+                _ => is_early_in_term,
             }
         })
     }
 
     /// Whether a majority accepts control entries such as leases, according to the latest reports. If not, the remaining space is for the
     /// next base.
-    pub(super) fn takes_control(&self, (me, mine): (u64, Condition), configs: &[BTreeSet<u64>]) -> bool {
-        carried(configs, |id| {
-            let said = self.heard.get(&id).map(|(condition, _)| *condition);
-            let condition = if id == me { Some(mine) } else { said };
+    pub(super) fn accepts_control_entries(
+        &self,
+        (me, own_condition): (u64, Condition),
+        configs: &[BTreeSet<u64>],
+    ) -> bool {
+        has_joint_majority(configs, |id| {
+            let reported = self.last_report.get(&id).map(|(condition, _)| *condition);
+            let condition = if id == me { Some(own_condition) } else { reported };
             condition.is_none_or(|condition| condition < Condition::Full)
         })
     }
 
     /// Whether any follower has recently reported that it has no space for data.
     pub(super) fn is_any_low(&self, now: BootTime) -> bool {
-        let mut heard = self.heard.values();
-        heard.any(|(condition, at)| !condition.has_room() && now.since(*at) < FRESH)
+        let mut reports = self.last_report.values();
+        reports.any(|(condition, at)| !condition.has_space() && now.since(*at) < SILENCE_MAX)
     }
 
     /// Whether the follower has recently reported a healthy disk.
     pub(super) fn is_well(&self, node: u64, now: BootTime) -> bool {
-        self.heard
+        self.last_report
             .get(&node)
-            .is_some_and(|(condition, at)| *condition == Condition::Well && now.since(*at) < FRESH)
+            .is_some_and(|(condition, at)| *condition == Condition::Well && now.since(*at) < SILENCE_MAX)
     }
 }
 
@@ -172,72 +178,75 @@ mod tests {
     }
 
     #[test]
-    fn h04_data_is_admitted_only_while_a_majority_has_room() {
-        let mut board = Board::default();
-        for (mine, two, three_is, admitted) in [
+    fn h04_data_is_admitted_only_while_a_majority_has_space() {
+        let mut disks = FollowerDisks::default();
+        for (own_condition, two, three_is, admitted) in [
             (Well, Well, Full, true),
             (Low, Well, Slow, true),
             (Well, Low, Low, false),
             (Low, Low, Well, false),
             (Slow, Slow, Slow, true),
         ] {
-            board.note(2, two, at(10));
-            board.note(3, three_is, at(10));
-            let has_room = board.has_room((1, mine), 7, &three(), at(11));
-            assert_eq!(has_room, admitted, "{mine:?} {two:?} {three_is:?}");
+            disks.record_report(2, two, at(10));
+            disks.record_report(3, three_is, at(10));
+            let has_space = disks.has_space((1, own_condition), 7, &three(), at(11));
+            assert_eq!(has_space, admitted, "{own_condition:?} {two:?} {three_is:?}");
         }
     }
 
     #[test]
-    fn h04_what_a_full_majority_has_left_is_for_the_next_base() {
-        let mut board = Board::default();
-        assert!(board.takes_control((1, Full), &three()), "nobody else said so");
-        board.note(2, Full, at(1));
-        assert!(!board.takes_control((1, Full), &three()));
-        assert!(board.takes_control((1, Low), &three()), "two take it");
-        board.note(3, Full, at(1));
-        assert!(!board.takes_control((1, Low), &three()));
+    fn h04_a_full_majority_keeps_its_last_space_for_a_base() {
+        let mut disks = FollowerDisks::default();
+        assert!(
+            disks.accepts_control_entries((1, Full), &three()),
+            "nobody else said so"
+        );
+        disks.record_report(2, Full, at(1));
+        assert!(!disks.accepts_control_entries((1, Full), &three()));
+        assert!(disks.accepts_control_entries((1, Low), &three()), "two take it");
+        disks.record_report(3, Full, at(1));
+        assert!(!disks.accepts_control_entries((1, Low), &three()));
     }
 
     #[test]
-    fn h04_a_node_that_is_gone_gives_no_room() {
-        let mut board = Board::default();
+    fn h04_a_silent_node_counts_as_having_no_space() {
+        let mut disks = FollowerDisks::default();
         assert!(
-            board.has_room((1, Well), 7, &three(), at(0)),
+            disks.has_space((1, Well), 7, &three(), at(0)),
             "nobody had time to say"
         );
-        board.note(2, Low, at(5));
+        disks.record_report(2, Low, at(5));
         assert!(
-            !board.has_room((1, Well), 7, &three(), at(5)),
+            !disks.has_space((1, Well), 7, &three(), at(5)),
             "3 is gone, 2 is full"
         );
-        board.note(2, Well, at(6));
-        assert!(board.has_room((1, Well), 7, &three(), at(6)));
-        assert!(!board.has_room((1, Well), 7, &three(), at(60)), "both are gone");
+        disks.record_report(2, Well, at(6));
+        assert!(disks.has_space((1, Well), 7, &three(), at(6)));
+        assert!(!disks.has_space((1, Well), 7, &three(), at(60)), "both are gone");
         assert!(
-            board.has_room((1, Well), 8, &three(), at(60)),
+            disks.has_space((1, Well), 8, &three(), at(60)),
             "a new term begins"
         );
     }
 
     #[test]
-    fn each_half_of_a_change_needs_room() {
-        let mut board = Board::default();
+    fn each_half_of_a_change_needs_space() {
+        let mut disks = FollowerDisks::default();
         let configs = [BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])];
         for (node, condition) in [(2, Well), (3, Well), (4, Low), (5, Low)] {
-            board.note(node, condition, at(10));
+            disks.record_report(node, condition, at(10));
         }
-        assert!(!board.has_room((1, Well), 1, &configs, at(10)));
-        board.note(5, Well, at(10));
-        assert!(board.has_room((1, Well), 1, &configs, at(10)));
+        assert!(!disks.has_space((1, Well), 1, &configs, at(10)));
+        disks.record_report(5, Well, at(10));
+        assert!(disks.has_space((1, Well), 1, &configs, at(10)));
     }
 
     #[test]
-    fn leadership_goes_to_whoever_is_well_and_there() {
-        let mut board = Board::default();
-        board.note(2, Slow, at(1));
-        board.note(3, Well, at(1));
-        assert!(!board.is_well(2, at(1)) && board.is_well(3, at(1)));
-        assert!(!board.is_well(3, at(60)) && !board.is_well(4, at(1)));
+    fn only_a_recent_healthy_report_qualifies_for_leadership() {
+        let mut disks = FollowerDisks::default();
+        disks.record_report(2, Slow, at(1));
+        disks.record_report(3, Well, at(1));
+        assert!(!disks.is_well(2, at(1)) && disks.is_well(3, at(1)));
+        assert!(!disks.is_well(3, at(60)) && !disks.is_well(4, at(1)));
     }
 }

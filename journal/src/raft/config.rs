@@ -1,12 +1,12 @@
 //! A node's configuration and its errors.
 
 use super::checkpoint::CheckpointEvery;
-use crate::base::{FoldAfter, Retention};
+use crate::base::{CompactionThresholds, Retention};
 use crate::server::ConnectionLimits;
 use crate::storage::{MapMetadata, Metadata, OpenError, Options, SledMetadata};
 use openraft::{Config, SnapshotPolicy};
 use redoubt_archive::Archive;
-use redoubt_env::files::is_no_room;
+use redoubt_env::files::is_out_of_space;
 use redoubt_security::ClusterTls;
 use redoubt_security::limits::PortOptions;
 use redoubt_types::limits::{
@@ -31,7 +31,7 @@ pub struct NodeConfig {
     /// The `host:port` at which the node listens, and at which peers and clients reach it. The port must not be 0.
     pub address: String,
     /// The address and options of its metrics port.
-    pub metrics: Option<redoubt_metrics::Place>,
+    pub metrics: Option<redoubt_metrics::MetricsPort>,
     /// The `host:port` of other nodes of its cluster. They are needed only if all known members have changed their address.
     pub peers: Vec<String>,
     /// Its data directory.
@@ -43,7 +43,7 @@ pub struct NodeConfig {
     /// The distance between two checkpoints. A start replays at most this much, and the index holds twice as much.
     pub checkpoint_every: CheckpointEvery,
     /// The thresholds for compaction, which apply while this node leads.
-    pub fold_after: FoldAfter,
+    pub fold_after: CompactionThresholds,
     /// The history that is kept for restores.
     pub retention: Retention,
     /// The archive to try for a missing base before the other nodes.
@@ -105,10 +105,10 @@ pub enum NodeError {
 
 impl NodeError {
     /// Whether the node failed only for lack of disk space.
-    pub fn is_for_want_of_room(&self) -> bool {
+    pub fn is_for_want_of_space(&self) -> bool {
         match self {
-            NodeError::Open(e) => e.is_for_want_of_room(),
-            NodeError::Bases(e) => is_no_room(e.kind()),
+            NodeError::Open(e) => e.is_out_of_space(),
+            NodeError::Bases(e) => is_out_of_space(e.kind()),
             _ => false,
         }
     }

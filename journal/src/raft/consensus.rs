@@ -1,9 +1,9 @@
 //! Holds a copy's identity, its state machine and its handle of Raft, and answers questions about them. The copy's jobs share this state.
 
-use super::addresses::book::{Addresses, Book};
+use super::addresses::book::{AddressTable, Addresses};
 use super::config::ProposeError;
-use super::envelope::meant_for;
-use super::machine::{JournalState, Machine, Progress};
+use super::envelope::check_envelope;
+use super::machine::{JournalState, Progress, StateMachine};
 use super::types::{Peer, TypeConfig, membership_to_wire};
 use crate::storage::{Identity, SeedMember};
 use openraft::ServerState;
@@ -15,16 +15,16 @@ use redoubt_types::NodeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-pub(super) type Raft = openraft::Raft<TypeConfig, Machine>;
+pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// One copy's part in its journal's Raft group.
 pub(crate) struct Consensus {
     pub(super) env: Env,
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     /// The journal's number in the catalog.
     pub(super) number: u64,
     /// A random number that identifies this run of the node.
-    pub(super) life: u64,
+    pub(super) process_nonce: u64,
     pub(super) identity: Mutex<Identity>,
     /// The members' current addresses.
     pub(super) addresses: Addresses,
@@ -49,13 +49,13 @@ impl Consensus {
     }
 
     /// Locks the table of the members' current addresses.
-    pub(super) fn book(&self) -> MutexGuard<'_, Book> {
-        self.addresses.book()
+    pub(super) fn book(&self) -> MutexGuard<'_, AddressTable> {
+        self.addresses.table()
     }
 
     /// Returns a member's current address.
     pub(super) fn address_of(&self, id: u64, peer: &Peer) -> String {
-        self.book().of(id, &peer.address)
+        self.book().address_of(id, &peer.address)
     }
 
     pub(super) fn raft(&self) -> Result<Raft, ProposeError> {
@@ -63,7 +63,7 @@ impl Consensus {
     }
 
     /// Returns Raft if a peer's request names this cluster and this node id.
-    pub(super) fn meant_for_us(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
+    pub(super) fn raft_if_addressed(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
         {
             let identity = self.identity();
             let cluster = identity
@@ -71,7 +71,7 @@ impl Consensus {
                 .as_ref()
                 .map(|c| c.cluster.to_string())
                 .unwrap_or_default();
-            meant_for(envelope, &cluster, identity.node)?;
+            check_envelope(envelope, &cluster, identity.node)?;
         }
         self.raft().map_err(|e| e.to_string())
     }
@@ -126,7 +126,7 @@ impl Consensus {
     pub(super) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
         let raft = self.raft()?;
         let term = {
-            let leader = raft.as_leader().map_err(|f| forward(&f))?;
+            let leader = raft.as_leader().map_err(|f| not_leader_error(&f))?;
             leader.term()
         };
         if self.state().applied_term() != Some(term)
@@ -142,7 +142,7 @@ impl Consensus {
     /// Whether this node leads, or a leader has reached it recently. This node's own calls to the leader prove nothing, because the leader
     /// may still use this node's former address.
     pub(crate) fn hears_leader(&self) -> bool {
-        self.role() == "leader" || self.book().is_led_since(self.env.now())
+        self.role() == "leader" || self.book().has_recent_leader_contact(self.env.now())
     }
 
     /// Returns the voters with their current addresses, or `None` while the voters are changing.
@@ -203,7 +203,7 @@ impl Consensus {
     }
 }
 
-pub(super) fn forward(f: &ForwardToLeader<TypeConfig>) -> ProposeError {
+pub(super) fn not_leader_error(f: &ForwardToLeader<TypeConfig>) -> ProposeError {
     match &f.leader_node {
         Some(peer) => ProposeError::NotLeader {
             leader: Some(peer.address.clone()),

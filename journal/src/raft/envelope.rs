@@ -16,7 +16,7 @@ pub(super) fn envelope(cluster: ClusterId, from: NodeId, to: u64) -> v1::RaftEnv
 ///
 /// # Errors
 /// When it doesn't. The message is for the peer's log.
-pub(super) fn meant_for(
+pub(super) fn check_envelope(
     envelope: Option<&v1::RaftEnvelope>,
     cluster: &str,
     me: NodeId,
@@ -41,7 +41,7 @@ pub(super) fn meant_for(
 }
 
 /// Describes a status with its root cause. tonic's own message is only "transport error".
-pub(crate) fn said(status: &tonic::Status) -> String {
+pub(crate) fn describe_status(status: &tonic::Status) -> String {
     let mut text = status.message().to_owned();
     let mut cause = status.source();
     while let Some(e) = cause {

@@ -63,7 +63,7 @@ impl BaseFetcher {
         }
         let mut why = Vec::new();
         for source in self.sources() {
-            match self.take_base(&source, &base).await {
+            match self.download_base(&source, &base).await {
                 Ok(()) => {
                     tracing::info!(base = %base.name, from = source.name(), bytes = base.bytes, "got the journal's base");
                     return Ok(());
@@ -78,14 +78,14 @@ impl BaseFetcher {
     }
 
     /// Downloads `base` from `source`. It is stored only if it matches its manifest, whatever the source.
-    async fn take_base(&self, source: &Source<'_>, base: &Base) -> Result<(), String> {
+    async fn download_base(&self, source: &Source<'_>, base: &Base) -> Result<(), String> {
         let text = |e: PutError| e.to_string();
         let Some(mut incoming) = self.bases.begin(base.clone()).await.map_err(text)? else {
             return Ok(());
         };
         let mut rdb = self.rdb(source, base.name, incoming.came()).await?;
         while !incoming.is_whole() {
-            let bytes = self.next_of(&mut rdb).await?;
+            let bytes = self.next_rdb_bytes(&mut rdb).await?;
             let bytes = bytes.ok_or_else(|| format!("it ended at byte {}", incoming.came()))?;
             incoming = incoming.write(bytes).await.map_err(text)?.0;
         }
@@ -93,26 +93,26 @@ impl BaseFetcher {
     }
 
     /// Replaces the corrupt chunks of the held bases. A damaged copy is kept even if this fails, because another node may need its intact
-    /// chunks (`a_base_is_whole_again_though_no_copy_was`).
+    /// chunks (`nodes_repair_a_base_whose_copies_are_all_damaged`).
     ///
     /// # Errors
     /// When a chunk can't be repaired now.
-    pub(super) async fn mend_bases(&self) -> Result<(), String> {
-        let mut left = Ok(());
+    pub(super) async fn repair_bases(&self) -> Result<(), String> {
+        let mut result = Ok(());
         for (name, at) in self.bases.damage().await.map_err(|e| e.to_string())? {
-            if let Err(why) = self.mend_from_anybody(name, at).await {
-                left = Err(format!(
+            if let Err(why) = self.repair_chunk_from_any_source(name, at).await {
+                result = Err(format!(
                     "base {name} is damaged here at byte {at}, and nobody has that part: {why}"
                 ));
             }
         }
-        left
+        result
     }
 
-    async fn mend_from_anybody(&self, name: BaseName, at: u64) -> Result<(), String> {
+    async fn repair_chunk_from_any_source(&self, name: BaseName, at: u64) -> Result<(), String> {
         let mut why = Vec::new();
         for source in self.sources() {
-            match self.mend_chunk(&source, name, at).await {
+            match self.repair_chunk(&source, name, at).await {
                 Ok(()) => {
                     tracing::info!(base = %name, at, from = source.name(), "a damaged part of a base was set right");
                     return Ok(());
@@ -123,11 +123,11 @@ impl BaseFetcher {
         Err(why.join("; "))
     }
 
-    async fn mend_chunk(&self, source: &Source<'_>, name: BaseName, at: u64) -> Result<(), String> {
+    async fn repair_chunk(&self, source: &Source<'_>, name: BaseName, at: u64) -> Result<(), String> {
         let mut rdb = self.rdb(source, name, at).await?;
         let mut chunk = BytesMut::new();
         while chunk.len() < BASE_CHUNK_BYTES
-            && let Some(bytes) = self.next_of(&mut rdb).await?
+            && let Some(bytes) = self.next_rdb_bytes(&mut rdb).await?
         {
             chunk.extend_from_slice(&bytes);
         }
@@ -136,7 +136,7 @@ impl BaseFetcher {
         mended.map_err(|e| e.to_string())
     }
 
-    async fn next_of(&self, rdb: &mut Rdb) -> Result<Option<Bytes>, String> {
+    async fn next_rdb_bytes(&self, rdb: &mut Rdb) -> Result<Option<Bytes>, String> {
         let next = self.env.timeout(BASE_SILENCE_MAX, rdb.try_next()).await;
         next.map_err(|e| e.to_string())?
     }
@@ -147,8 +147,11 @@ impl BaseFetcher {
             Source::Archive(archive) => {
                 let cluster = self.consensus.identity().cluster.as_ref().map(|c| c.cluster);
                 let cluster = cluster.ok_or("this node belongs to no cluster yet")?;
-                let shelf = archive.of(cluster, &self.journal);
-                let opened = self.env.timeout(BASE_SILENCE_MAX, shelf.rdb(&name, from)).await;
+                let journal_archive = archive.journal_archive(cluster, &self.journal);
+                let opened = self
+                    .env
+                    .timeout(BASE_SILENCE_MAX, journal_archive.rdb(&name, from))
+                    .await;
                 let rdb = opened.map_err(silent)?.map_err(|e| e.to_string())?;
                 Ok(rdb.map_err(|e| e.to_string()).boxed())
             }
@@ -163,12 +166,12 @@ impl BaseFetcher {
                 // Use a separate connection. On the shared one, a large transfer would delay elections and appends.
                 let mut journal = JournalClient::new(channel(&self.env, &peer.address))
                     .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-                let asked = journal.get_base(request);
-                let opened = self.env.timeout(BASE_SILENCE_MAX, asked).await;
+                let pending_call = journal.get_base(request);
+                let opened = self.env.timeout(BASE_SILENCE_MAX, pending_call).await;
                 let events = opened.map_err(silent)?.map_err(|s| s.message().to_owned())?;
                 let mut at = from;
                 let chunks = events.into_inner().map(move |event| {
-                    let chunk = chunk_of(event.map_err(|s| s.message().to_owned())?, at)?;
+                    let chunk = checked_chunk(event.map_err(|s| s.message().to_owned())?, at)?;
                     at += chunk.len() as u64;
                     Ok(chunk)
                 });
@@ -191,7 +194,7 @@ impl BaseFetcher {
 }
 
 /// Returns the chunk in `event`, after checking its CRC and that it begins at `at`.
-fn chunk_of(event: v1::GetBaseResponse, at: u64) -> Result<Bytes, String> {
+fn checked_chunk(event: v1::GetBaseResponse, at: u64) -> Result<Bytes, String> {
     match event.event {
         Some(get_base_response::Event::Chunk(c)) if c.from == at && payload_crc(&c.bytes) == c.crc => {
             Ok(c.bytes)

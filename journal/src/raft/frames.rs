@@ -96,48 +96,48 @@ pub(crate) async fn expect_greeting(mut input: impl AsyncRead + Unpin) -> io::Re
 }
 
 /// Sends `requests` after [`greet`], and yields the responses. Requests are sent only while the responses are polled.
-pub(super) fn call<Request, Answer>(
+pub(super) fn call<Request, Response>(
     env: &Env,
     conn: impl Conn + 'static,
     requests: impl Stream<Item = Request> + Send + 'static,
-) -> Messages<Answer>
+) -> Messages<Response>
 where
     Request: Message + 'static,
-    Answer: Message + Default + 'static,
+    Response: Message + Default + 'static,
 {
     let (input, mut output) = tokio::io::split(conn);
-    let mut answers = read(env.clone(), input, FOLLOWER_SILENCE_MAX);
+    let mut responses = read(env.clone(), input, FOLLOWER_SILENCE_MAX);
     let env = env.clone();
     let mut sending = Box::pin(async move { write(&env, &mut output, requests.map(Ok)).await }.fuse());
-    let both = stream::poll_fn(move |cx| {
+    let responses_while_sending = stream::poll_fn(move |cx| {
         // Poll for a response first, since a commit waits for it.
-        let answer = answers.poll_next_unpin(cx);
-        if answer.is_pending() {
+        let response = responses.poll_next_unpin(cx);
+        if response.is_pending() {
             // After a failed write there may still be responses to read. The reader then sees the failure too.
             let _: Poll<io::Result<()>> = sending.poll_unpin(cx);
         }
-        answer
+        response
     });
-    both.boxed()
+    responses_while_sending.boxed()
 }
 
 /// Serves a call after [`expect_greeting`].
 ///
 /// # Errors
 /// When the connection fails.
-pub(crate) async fn serve<Request, Answer>(
+pub(crate) async fn serve<Request, Response>(
     env: &Env,
     conn: impl Conn + 'static,
-    answer: impl FnOnce(Messages<Request>) -> Messages<Answer>,
+    handler: impl FnOnce(Messages<Request>) -> Messages<Response>,
 ) -> io::Result<()>
 where
     Request: Message + Default + 'static,
-    Answer: Message,
+    Response: Message,
 {
     let (input, mut output) = tokio::io::split(conn);
     send(&mut output, GREETING).await?;
     // Another task may read the requests, and must not outlive the responses.
-    let (answering, answered) = oneshot::channel::<()>();
+    let (stop_sender, stop_receiver) = oneshot::channel::<()>();
     let all_read = Arc::new(AtomicBool::new(false));
     let at_end = all_read.clone();
     let at_end = stream::poll_fn(move |_| {
@@ -146,9 +146,9 @@ where
     });
     let requests = read(env.clone(), input, LEADER_SILENCE_MAX)
         .chain(at_end)
-        .take_until(answered);
-    write(env, &mut output, answer(requests.boxed())).await?;
-    drop(answering);
+        .take_until(stop_receiver);
+    write(env, &mut output, handler(requests.boxed())).await?;
+    drop(stop_sender);
     if !all_read.load(Ordering::Relaxed) {
         env.sleep(LINGER).await;
     }
@@ -218,8 +218,8 @@ fn read<M: Message + Default + 'static>(
         input,
         buffer: BytesMut::new(),
         silence_max,
-        heard_at: env.now(),
-        check: env.timer(silence_max),
+        last_read_at: env.now(),
+        silence_timer: env.timer(silence_max),
         env,
     };
     let messages = stream::try_unfold(Box::new(reader), |mut reader| async move {
@@ -235,9 +235,9 @@ struct Reader<R> {
     input: R,
     buffer: BytesMut,
     silence_max: Duration,
-    heard_at: BootTime,
+    last_read_at: BootTime,
     /// Fires when the silence must be checked. A timer for each read would cost a system call.
-    check: Timer,
+    silence_timer: Timer,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
@@ -278,14 +278,14 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                     if read? == 0 {
                         return Err(io::Error::other("the peer closed the connection"));
                     }
-                    self.heard_at = self.env.now();
+                    self.last_read_at = self.env.now();
                 }
-                () = &mut self.check => {
-                    let silence = self.env.now().since(self.heard_at);
+                () = &mut self.silence_timer => {
+                    let silence = self.env.now().since(self.last_read_at);
                     if silence >= self.silence_max {
                         return Err(io::Error::other(format!("the peer has been silent for {silence:.1?}")));
                     }
-                    self.check = self.env.timer(self.silence_max - silence);
+                    self.silence_timer = self.env.timer(self.silence_max - silence);
                 }
             }
         }

@@ -35,125 +35,132 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 const _: () = assert!(JOURNALS_MAX * LIGHT_BYTES < GRPC_CONNECTION_WINDOW_BYTES as usize);
 
 /// Decides where a part ends, and whether the next part gets a dedicated connection. It is pure.
-struct Meter {
+struct TrafficMeter {
     is_dedicated: bool,
     since: BootTime,
     bytes: usize,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Next {
-    SameLeg,
-    NewLeg { is_heavy: bool },
+enum PartDecision {
+    SamePart,
+    NewPart { is_heavy: bool },
 }
 
-impl Meter {
-    fn count(&mut self, bytes: usize, now: BootTime) -> Next {
+impl TrafficMeter {
+    fn count(&mut self, bytes: usize, now: BootTime) -> PartDecision {
         self.bytes += bytes;
-        let (is_much, is_over) = (self.bytes > LIGHT_BYTES, now.since(self.since) >= PERIOD);
+        let (exceeds_limit, period_has_ended) = (self.bytes > LIGHT_BYTES, now.since(self.since) >= PERIOD);
         match self.is_dedicated {
-            false if is_much => return Next::NewLeg { is_heavy: !is_over },
-            true if is_over && !is_much => return Next::NewLeg { is_heavy: false },
-            true if is_over => (self.since, self.bytes) = (now, 0),
+            false if exceeds_limit => {
+                return PartDecision::NewPart {
+                    is_heavy: !period_has_ended,
+                };
+            }
+            true if period_has_ended && !exceeds_limit => return PartDecision::NewPart { is_heavy: false },
+            true if period_has_ended => (self.since, self.bytes) = (now, 0),
             _ => {}
         }
-        Next::SameLeg
+        PartDecision::SamePart
     }
 }
 
 /// The requests that no part has carried yet.
 struct Remainder {
     first: Option<RaftAppendRequest>,
-    later: BoxStream<'static, RaftAppendRequest>,
+    later_requests: BoxStream<'static, RaftAppendRequest>,
     is_heavy: bool,
 }
 
-struct Legs<A> {
+struct SplitStream<A> {
     env: Env,
     peers: Peers,
     address: A,
     /// The current part sends the remaining requests here when it ends. If there are no more requests, it drops the sender.
     remainder: oneshot::Receiver<Remainder>,
-    answers: Option<Messages<RaftAppendResponse>>,
+    responses: Option<Messages<RaftAppendResponse>>,
 }
 
 /// Sends `requests` to the peer, and yields its responses. Each part calls `address` to get the peer's current address. An error is the
 /// last item.
-pub(super) fn in_legs(
+pub(super) fn send_as_split_stream(
     env: Env,
     peers: Peers,
     address: impl Fn() -> String + Send,
     requests: BoxStream<'static, RaftAppendRequest>,
 ) -> impl Stream<Item = Result<RaftAppendResponse, Status>> + Send {
-    let (leave, remainder) = oneshot::channel();
-    drop(leave.send(Remainder {
+    let (remainder_sender, remainder) = oneshot::channel();
+    drop(remainder_sender.send(Remainder {
         first: None,
-        later: requests,
+        later_requests: requests,
         is_heavy: false,
     }));
-    let legs = Legs {
+    let split_stream = SplitStream {
         env,
         peers,
         address,
         remainder,
-        answers: None,
+        responses: None,
     };
-    stream::try_unfold(Box::new(legs), |mut legs| async move {
-        Ok(legs.answer().await?.map(|answer| (answer, legs)))
+    stream::try_unfold(Box::new(split_stream), |mut split_stream| async move {
+        Ok(split_stream
+            .next_response()
+            .await?
+            .map(|response| (response, split_stream)))
     })
 }
 
-impl<A: Fn() -> String> Legs<A> {
-    async fn answer(&mut self) -> Result<Option<RaftAppendResponse>, Status> {
-        let late = |elapsed: redoubt_env::Elapsed| Status::unavailable(elapsed.to_string());
+impl<A: Fn() -> String> SplitStream<A> {
+    async fn next_response(&mut self) -> Result<Option<RaftAppendResponse>, Status> {
+        let timeout_status = |elapsed: redoubt_env::Elapsed| Status::unavailable(elapsed.to_string());
         loop {
-            if let Some(answers) = &mut self.answers {
+            if let Some(responses) = &mut self.responses {
                 match self
                     .env
-                    .timeout(SILENCE_MAX, answers.next())
+                    .timeout(SILENCE_MAX, responses.next())
                     .await
-                    .map_err(late)?
+                    .map_err(timeout_status)?
                     .transpose()?
                 {
-                    Some(answer) => return Ok(Some(answer)),
-                    None => self.answers = None,
+                    Some(response) => return Ok(Some(response)),
+                    None => self.responses = None,
                 }
             }
             let Ok(Remainder {
                 mut first,
-                mut later,
+                mut later_requests,
                 is_heavy,
             }) = self.remainder.try_recv()
             else {
                 return Ok(None);
             };
             if first.is_none() {
-                first = later.next().await;
+                first = later_requests.next().await;
             }
             let Some(first) = first else { return Ok(None) };
             let bytes = first.encoded_len();
-            let meter = Meter {
+            let meter = TrafficMeter {
                 is_dedicated: is_heavy || bytes > LIGHT_BYTES,
                 since: self.env.now(),
                 bytes,
             };
             let (is_dedicated, address) = (meter.is_dedicated, (self.address)());
-            let (leave, remainder) = oneshot::channel();
+            let (remainder_sender, remainder) = oneshot::channel();
             self.remainder = remainder;
-            let leg = Leg {
+            let part = StreamPart {
                 env: self.env.clone(),
                 meter,
-                later,
-                leave,
+                later_requests,
+                remainder_sender,
             };
             let requests = stream::iter([first])
-                .chain(stream::unfold(leg, Leg::request))
+                .chain(stream::unfold(part, StreamPart::next_request))
                 .fuse();
-            self.answers = Some(match is_dedicated {
+            self.responses = Some(match is_dedicated {
                 true => self.peers.replicate(&address, requests).await?,
                 false => {
                     self.peers
-                        .append_entries(self.peers.at(&address), requests)
+                        .append_entries(self.peers.shared_client(&address), requests)
                         .await?
                 }
             });
@@ -162,31 +169,31 @@ impl<A: Fn() -> String> Legs<A> {
 }
 
 /// The requests of one call.
-struct Leg {
+struct StreamPart {
     env: Env,
-    meter: Meter,
-    later: BoxStream<'static, RaftAppendRequest>,
-    leave: oneshot::Sender<Remainder>,
+    meter: TrafficMeter,
+    later_requests: BoxStream<'static, RaftAppendRequest>,
+    remainder_sender: oneshot::Sender<Remainder>,
 }
 
-impl Leg {
-    async fn request(mut self) -> Option<(RaftAppendRequest, Leg)> {
+impl StreamPart {
+    async fn next_request(mut self) -> Option<(RaftAppendRequest, StreamPart)> {
         let next = tokio::select! {
             biased; // openraft can't begin another stream while this one waits for its next request
-            () = self.leave.closed() => return None,
-            next = self.env.timeout(PERIOD, self.later.next()) => next,
+            () = self.remainder_sender.closed() => return None,
+            next = self.env.timeout(PERIOD, self.later_requests.next()) => next,
         };
         let (first, is_heavy) = match next {
             Ok(None) => return None,
             Ok(Some(request)) => match self.meter.count(request.encoded_len(), self.env.now()) {
-                Next::SameLeg => return Some((request, self)),
-                Next::NewLeg { is_heavy } => (Some(request), is_heavy),
+                PartDecision::SamePart => return Some((request, self)),
+                PartDecision::NewPart { is_heavy } => (Some(request), is_heavy),
             },
             Err(_idle) => (None, false),
         };
-        drop(self.leave.send(Remainder {
+        drop(self.remainder_sender.send(Remainder {
             first,
-            later: self.later,
+            later_requests: self.later_requests,
             is_heavy,
         }));
         None
@@ -198,8 +205,8 @@ mod tests {
     use super::*;
 
     /// Feeds a part a request of `bytes` ten times a second. Returns how the part ends, and how many requests it has carried.
-    fn end(is_dedicated: bool, bytes: usize) -> Option<(Next, u64)> {
-        let mut meter = Meter {
+    fn first_part_end(is_dedicated: bool, bytes: usize) -> Option<(PartDecision, u64)> {
+        let mut meter = TrafficMeter {
             is_dedicated,
             since: BootTime::default(),
             bytes: 0,
@@ -210,14 +217,23 @@ mod tests {
                 n,
             )
         });
-        steps.find(|(next, _)| *next != Next::SameLeg)
+        steps.find(|(next, _)| *next != PartDecision::SamePart)
     }
 
     #[test]
     fn only_heavy_traffic_gets_and_keeps_a_connection() {
-        assert_eq!(end(false, 128), Some((Next::NewLeg { is_heavy: false }, 256)));
-        assert_eq!(end(false, 8192), Some((Next::NewLeg { is_heavy: true }, 4)));
-        assert_eq!(end(true, 8192), None);
-        assert_eq!(end(true, 128), Some((Next::NewLeg { is_heavy: false }, 30)));
+        assert_eq!(
+            first_part_end(false, 128),
+            Some((PartDecision::NewPart { is_heavy: false }, 256))
+        );
+        assert_eq!(
+            first_part_end(false, 8192),
+            Some((PartDecision::NewPart { is_heavy: true }, 4))
+        );
+        assert_eq!(first_part_end(true, 8192), None);
+        assert_eq!(
+            first_part_end(true, 128),
+            Some((PartDecision::NewPart { is_heavy: false }, 30))
+        );
     }
 }

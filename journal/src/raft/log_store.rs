@@ -1,10 +1,10 @@
 //! Implements openraft's log storage on the editlogs. The storage worker writes the vote and the log in order, and openraft sees only the
 //! completions.
 
-use super::machine::Machine;
+use super::machine::StateMachine;
 use super::types::{
     Entry, LogId, TypeConfig, Vote, entry_from_disk, entry_to_disk, log_id_from_disk, log_id_to_disk,
-    vote_of, vote_to_disk,
+    new_vote, vote_to_disk,
 };
 use crate::storage::{ReadError, Recovered, Storage};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -22,12 +22,12 @@ pub(super) struct LogStore {
     storage: Storage,
     vote: Arc<Mutex<Option<Vote>>>,
     committed: Option<LogId>,
-    machine: Machine,
+    machine: StateMachine,
 }
 
 impl LogStore {
-    pub(super) fn new(storage: Storage, recovered: &Recovered, machine: Machine) -> Self {
-        let vote = recovered.vote.map(|v| vote_of(v.term, v.node, v.committed));
+    pub(super) fn new(storage: Storage, recovered: &Recovered, machine: StateMachine) -> Self {
+        let vote = recovered.vote.map(|v| new_vote(v.term, v.node, v.committed));
         let committed = recovered.committed.as_ref().map(log_id_from_disk);
         LogStore {
             storage,
@@ -47,7 +47,7 @@ impl LogStore {
     }
 
     /// Waits until the storage has completed the operation that `submit` starts.
-    async fn completed(submit: impl FnOnce(crate::storage::Done)) -> io::Result<()> {
+    async fn wait_for_completion(submit: impl FnOnce(crate::storage::Done)) -> io::Result<()> {
         let (tx, rx) = oneshot::channel();
         submit(Box::new(move |result| {
             // The receiver is gone only if the whole node was dropped.
@@ -121,7 +121,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let on_disk = vote_to_disk(vote);
-        Self::completed(|done| self.storage.save_vote(on_disk, done)).await?;
+        Self::wait_for_completion(|done| self.storage.save_vote(on_disk, done)).await?;
         *self.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         Ok(())
     }
@@ -151,7 +151,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let last_kept = last_log_id.map(|id| id.index);
-        Self::completed(|done| self.storage.truncate_after(last_kept, done)).await
+        Self::wait_for_completion(|done| self.storage.truncate_after(last_kept, done)).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {

@@ -2,7 +2,7 @@
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
-use crate::append::{Admission, Command, EntryIndex, IndexEntry, LeaseKeeper, Verdict};
+use crate::append::{Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper};
 use crate::catalog::{Catalog, CatalogChange};
 use crate::storage::Storage;
 use futures_util::{Stream, TryStreamExt};
@@ -28,18 +28,18 @@ pub struct JournalState {
     pub catalog: Arc<Catalog>,
     pub(super) applied: Option<LogId>,
     pub(super) membership: StoredMembership,
-    every: CheckpointEvery,
+    checkpoint_every: CheckpointEvery,
     /// The entries and bytes applied since the last checkpoint.
-    since: CheckpointEvery,
+    since_checkpoint: CheckpointEvery,
     /// The log index after the last checkpoint, and the tail there.
-    checkpointed: (u64, Offset),
+    last_checkpoint: (u64, Offset),
     /// The end of the trimmed part of the stream.
     pub(super) beginning: Offset,
 }
 
 impl JournalState {
     /// Returns the state at `checkpoint`, or before the first entry if there is none.
-    pub(super) fn from(checkpoint: Option<Checkpoint>, every: CheckpointEvery, env: &Env) -> Self {
+    pub(super) fn from_checkpoint(checkpoint: Option<Checkpoint>, every: CheckpointEvery, env: &Env) -> Self {
         let beginning = JournalState {
             admission: Admission::new(),
             index: EntryIndex::default(),
@@ -47,23 +47,23 @@ impl JournalState {
             catalog: Arc::default(),
             applied: None,
             membership: StoredMembership::default(),
-            every,
-            since: CheckpointEvery { entries: 0, bytes: 0 },
-            checkpointed: (0, Offset::ZERO),
+            checkpoint_every: every,
+            since_checkpoint: CheckpointEvery { entries: 0, bytes: 0 },
+            last_checkpoint: (0, Offset::ZERO),
             beginning: Offset::ZERO,
         };
         let Some(checkpoint) = checkpoint else {
             return beginning;
         };
-        let tail = checkpoint.standing.tail;
+        let tail = checkpoint.admission_state.tail;
         let next = checkpoint.applied.index + 1;
         let mut state = JournalState {
-            admission: checkpoint.standing.into(),
+            admission: checkpoint.admission_state.into(),
             index: EntryIndex::beginning_at(next, tail),
             applied: Some(checkpoint.applied),
             membership: checkpoint.membership,
             catalog: checkpoint.catalog,
-            checkpointed: (next, tail),
+            last_checkpoint: (next, tail),
             ..beginning
         };
         // Treat the checkpoint's entry as applied now. The lease may then last too long, but it never ends too early (H14).
@@ -80,80 +80,90 @@ impl JournalState {
     }
 
     /// The log index of the next entry.
-    pub(super) fn next(&self) -> u64 {
+    pub(super) fn next_index(&self) -> u64 {
         self.applied.map_or(0, |id| id.index + 1)
     }
 
-    pub(super) fn apply(&mut self, entry: &Entry, env: &Env) -> io::Result<Verdict> {
+    pub(super) fn apply(&mut self, entry: &Entry, env: &Env) -> io::Result<AdmissionOutcome> {
         // A gap would make this node's journal differ from its peers' for ever. It is better to stop the node.
-        let (index, next) = (entry.log_id.index, self.next());
+        let (index, next) = (entry.log_id.index, self.next_index());
         if index != next {
             return Err(io::Error::other(format!(
                 "entry {index} was to be applied where {next} comes next"
             )));
         }
-        self.since.entries += 1;
-        let verdict = match &entry.payload {
-            EntryPayload::Blank => Verdict::Blank,
+        self.since_checkpoint.entries += 1;
+        let outcome = match &entry.payload {
+            EntryPayload::Blank => AdmissionOutcome::Blank,
             EntryPayload::Membership(m) => {
                 self.membership = StoredMembership::new(Some(entry.log_id), m.clone());
-                Verdict::Blank
+                AdmissionOutcome::Blank
             }
             EntryPayload::Normal(data) => {
-                self.since.bytes += data.0.len() as u64;
+                self.since_checkpoint.bytes += data.0.len() as u64;
                 let start = self.admission.position().pending_end;
                 let command = Command::decode(&data.0).map_err(io::Error::other)?;
-                let verdict = match &command {
+                let outcome = match &command {
                     Command::Catalog(change) => self.change_catalog(change),
                     _ => self.admission.apply(&command),
                 };
-                self.follow(&verdict, start, entry.log_id.index);
-                verdict
+                self.update_index(&outcome, start, entry.log_id.index);
+                outcome
             }
         };
         self.applied = Some(entry.log_id);
         self.lease
             .on_applied(entry.log_id.leader_id.term, self.admission.renewals(), env.now());
-        Ok(verdict)
+        Ok(outcome)
     }
 
-    fn change_catalog(&mut self, change: &CatalogChange) -> Verdict {
+    fn change_catalog(&mut self, change: &CatalogChange) -> AdmissionOutcome {
         match Arc::make_mut(&mut self.catalog).apply(change) {
-            true => Verdict::Done,
-            false => Verdict::Blank,
+            true => AdmissionOutcome::Done,
+            false => AdmissionOutcome::Blank,
         }
     }
 
     /// Returns the entries and bytes left until the next checkpoint is due. Both are at least 1.
     pub(super) fn until_checkpoint(&self) -> CheckpointEvery {
         CheckpointEvery {
-            entries: self.every.entries.saturating_sub(self.since.entries).max(1),
-            bytes: self.every.bytes.saturating_sub(self.since.bytes).max(1),
+            entries: self
+                .checkpoint_every
+                .entries
+                .saturating_sub(self.since_checkpoint.entries)
+                .max(1),
+            bytes: self
+                .checkpoint_every
+                .bytes
+                .saturating_sub(self.since_checkpoint.bytes)
+                .max(1),
         }
     }
 
     /// Returns a checkpoint of the current state if one is due. None is made inside a transaction, since it would lose that transaction's
     /// earlier fragments (H3).
     pub(super) fn checkpoint(&mut self) -> Option<Checkpoint> {
-        if self.since.entries < self.every.entries && self.since.bytes < self.every.bytes {
+        if self.since_checkpoint.entries < self.checkpoint_every.entries
+            && self.since_checkpoint.bytes < self.checkpoint_every.bytes
+        {
             return None;
         }
         let checkpoint = Checkpoint {
             applied: self.applied?,
             membership: self.membership.clone(),
-            standing: self.admission.standing()?,
+            admission_state: self.admission.snapshot()?,
             catalog: self.catalog.clone(),
         };
-        let (index, tail) = self.checkpointed;
+        let (index, tail) = self.last_checkpoint;
         self.index.forget_before(index, tail);
-        self.checkpointed = (self.next(), checkpoint.standing.tail);
-        self.since = CheckpointEvery { entries: 0, bytes: 0 };
+        self.last_checkpoint = (self.next_index(), checkpoint.admission_state.tail);
+        self.since_checkpoint = CheckpointEvery { entries: 0, bytes: 0 };
         Some(checkpoint)
     }
 
-    fn follow(&mut self, verdict: &Verdict, start: Offset, log_index: u64) {
-        match verdict {
-            Verdict::Admitted { frame, tail, .. } => self.index.push(
+    fn update_index(&mut self, outcome: &AdmissionOutcome, start: Offset, log_index: u64) {
+        match outcome {
+            AdmissionOutcome::Admitted { frame, tail, .. } => self.index.push(
                 IndexEntry {
                     start,
                     log_index,
@@ -164,8 +174,8 @@ impl JournalState {
                 },
                 (frame.whole || redoubt_env::planted::on("h03_serve_fragments")).then_some(*tail),
             ),
-            Verdict::Granted(_) => self.index.discard_pending(),
-            Verdict::Adopted(at) => self.index.begin(*at),
+            AdmissionOutcome::Granted(_) => self.index.discard_pending(),
+            AdmissionOutcome::Adopted(at) => self.index.begin(*at),
             _ => {}
         }
     }
@@ -209,7 +219,7 @@ impl WriterSummary {
 
 /// The journal's state, shared between the state machine, which writes it, and the servers, which read it.
 #[derive(Clone)]
-pub(super) struct Machine {
+pub(super) struct StateMachine {
     state: Arc<Mutex<JournalState>>,
     progress: watch::Sender<Progress>,
     pub(super) writer: watch::Sender<WriterSummary>,
@@ -220,7 +230,7 @@ pub(super) struct Machine {
     env: Env,
 }
 
-impl Machine {
+impl StateMachine {
     /// Returns a machine that continues from `state`. The log begins after `beginning`.
     pub(super) fn new(
         env: Env,
@@ -228,14 +238,16 @@ impl Machine {
         mut state: JournalState,
         beginning: Option<Checkpoint>,
     ) -> Self {
-        state.beginning = beginning.as_ref().map_or(Offset::ZERO, |b| b.standing.tail);
+        state.beginning = beginning
+            .as_ref()
+            .map_or(Offset::ZERO, |b| b.admission_state.tail);
         let begins = beginning.map(Arc::new);
         let snapshots = Snapshots {
             current: begins.clone(),
-            begins,
+            at_log_start: begins,
             next: None,
         };
-        let machine = Machine {
+        let machine = StateMachine {
             snapshots: Arc::new(Mutex::new(snapshots)),
             state: Arc::new(Mutex::new(state)),
             progress: watch::Sender::new(Progress::default()),
@@ -258,15 +270,15 @@ impl Machine {
     }
 
     /// Applies the next entry of the log.
-    pub(super) fn step(&self, entry: &Entry) -> io::Result<Verdict> {
-        let (verdict, checkpoint) = {
+    pub(super) fn apply_entry(&self, entry: &Entry) -> io::Result<AdmissionOutcome> {
+        let (outcome, checkpoint) = {
             let mut state = self.state();
             (state.apply(entry, &self.env)?, state.checkpoint())
         };
         if let Some(checkpoint) = checkpoint {
-            checkpoint.keep(&self.storage);
+            checkpoint.save(&self.storage);
         }
-        Ok(verdict)
+        Ok(outcome)
     }
 
     fn publish(&self) {
@@ -279,11 +291,11 @@ impl Machine {
             }
             let writer = WriterSummary::of(&state);
             self.writer
-                .send_if_modified(|was| std::mem::replace(was, writer) != writer);
+                .send_if_modified(|previous| std::mem::replace(previous, writer) != writer);
             Progress {
                 tail: state.admission.position().tail,
                 replids: state.admission.lineage().map_or(0, |l| l.len()),
-                applied_end: state.next(),
+                applied_end: state.next_index(),
             }
         };
         self.progress
@@ -291,9 +303,9 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = Arc<Checkpoint>;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let state = self.state();
@@ -305,21 +317,21 @@ impl RaftStateMachine<TypeConfig> for Machine {
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
-            let verdict = self.step(&entry)?;
+            let outcome = self.apply_entry(&entry)?;
             if let Some(responder) = responder {
-                responder.send(verdict);
+                responder.send(outcome);
             }
         }
         self.publish();
         Ok(())
     }
 
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder> {
-        Some(Builder(self.clone()))
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
+        Some(SnapshotBuilder(self.clone()))
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder(self.clone())
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder(self.clone())
     }
 
     async fn install_snapshot(
@@ -328,15 +340,15 @@ impl RaftStateMachine<TypeConfig> for Machine {
         snapshot: Arc<Checkpoint>,
     ) -> Result<(), io::Error> {
         // Make the snapshot durable before replacing the state. Any response based on the new state must still hold after a crash.
-        begin_behind(&self.storage, &snapshot).await?;
-        let every = self.state().every;
-        let mut state = JournalState::from(Some(Checkpoint::clone(&snapshot)), every, &self.env);
-        state.beginning = snapshot.standing.tail;
+        start_log_after(&self.storage, &snapshot).await?;
+        let every = self.state().checkpoint_every;
+        let mut state = JournalState::from_checkpoint(Some(Checkpoint::clone(&snapshot)), every, &self.env);
+        state.beginning = snapshot.admission_state.tail;
         *self.state() = state;
         {
             let mut snapshots = self.snapshots();
             snapshots.current = Some(snapshot.clone());
-            snapshots.begins = Some(snapshot);
+            snapshots.at_log_start = Some(snapshot);
         }
         self.publish();
         Ok(())
@@ -353,8 +365,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
 /// entries needs only this state and the base, which it fetches separately.
 #[derive(Debug, Default)]
 struct Snapshots {
-    begins: Option<Arc<Checkpoint>>,
-    /// The same as `begins`, or a newer snapshot at which the log will soon begin.
+    at_log_start: Option<Arc<Checkpoint>>,
+    /// The same as `at_log_start`, or a newer snapshot at which the log will soon begin.
     current: Option<Arc<Checkpoint>>,
     /// The state that the next snapshot will hold.
     next: Option<Arc<Checkpoint>>,
@@ -370,28 +382,28 @@ pub(super) fn snapshot_of(checkpoint: Arc<Checkpoint>) -> SnapshotOf<TypeConfig,
     }
 }
 
-async fn begin_behind(storage: &Storage, checkpoint: &Checkpoint) -> io::Result<()> {
+async fn start_log_after(storage: &Storage, checkpoint: &Checkpoint) -> io::Result<()> {
     let (tx, rx) = oneshot::channel();
     let done = Box::new(move |result| drop(tx.send(result)));
-    storage.begin_behind(log_id_to_disk(&checkpoint.applied), checkpoint.encode(), done);
+    storage.trim_through(log_id_to_disk(&checkpoint.applied), checkpoint.encode(), done);
     rx.await
         .unwrap_or_else(|_| Err(io::Error::other("the storage thread has ended")))?;
-    checkpoint.forget_up_to(storage);
+    checkpoint.remove_up_to(storage);
     Ok(())
 }
 
-impl Machine {
+impl StateMachine {
     fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The state at the log's beginning, if the log was trimmed.
     pub(super) fn beginning(&self) -> Option<Arc<Checkpoint>> {
-        self.snapshots().begins.clone()
+        self.snapshots().at_log_start.clone()
     }
 
     /// Makes `checkpoint` the next snapshot, so that the log can be trimmed up to it.
-    pub(super) fn prepare(&self, checkpoint: Checkpoint) {
+    pub(super) fn prepare_snapshot(&self, checkpoint: Checkpoint) {
         self.snapshots().next = Some(Arc::new(checkpoint));
     }
 
@@ -409,17 +421,17 @@ impl Machine {
                 "the log was to be trimmed up to {upto}, of which there is no snapshot"
             )));
         };
-        begin_behind(&self.storage, &checkpoint).await?;
-        self.state().beginning = checkpoint.standing.tail;
-        self.snapshots().begins = Some(checkpoint);
+        start_log_after(&self.storage, &checkpoint).await?;
+        self.state().beginning = checkpoint.admission_state.tail;
+        self.snapshots().at_log_start = Some(checkpoint);
         Ok(())
     }
 }
 
 /// A builder that returns the prepared snapshot, or the current one if none is prepared.
-pub(super) struct Builder(Machine);
+pub(super) struct SnapshotBuilder(StateMachine);
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Arc<Checkpoint>;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Arc<Checkpoint>>, io::Error> {
@@ -444,7 +456,7 @@ mod tests {
     #[test]
     fn h07_an_entry_behind_a_gap_is_never_applied() {
         let env = Env::real();
-        let mut state = JournalState::from(None, CheckpointEvery::default(), &env);
+        let mut state = JournalState::from_checkpoint(None, CheckpointEvery::default(), &env);
         assert!(
             state.apply(&blank(1), &env).is_err(),
             "the first entry is missing"

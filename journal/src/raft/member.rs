@@ -29,12 +29,12 @@ use super::config::ProposeError;
 use super::consensus::{Consensus, Raft};
 use super::proposal::Proposer;
 use super::steward::LeaderTransfer;
-use super::types::{Peer, StoredMembership, carried};
+use super::types::{Peer, StoredMembership, has_joint_majority};
 use crate::storage::SeedMember;
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
-use plan::{Roll, Step, next_step};
+use plan::{MembershipView, Step, next_step};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_types::NodeId;
@@ -44,11 +44,11 @@ use std::time::Duration;
 
 /// The number of entries by which a learner may lag when it becomes a voter. A busy leader writes that many in a moment. Until the new
 /// voter catches up, the others form the majority.
-const LEVEL_WITHIN: u64 = 1000;
+const LEARNER_LAG_MAX: u64 = 1000;
 
 /// The progress of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Changing {
+pub enum ChangeProgress {
     /// The change is under way. The text describes its progress.
     GoesOn(String),
     /// The change is complete.
@@ -57,7 +57,7 @@ pub enum Changing {
 
 /// A member's status, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct MemberHealth {
     /// Its node id.
     pub node: NodeId,
     /// Its name and address.
@@ -87,8 +87,8 @@ impl MemberChanges {
         &self,
         envelope: Option<&v1::RaftEnvelope>,
         voters: Vec<SeedMember>,
-    ) -> Result<Changing, String> {
-        self.consensus.meant_for_us(envelope)?;
+    ) -> Result<ChangeProgress, String> {
+        self.consensus.raft_if_addressed(envelope)?;
         // Only an initial voter can propose the journal's first entry (`Genesis`), so keep the voters until that entry is applied.
         if self.consensus.state().admission.lineage().is_none() {
             return Err("the journal has not begun".to_owned());
@@ -99,7 +99,7 @@ impl MemberChanges {
     }
 
     /// Returns the status of every member. The list is empty unless this node leads.
-    pub(super) fn standings(&self) -> Vec<Standing> {
+    pub(super) fn standings(&self) -> Vec<MemberHealth> {
         let Ok(raft) = self.consensus.raft() else {
             return Vec::new();
         };
@@ -117,19 +117,22 @@ impl MemberChanges {
         let last = metrics.last_log_index.map_or(0, |index| index + 1);
         let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();
         let now = self.env.now();
-        let standing = |(node, peer): (NodeId, Peer)| {
+        let member_health = |(node, peer): (NodeId, Peer)| {
             let id = node.get();
             let (lacks, heard) = if id == me {
                 (Some(0), Some(Duration::ZERO))
             } else {
-                let has = replication
+                let log_length = replication
                     .get(&id)
                     .map(|m| m.as_ref().map_or(0, |id| id.index + 1));
-                let heard = self.conditions.board().heard(id, now);
-                (has.map(|has| last.saturating_sub(has)), heard)
+                let heard = self.conditions.disks().last_report(id, now);
+                (
+                    log_length.map(|log_length| last.saturating_sub(log_length)),
+                    heard,
+                )
             };
             let votes = voters.contains(&id);
-            Standing {
+            MemberHealth {
                 node,
                 peer,
                 votes,
@@ -137,7 +140,7 @@ impl MemberChanges {
                 heard,
             }
         };
-        members.into_iter().map(standing).collect()
+        members.into_iter().map(member_health).collect()
     }
 
     /// Takes the next step of a membership change.
@@ -147,126 +150,128 @@ impl MemberChanges {
     pub(super) async fn change_members(
         &self,
         change: &Change,
-    ) -> Result<Result<Changing, String>, ProposeError> {
+    ) -> Result<Result<ChangeProgress, String>, ProposeError> {
         let (raft, _) = self.consensus.leading()?;
         let seen: StoredMembership = raft.metrics().borrow_watched().membership_config.as_ref().clone();
         let membership = seen.membership();
-        let roll = Roll {
+        let membership_view = MembershipView {
             configs: membership.get_joint_config().clone(),
             members: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
         };
-        self.consensus.book().follow(membership);
-        let step = next_step(&roll, change, |name| self.consensus.book().is_gone(name));
+        self.consensus.book().apply_membership(membership);
+        let step = next_step(&membership_view, change, |name| {
+            self.consensus.book().was_removed(name)
+        });
         let step = match step {
             Ok(step) => step,
             Err(why) => return Ok(Err(why)),
         };
-        let told = match step {
-            Step::Done => return Ok(Ok(Changing::Done)),
+        let progress_text = match step {
+            Step::Done => return Ok(Ok(ChangeProgress::Done)),
             Step::Finish(voters) => {
                 self.proposer.write_members(&raft, &seen, voters, false).await?;
                 "a change of members is finished".to_owned()
             }
-            Step::Learn(id, peer) => {
+            Step::AddLearner(id, peer) => {
                 let text = format!("{} learns", peer.name);
                 let learner = ChangeMembers::AddNodes(BTreeMap::from([(id, peer)]));
                 self.proposer.write_members(&raft, &seen, learner, true).await?;
                 text
             }
-            Step::Readdress(id, peer) => {
+            Step::SetAddress(id, peer) => {
                 let text = format!("{} is at {}", peer.name, peer.address);
-                self.consensus.book().meet(id, &peer.address);
+                self.consensus.book().record_address(id, &peer.address);
                 let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]));
                 self.proposer.write_members(&raft, &seen, moved, true).await?;
                 tracing::info!("the membership says so by now: {text}");
                 text
             }
-            Step::Forget(id) => {
-                let gone = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
-                self.proposer.write_members(&raft, &seen, gone, true).await?;
+            Step::RemoveLearner(id) => {
+                let removal = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
+                self.proposer.write_members(&raft, &seen, removal, true).await?;
                 "a learner went".to_owned()
             }
-            Step::Vote { voters, new } => return self.have_vote(&raft, &seen, voters, new).await,
+            Step::SetVoters { voters, new } => return self.change_voters(&raft, &seen, voters, new).await,
         };
-        Ok(Ok(Changing::GoesOn(told)))
+        Ok(Ok(ChangeProgress::GoesOn(progress_text)))
     }
 
     /// Makes `voters` the voters, unless that would cost the quorum or the base. `new` is the voter that is added, if any.
-    async fn have_vote(
+    async fn change_voters(
         &self,
         raft: &Raft,
         seen: &StoredMembership,
         voters: BTreeSet<u64>,
         new: Option<u64>,
-    ) -> Result<Result<Changing, String>, ProposeError> {
-        let goes_on = |text: String| Ok(Ok(Changing::GoesOn(text)));
+    ) -> Result<Result<ChangeProgress, String>, ProposeError> {
+        let in_progress = |text: String| Ok(Ok(ChangeProgress::GoesOn(text)));
         let me = self.consensus.identity().node.get();
-        let standings = self.standings();
+        let members_health = self.standings();
         let name = |id: u64| {
-            let of = standings.iter().find(|s| s.node.get() == id);
-            of.map_or_else(|| format!("{id:016x}"), |s| s.peer.name.clone())
+            let member = members_health.iter().find(|s| s.node.get() == id);
+            member.map_or_else(|| format!("{id:016x}"), |s| s.peer.name.clone())
         };
         if let Some(new) = new {
-            let lacks = standings
+            let lacks = members_health
                 .iter()
                 .find(|s| s.node.get() == new)
                 .and_then(|s| s.lacks);
             match lacks {
-                Some(lacks) if lacks <= LEVEL_WITHIN => {}
-                Some(lacks) => return goes_on(format!("{} lacks {lacks} entries of the log", name(new))),
-                None => return goes_on(format!("{} was not heard of yet", name(new))),
+                Some(lacks) if lacks <= LEARNER_LAG_MAX => {}
+                Some(lacks) => return in_progress(format!("{} lacks {lacks} entries of the log", name(new))),
+                None => return in_progress(format!("{} was not heard of yet", name(new))),
             }
         }
-        let silent = self.silent_among(&voters).await;
+        let silent = self.silent_voters(&voters).await;
         if new.is_some_and(|new| silent.contains_key(&new)) {
-            return goes_on(why_silent(&silent));
+            return in_progress(describe_silent_voters(&silent));
         }
-        if !carried(std::slice::from_ref(&voters), |id| !silent.contains_key(&id)) {
-            let (answer, of) = (voters.len() - silent.len(), voters.len());
+        if !has_joint_majority(std::slice::from_ref(&voters), |id| !silent.contains_key(&id)) {
+            let (responding_count, member) = (voters.len() - silent.len(), voters.len());
             let text = format!(
-                "{answer} of the {of} voters that there would be answer, and no majority: {}",
-                why_silent(&silent)
+                "{responding_count} of the {member} voters that there would be answer, and no majority: {}",
+                describe_silent_voters(&silent)
             );
             // An addition can wait for the silent nodes to return. A removal is refused, since it would cost the quorum.
             return match new {
-                Some(_) => goes_on(text),
+                Some(_) => in_progress(text),
                 None => Ok(Err(format!("it would cost the quorum: {text}"))),
             };
         }
-        if let Err(why) = self.hold_base(new, &voters).await {
-            return goes_on(why);
+        if let Err(why) = self.check_base_is_held(new, &voters).await {
+            return in_progress(why);
         }
         if !voters.contains(&me) {
             // Hand over the leadership first. A leader that removed itself would have to lead a Raft group that it doesn't belong to.
             let Some(to) = self.transfer.most_advanced_follower(|id| voters.contains(&id)) else {
-                return goes_on("this node leads, and nobody else can yet".to_owned());
+                return in_progress("this node leads, and nobody else can yet".to_owned());
             };
             self.transfer.hand_over_to(to).await;
-            return goes_on(format!("{} is asked to lead", name(to)));
+            return in_progress(format!("{} is asked to lead", name(to)));
         }
         let names: Vec<String> = voters.iter().map(|id| name(*id)).collect();
         self.proposer.write_members(raft, seen, voters, false).await?;
         let names = names.join(", ");
         tracing::info!("the voters are {names}");
-        goes_on(format!("the voters are {names}"))
+        in_progress(format!("the voters are {names}"))
     }
 
     /// Returns the `voters` that do not respond, each with the reason.
-    async fn silent_among(&self, voters: &BTreeSet<u64>) -> BTreeMap<u64, String> {
+    async fn silent_voters(&self, voters: &BTreeSet<u64>) -> BTreeMap<u64, String> {
         let members = self.consensus.other_members();
         let others = members.filter(|(id, _)| voters.contains(&id.get()));
-        let asked = others.map(|(id, peer)| async move {
+        let requests = others.map(|(id, peer)| async move {
             let why = self.transport.check_responds(id.get(), &peer).await.err()?;
             Some((id.get(), why))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Checks that `new` and a majority of `voters` vouch for the journal's base.
     ///
     /// # Errors
     /// When they don't. The message names the nodes that failed to vouch.
-    async fn hold_base(&self, new: Option<u64>, voters: &BTreeSet<u64>) -> Result<(), String> {
+    async fn check_base_is_held(&self, new: Option<u64>, voters: &BTreeSet<u64>) -> Result<(), String> {
         let Some(base) = self.consensus.state().admission.base().cloned() else {
             return Ok(());
         };
@@ -276,28 +281,32 @@ impl MemberChanges {
             .members()
             .into_iter()
             .filter(|(id, _)| voters.contains(&id.get()));
-        let asked = members.map(|(id, peer)| {
+        let requests = members.map(|(id, peer)| {
             let base = &base;
             async move {
                 let held = if id == me {
                     self.checker.vouch_for(base).await.map_err(|e| e.to_string())
                 } else {
-                    self.transport.ask_for_base(id, &peer.address, base, false).await
+                    self.transport
+                        .ask_peer_to_verify_base(id, &peer.address, base, false)
+                        .await
                 };
                 (id.get(), held.map_err(|e| format!("{}: {e}", peer.name)))
             }
         });
-        let answers = join_all(asked).await;
-        let holders: BTreeSet<u64> = answers
+        let responses = join_all(requests).await;
+        let holders: BTreeSet<u64> = responses
             .iter()
             .filter(|(_, a)| a.is_ok())
             .map(|(id, _)| *id)
             .collect();
-        let new_does = new.is_none_or(|new| holders.contains(&new));
-        if new_does && carried(std::slice::from_ref(voters), |id| holders.contains(&id)) {
+        let new_voter_holds_base = new.is_none_or(|new| holders.contains(&new));
+        if new_voter_holds_base
+            && has_joint_majority(std::slice::from_ref(voters), |id| holders.contains(&id))
+        {
             return Ok(());
         }
-        let why: Vec<String> = answers.into_iter().filter_map(|(_, a)| a.err()).collect();
+        let why: Vec<String> = responses.into_iter().filter_map(|(_, a)| a.err()).collect();
         Err(format!(
             "the journal's base is not held yet by a majority, and whoever is new: {}",
             why.join("; ")
@@ -305,7 +314,7 @@ impl MemberChanges {
     }
 }
 
-fn why_silent(silent: &BTreeMap<u64, String>) -> String {
+fn describe_silent_voters(silent: &BTreeMap<u64, String>) -> String {
     let why: Vec<&str> = silent.values().map(String::as_str).collect();
     why.join(" ")
 }

@@ -4,10 +4,10 @@ use super::addresses::book::Addresses;
 use super::checkpoint::Checkpoint;
 use super::coalesce::coalesced;
 use super::condition::{Condition, Conditions};
-use super::envelope::{envelope, said};
-use super::legs::in_legs;
+use super::envelope::{describe_status, envelope};
+use super::legs::send_as_split_stream;
 use super::machine::Progress;
-use super::pace::{PAUSE, Pace};
+use super::pace::{FollowerBatching, PAUSE};
 use super::peers::Peers;
 use super::types::{
     LogId, Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire,
@@ -42,7 +42,7 @@ pub(super) struct Network {
     pub(super) conditions: Conditions,
     pub(super) addresses: Addresses,
     /// A random number that identifies this process.
-    pub(super) life: u64,
+    pub(super) process_nonce: u64,
     pub(super) peers: Peers,
     /// Named journals share their connections (`legs.rs`).
     pub(super) is_named: bool,
@@ -65,9 +65,9 @@ pub(super) struct Connection {
     /// The number of consecutive attempts to stream that got no response.
     failures: Arc<AtomicU32>,
     /// Whether this connection pauses after a failed attempt.
-    pauses: bool,
+    pauses_after_failure: bool,
     conditions: Conditions,
-    life: u64,
+    process_nonce: u64,
     progress: watch::Receiver<Progress>,
 }
 
@@ -77,9 +77,9 @@ const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The longest pause between attempts, and so the longest wait for a node that comes back.
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// openraft's own backoff before it opens another stream. It is added to the pause after a failed attempt.
-const AGAIN: Duration = Duration::from_millis(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The longest backoff of openraft for a named journal. The backoff ends as soon as the peer responds to a Raft group heartbeat.
-const AGAIN_NAMED_MAX: Duration = Duration::from_secs(2);
+const NAMED_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// How long a peer may take to install a snapshot.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
@@ -99,9 +99,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             me: self.me.get(),
             target,
             failures: Arc::default(),
-            pauses: true,
+            pauses_after_failure: true,
             conditions: self.conditions.clone(),
-            life: self.life,
+            process_nonce: self.process_nonce,
             progress: self.progress.clone(),
         }
     }
@@ -110,7 +110,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         // Heartbeats have their own interval and a short deadline. A pause would use up that deadline on every attempt, for the rest of the
         // term.
         Connection {
-            pauses: false,
+            pauses_after_failure: false,
             ..self.new_client(target, node).await
         }
     }
@@ -123,9 +123,9 @@ fn unreachable(status: tonic::Status) -> RPCError<TypeConfig> {
     }
 }
 
-fn malformed(what: &str) -> RPCError<TypeConfig> {
+fn malformed(detail: &str) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&AnyError::error(format!(
-        "a peer's answer is malformed: {what}"
+        "a peer's answer is malformed: {detail}"
     ))))
 }
 
@@ -135,7 +135,7 @@ fn refused(message: String) -> RPCError<TypeConfig> {
 
 fn append_to_wire(
     envelope: &v1::RaftEnvelope,
-    life: u64,
+    process_nonce: u64,
     rpc: &AppendEntriesRequest<TypeConfig>,
 ) -> v1::RaftAppendRequest {
     v1::RaftAppendRequest {
@@ -144,7 +144,7 @@ fn append_to_wire(
         previous: rpc.prev_log_id.as_ref().map(log_id_to_wire),
         entries: rpc.entries.iter().map(entry_to_wire).collect(),
         committed: rpc.leader_commit.as_ref().map(log_id_to_wire),
-        life,
+        life: process_nonce,
     }
 }
 
@@ -184,7 +184,7 @@ fn stream_result(r: v1::RaftAppendResponse) -> Result<StreamAppendResult<TypeCon
 }
 
 impl Connection {
-    async fn deadline<T>(
+    async fn call_with_deadline<T>(
         &self,
         action: RPCTypes,
         limit: Duration,
@@ -204,13 +204,13 @@ impl Connection {
 
     /// Prepares another attempt to stream: waits longer after each failure, and drops the old connection. Data that was sent on abandoned
     /// streams still counts against a connection's window, which could lock out a returning follower for ever.
-    async fn after_failures(&mut self) {
+    async fn prepare_retry(&mut self) {
         let failures = self.failures.load(Ordering::Relaxed);
         if failures > 0 {
             let pause = STREAM_PAUSE_MIN
                 .saturating_mul(1 << (failures - 1).min(16))
                 .min(STREAM_PAUSE_MAX);
-            if self.pauses {
+            if self.pauses_after_failure {
                 self.env.sleep(pause).await;
             }
             self.dedicated = None;
@@ -219,12 +219,13 @@ impl Connection {
 
     /// Returns a client for the peer's current address.
     fn client(&mut self) -> RaftClient<Channel> {
-        let address = self.addresses.book().of(self.target, &self.address);
+        let address = self.addresses.table().address_of(self.target, &self.address);
         if self.is_named {
-            return self.peers.at(&address);
+            return self.peers.shared_client(&address);
         }
-        self.dedicated.take_if(|(led_to, _)| *led_to != address);
-        let connect = || (address.clone(), self.peers.dedicated(&address));
+        self.dedicated
+            .take_if(|(connected_address, _)| *connected_address != address);
+        let connect = || (address.clone(), self.peers.dedicated_client(&address));
         self.dedicated.get_or_insert_with(connect).1.clone()
     }
 
@@ -259,24 +260,24 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let request = futures_util::stream::iter([append_to_wire(&self.envelope, self.life, &rpc)]);
+        let request = futures_util::stream::iter([append_to_wire(&self.envelope, self.process_nonce, &rpc)]);
         let mut client = self.client();
         let call = async {
-            let mut answers = client.append_entries(request).await?.into_inner();
-            let answer = answers.message().await?;
-            answer
+            let mut responses = client.append_entries(request).await?.into_inner();
+            let response = responses.message().await?;
+            response
                 .map(tonic::Response::new)
                 .ok_or_else(|| tonic::Status::unavailable("the stream ended"))
         };
-        let answer = self.deadline(RPCTypes::AppendEntries, option.hard_ttl(), call);
-        let answer = answer.await?;
-        let condition = Condition::from_wire(answer.condition);
-        let answer = append_from_wire(answer)?;
+        let response = self.call_with_deadline(RPCTypes::AppendEntries, option.hard_ttl(), call);
+        let response = response.await?;
+        let condition = Condition::from_wire(response.condition);
+        let response = append_from_wire(response)?;
         // Record the condition only after a valid response. A refusal may come from a different node.
         self.conditions
-            .board()
-            .note(self.target, condition, self.env.now());
-        Ok(answer)
+            .disks()
+            .record_report(self.target, condition, self.env.now());
+        Ok(response)
     }
 
     fn stream_append<'s, S>(
@@ -294,37 +295,38 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
-            self.after_failures().await;
+            self.prepare_retry().await;
             // This attempt counts as failed until the first response.
             let failures = Arc::clone(&self.failures);
             failures.fetch_add(1, Ordering::Relaxed);
-            let (envelope, life) = (self.envelope.clone(), self.life);
+            let (envelope, process_nonce) = (self.envelope.clone(), self.process_nonce);
             // Don't batch for a named journal. Its followers stand for election in a fixed order. If the first follower lagged, it would
             // lose its election and delay the next candidate.
             let pause = if self.is_named { Duration::ZERO } else { PAUSE };
-            let (mut pace, progress) = (Pace::default(), self.progress.clone());
-            let requests = pace
-                .apply(self.env.clone(), pause, coalesced(self.env.clone(), input))
-                .map(move |rpc| append_to_wire(&envelope, life, &rpc));
-            let (addresses, target, listed) = (self.addresses.clone(), self.target, self.address.clone());
-            let address = move || addresses.book().of(target, &listed);
-            let answers = if self.is_named {
-                in_legs(self.env.clone(), self.peers.clone(), address, requests.boxed()).boxed()
+            let (mut batching, progress) = (FollowerBatching::default(), self.progress.clone());
+            let requests = batching
+                .batch_requests(self.env.clone(), pause, coalesced(self.env.clone(), input))
+                .map(move |rpc| append_to_wire(&envelope, process_nonce, &rpc));
+            let (addresses, target, listed_address) =
+                (self.addresses.clone(), self.target, self.address.clone());
+            let address = move || addresses.table().address_of(target, &listed_address);
+            let responses = if self.is_named {
+                send_as_split_stream(self.env.clone(), self.peers.clone(), address, requests.boxed()).boxed()
             } else {
                 let (peers, peer) = (self.peers.clone(), self.client());
                 peers.probe_then_replicate(peer, address(), requests.boxed())
             };
             let (conditions, env) = (self.conditions.clone(), self.env.clone());
-            let results = answers.map(move |answer| match answer {
-                Ok(answer) => {
-                    let condition = Condition::from_wire(answer.condition);
-                    let result = stream_result(answer);
+            let results = responses.map(move |response| match response {
+                Ok(response) => {
+                    let condition = Condition::from_wire(response.condition);
+                    let result = stream_result(response);
                     if result.is_ok() {
-                        conditions.board().note(target, condition, env.now());
+                        conditions.disks().record_report(target, condition, env.now());
                         failures.store(0, Ordering::Relaxed);
                     }
                     if let Ok(Ok(Some(matched))) = result {
-                        pace.answered(matched, progress.borrow().applied_end);
+                        batching.record_response(matched, progress.borrow().applied_end);
                     }
                     result
                 }
@@ -344,7 +346,10 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client();
         let call = client.vote(self.vote_request(&rpc));
-        vote_response(self.deadline(RPCTypes::Vote, option.hard_ttl(), call).await?)
+        vote_response(
+            self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call)
+                .await?,
+        )
     }
 
     async fn pre_vote(
@@ -354,13 +359,21 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.client();
         let call = client.pre_vote(self.vote_request(&rpc));
-        vote_response(self.deadline(RPCTypes::Vote, option.hard_ttl(), call).await?)
+        vote_response(
+            self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call)
+                .await?,
+        )
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let longest = if self.is_named { AGAIN_NAMED_MAX } else { AGAIN };
-        let pauses = std::iter::successors(Some(AGAIN), move |pause| Some(longest.min(*pause * 2)));
-        Some(Backoff::new(pauses))
+        let longest = if self.is_named {
+            NAMED_BACKOFF_MAX
+        } else {
+            BACKOFF_MIN
+        };
+        let pauses_after_failure =
+            std::iter::successors(Some(BACKOFF_MIN), move |pause| Some(longest.min(*pause * 2)));
+        Some(Backoff::new(pauses_after_failure))
     }
 
     async fn full_snapshot(
@@ -378,11 +391,13 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         // The snapshot has only kilobytes, but the peer writes it to a disk that may be slow.
         let mut client = self.client();
         let call = client.install_snapshot(request);
-        let answer = self.env.timeout(SNAPSHOT_DEADLINE, call).await;
+        let response = self.env.timeout(SNAPSHOT_DEADLINE, call).await;
         let failed = |why: String| StreamingError::Unreachable(Unreachable::new(&AnyError::error(why)));
-        let answer = answer.map_err(|e| failed(e.to_string()))?;
-        let answer = answer.map_err(|status| failed(said(&status)))?.into_inner();
-        match (answer.refused, &answer.vote) {
+        let response = response.map_err(|e| failed(e.to_string()))?;
+        let response = response
+            .map_err(|status| failed(describe_status(&status)))?
+            .into_inner();
+        match (response.refused, &response.vote) {
             (None, Some(vote)) => Ok(SnapshotResponse::new(vote_from_wire(vote))),
             (refused, _) => Err(failed(
                 refused.unwrap_or_else(|| "its answer is empty".to_owned()),
@@ -404,7 +419,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let mut client = self.client();
         let call = client.transfer_leader(request);
         match self
-            .deadline(RPCTypes::TransferLeader, option.hard_ttl(), call)
+            .call_with_deadline(RPCTypes::TransferLeader, option.hard_ttl(), call)
             .await?
             .refused
         {

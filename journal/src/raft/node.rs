@@ -1,33 +1,33 @@
 //! One node's copy of one journal: its storage, its identity, and Raft once it belongs to a cluster.
 //!
-//! [`Node`] starts and stops the copy. Each other job has a type of its own, which does not know `Node`.
+//! [`JournalCopy`] starts and stops the copy. Each other job has a type of its own, which does not know `JournalCopy`.
 
 mod start;
 mod tasks;
 
 use super::addresses::AddressKeeper;
 use super::aside::RepairTrigger;
-use super::bases::{BaseChecker, BaseCommand, BaseDoubt, Compaction, Standpoint};
+use super::bases::{BaseCheckError, BaseChecker, BaseCommand, Compaction, StreamPosition};
 use super::condition::Condition;
 use super::config::{NodeConfig, NodeError, ProposeError, raft_config};
 use super::consensus::{Consensus, Raft};
 use super::fetch::BaseFetcher;
 use super::log_store::LogStore;
-use super::machine::{JournalState, Machine, Progress};
-use super::member::{Change, Changing, MemberChanges, Standing};
+use super::machine::{JournalState, Progress, StateMachine};
+use super::member::{Change, ChangeProgress, MemberChanges, MemberHealth};
 use super::network::Network;
 use super::outlook::DiskSpace;
 use super::pages::Pages;
 use super::peers::Peers;
-use super::proposal::{Proposed, Proposer};
+use super::proposal::{PendingProposal, Proposer};
 use super::pulse::Heartbeats;
 use super::read_index::QuorumReads;
 use super::steward::LeaderTransfer;
 use super::trim::Trimmer;
-use super::types::{Data, Peer};
+use super::types::{EncodedCommand, Peer};
 use super::usage::Usage;
-use crate::append::{Command, Genesis, IndexEntry, Refused, Seek, Verdict};
-use crate::base::{BaseStore, Offer, ReadBaseError, Turns};
+use crate::append::{AdmissionOutcome, Command, Genesis, IndexEntry, Refused, Seek};
+use crate::base::{BaseStore, CompactionSchedule, Offer, ReadBaseError};
 use crate::catalog::Catalog;
 use crate::storage::{
     Checked, ClusterMembershipSeed, DiskTally, Identity, LogRecord, ReadError, Recovered, Rot, Storage,
@@ -46,20 +46,20 @@ use tokio::sync::{oneshot, watch};
 const GENESIS_EVERY: Duration = Duration::from_millis(100);
 
 /// The message of a node whose Raft start was interrupted.
-const START_CUT: &str = "its start was cut short; started again, this node goes on from its disk";
+const START_INTERRUPTED: &str = "its start was cut short; started again, this node goes on from its disk";
 
 /// A guard that is dropped if Raft's start fails or is cancelled. The node must then exit, because the interrupted Raft may have voted. A
 /// second start in this process would load the vote from before that start, and could vote again in the same term (H5).
-struct Unfinished<'a>(&'a watch::Sender<bool>);
+struct StartGuard<'a>(&'a watch::Sender<bool>);
 
-impl Drop for Unfinished<'_> {
+impl Drop for StartGuard<'_> {
     fn drop(&mut self) {
         self.0.send_replace(true);
     }
 }
 
 /// One node's copy of one journal.
-pub struct Node {
+pub struct JournalCopy {
     env: Env,
     config: Arc<NodeConfig>,
     journal: JournalName,
@@ -84,13 +84,13 @@ pub struct Node {
     trimmer: Trimmer,
     repair: RepairTrigger,
     bootstrapping: tokio::sync::Mutex<()>,
-    /// Whether Raft's start was interrupted: see [`Unfinished`].
-    start_cut: watch::Sender<bool>,
+    /// Whether Raft's start was interrupted: see [`StartGuard`].
+    start_interrupted: watch::Sender<bool>,
     genesis: Mutex<Option<Task<()>>>,
-    stewards: Mutex<Vec<Task<()>>>,
+    upkeep_tasks: Mutex<Vec<Task<()>>>,
 }
 
-impl Node {
+impl JournalCopy {
     /// The node's configuration.
     pub fn config(&self) -> &NodeConfig {
         &self.config
@@ -139,13 +139,13 @@ impl Node {
         self.storage.read(start, end, max_bytes).await
     }
 
-    /// Returns up to `most` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
+    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
     /// yet.
     ///
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
-    pub async fn index(&self, seek: Seek, most: usize) -> Result<Vec<IndexEntry>, ReadError> {
-        self.pages.read(&self.consensus.machine, seek, most).await
+    pub async fn index(&self, seek: Seek, entries_max: usize) -> Result<Vec<IndexEntry>, ReadError> {
+        self.pages.read(&self.consensus.machine, seek, entries_max).await
     }
 
     /// The bases that this node holds.
@@ -160,13 +160,13 @@ impl Node {
         let began = self.state().admission.begins();
         let trimmed = self.consensus.machine.beginning();
         trimmed
-            .map(|b| (b.standing.tail, b.standing.tail_chain))
+            .map(|b| (b.admission_state.tail, b.admission_state.tail_chain))
             .filter(|trimmed| trimmed.0 > began.0)
             .unwrap_or(began)
     }
 
     /// The counts of disk faults since the node was opened.
-    pub fn tally(&self) -> DiskTally {
+    pub fn disk_counters(&self) -> DiskTally {
         self.storage.tally()
     }
 
@@ -179,8 +179,8 @@ impl Node {
     }
 
     /// Rereads and verifies all files with [`Storage::check`].
-    pub fn check(&self, pace: &mut dyn FnMut(u64) -> bool) -> Checked {
-        self.storage.check(pace)
+    pub fn check(&self, throttle: &mut dyn FnMut(u64) -> bool) -> Checked {
+        self.storage.check(throttle)
     }
 
     /// Whether corruption is the disk's only fault. A repair can fix corruption, so the node need not exit.
@@ -191,8 +191,8 @@ impl Node {
     /// Waits until the node can't continue. The caller must then end it.
     pub async fn failed(&self) -> NodeError {
         let mut storage = self.storage.failed();
-        let mut start_cut = self.start_cut.subscribe();
-        let mut ends = self.addresses.ends.subscribe();
+        let mut start_interrupted = self.start_interrupted.subscribe();
+        let mut exit_reason = self.addresses.ends.subscribe();
         let mut raft = self.consensus.raft.subscribe();
         let stopped = async {
             let Ok(Some(raft)) = raft.wait_for(Option::is_some).await.map(|r| r.clone()) else {
@@ -213,8 +213,8 @@ impl Node {
                 NodeError::Storage(failure.ok().and_then(|f| f.as_ref().map(ToString::to_string)).unwrap_or_default())
             }
             error = stopped => error,
-            _ = start_cut.wait_for(|cut| *cut) => NodeError::Raft(START_CUT.into()),
-            why = ends.wait_for(Option::is_some) => {
+            _ = start_interrupted.wait_for(|interrupted| *interrupted) => NodeError::Raft(START_INTERRUPTED.into()),
+            why = exit_reason.wait_for(Option::is_some) => {
                 NodeError::Twin(why.ok().and_then(|why| why.clone()).unwrap_or_default())
             }
         }
@@ -224,7 +224,7 @@ impl Node {
     /// otherwise a task may still act as the old node.
     pub async fn shutdown(&self) -> bool {
         // A stalled stream may keep this node in memory. Stop its upkeep tasks, so that they can't touch the directory once it is reopened.
-        self.stewards
+        self.upkeep_tasks
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clear();
@@ -232,17 +232,17 @@ impl Node {
         let raft = self.consensus.raft.borrow().clone();
         // Raft waits for its pending writes, and those may be waiting for disk space.
         self.storage.hurry();
-        let mut in_order = true;
+        let mut is_clean = true;
         if let Some(raft) = raft
             && raft.shutdown().await.is_err()
         {
             tracing::warn!("Raft did not end in order");
-            in_order = false;
+            is_clean = false;
         }
         let (tx, closed) = oneshot::channel();
         self.storage.close(Box::new(move |result| drop(tx.send(result))));
         match closed.await {
-            Ok(Ok(())) => in_order,
+            Ok(Ok(())) => is_clean,
             Ok(Err(e)) => {
                 tracing::warn!("the storage did not end in order: {e}");
                 false
@@ -266,7 +266,7 @@ impl Node {
                 "the membership does not list this node: {name} with id {node}"
             ));
         }
-        self.adopt(seed).await
+        self.join_cluster(seed).await
     }
 
     /// Makes this empty node wait to be added to `cluster`. A repeated call succeeds too.
@@ -278,19 +278,19 @@ impl Node {
         if meant != me {
             return Err(format!("node {meant} is meant, and this is {me}"));
         }
-        let own = self.identity().cluster.clone();
-        let seed = own
-            .filter(|own| own.cluster == cluster)
+        let current_seed = self.identity().cluster.clone();
+        let seed = current_seed
+            .filter(|current_seed| current_seed.cluster == cluster)
             .unwrap_or(ClusterMembershipSeed {
                 cluster,
                 replid,
                 members: Vec::new(),
             });
-        self.adopt(seed).await
+        self.join_cluster(seed).await
     }
 
     /// Durably records that the node belongs to the cluster of `seed`, and starts Raft.
-    pub(crate) async fn adopt(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
+    pub(crate) async fn join_cluster(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
         let _one_at_a_time = self.bootstrapping.lock().await;
         let mut identity = self.identity().clone();
         match &identity.cluster {
@@ -298,8 +298,8 @@ impl Node {
                 if self.consensus.raft.borrow().is_some() {
                     return Ok(());
                 }
-                if *self.start_cut.borrow() {
-                    return Err(START_CUT.to_owned());
+                if *self.start_interrupted.borrow() {
+                    return Err(START_INTERRUPTED.to_owned());
                 }
                 return self.start_raft(&seed).await.map_err(|e| e.to_string());
             }
@@ -331,12 +331,12 @@ impl Node {
             me,
             conditions: self.space.conditions.clone(),
             addresses: self.consensus.addresses.clone(),
-            life: self.consensus.life,
+            process_nonce: self.consensus.process_nonce,
             peers: self.peers.clone(),
             is_named: self.is_named,
             progress: self.progress(),
         };
-        let unfinished = Unfinished(&self.start_cut);
+        let start_guard = StartGuard(&self.start_interrupted);
         let machine = &self.consensus.machine;
         let store = LogStore::new(self.storage.clone(), &self.recovered, machine.clone());
         let config = Arc::new(raft_config(&seed.cluster.to_string(), self.is_named).map_err(|e| fatal(&e))?);
@@ -346,7 +346,7 @@ impl Node {
         if seed.members.is_empty() {
             // This node has joined an existing cluster, and learns the members from that cluster's log (H6).
             self.consensus.raft.send_replace(Some(raft));
-            std::mem::forget(unfinished);
+            std::mem::forget(start_guard);
             return Ok(());
         }
         // Every node gets the same first membership. A node whose log has already begun refuses it, which is harmless.
@@ -371,10 +371,10 @@ impl Node {
             cluster: seed.cluster,
             replid: seed.replid,
         });
-        let keeper = propose_genesis(self.env.clone(), raft.clone(), machine.clone(), genesis);
-        *self.genesis.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.env.spawn(keeper));
+        let proposer = propose_genesis(self.env.clone(), raft.clone(), machine.clone(), genesis);
+        *self.genesis.lock().unwrap_or_else(PoisonError::into_inner) = Some(self.env.spawn(proposer));
         self.consensus.raft.send_replace(Some(raft));
-        std::mem::forget(unfinished);
+        std::mem::forget(start_guard);
         Ok(())
     }
 
@@ -403,9 +403,9 @@ impl Node {
 }
 
 /// The public methods of the copy's jobs. Each job's type documents the details and the errors.
-impl Node {
+impl JournalCopy {
     /// Proposes a command.
-    pub async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
+    pub async fn propose(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
         self.proposer.propose(command).await
     }
 
@@ -413,7 +413,7 @@ impl Node {
     pub async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
-    ) -> Result<Result<Verdict, R>, ProposeError> {
+    ) -> Result<Result<AdmissionOutcome, R>, ProposeError> {
         self.proposer.propose_if(decide).await
     }
 
@@ -432,12 +432,15 @@ impl Node {
     }
 
     /// Returns the status of every member.
-    pub fn standings(&self) -> Vec<Standing> {
+    pub fn standings(&self) -> Vec<MemberHealth> {
         self.member_changes.standings()
     }
 
     /// Takes the next step of a membership change.
-    pub async fn change_members(&self, change: &Change) -> Result<Result<Changing, String>, ProposeError> {
+    pub async fn change_members(
+        &self,
+        change: &Change,
+    ) -> Result<Result<ChangeProgress, String>, ProposeError> {
         self.member_changes.change_members(change).await
     }
 
@@ -467,17 +470,17 @@ impl Node {
     }
 
     /// Returns the stream's state at `at`, according to this node's log.
-    pub async fn standpoint(&self, at: Offset) -> Result<Standpoint, BaseDoubt> {
-        self.checker.standpoint(at).await
+    pub async fn standpoint(&self, at: Offset) -> Result<StreamPosition, BaseCheckError> {
+        self.checker.stream_position_at(at).await
     }
 
     /// Checks that this node holds `base`, and that its own log has the base's chain, txid and database at that offset (H19).
-    pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseDoubt> {
+    pub async fn vouch_for(&self, base: &Base) -> Result<(), BaseCheckError> {
         self.checker.vouch_for(base).await
     }
 
-    /// Like [`Node::vouch_for`], for the base of an adoption.
-    pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseDoubt> {
+    /// Like [`JournalCopy::vouch_for`], for the base of an adoption.
+    pub fn vouch_for_first(&self, base: &Base) -> Result<(), BaseCheckError> {
         self.checker.vouch_for_first(base)
     }
 
@@ -487,12 +490,15 @@ impl Node {
     }
 
     /// The leader's schedule of compactions.
-    pub fn turns(&self) -> MutexGuard<'_, Turns> {
-        self.compaction.turns()
+    pub fn compaction_schedule(&self) -> MutexGuard<'_, CompactionSchedule> {
+        self.compaction.schedule()
     }
 
     /// Makes a base the journal's base, if a majority of the voters vouch for it.
-    pub async fn commit_base(&self, command: BaseCommand) -> Result<Result<Verdict, String>, ProposeError> {
+    pub async fn commit_base(
+        &self,
+        command: BaseCommand,
+    ) -> Result<Result<AdmissionOutcome, String>, ProposeError> {
         self.compaction.commit_base(command).await
     }
 
@@ -502,8 +508,8 @@ impl Node {
     }
 
     /// Requests a compaction now. Returns `false` if there is nothing to compact.
-    pub fn want_fold(&self) -> Result<bool, ProposeError> {
-        self.compaction.want_fold()
+    pub fn want_compaction(&self) -> Result<bool, ProposeError> {
+        self.compaction.request_compaction()
     }
 
     /// Returns the bytes of a base from `from` to the end of that chunk.
@@ -518,10 +524,10 @@ impl Node {
 }
 
 /// Proposes the journal's first entry whenever this node leads, until such an entry is applied.
-async fn propose_genesis(env: Env, raft: Raft, machine: Machine, genesis: Command) {
+async fn propose_genesis(env: Env, raft: Raft, machine: StateMachine, genesis: Command) {
     while machine.state().admission.lineage().is_none() {
         if raft.is_leader()
-            && let Err(e) = raft.client_write(Data(genesis.encode())).await
+            && let Err(e) = raft.client_write(EncodedCommand(genesis.encode())).await
         {
             tracing::debug!("the first entry was not written yet: {e}");
             // A named journal's leader may have gone idle meanwhile.

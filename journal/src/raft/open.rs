@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The identity of a named journal, and the resources that its copy shares with the other named journals.
 #[derive(Clone)]
-pub(crate) struct Named {
+pub(crate) struct NamedJournal {
     pub(crate) name: JournalName,
     pub(crate) number: u64,
     pub(crate) metadata: Arc<dyn Metadata>,
@@ -24,19 +24,19 @@ pub(crate) struct CopyConfig {
     pub(crate) env: Env,
     pub(crate) config: NodeConfig,
     /// `None` for the journal `default`.
-    pub(crate) named: Option<Named>,
+    pub(crate) named: Option<NamedJournal>,
     pub(crate) disk_needs: DiskNeeds,
 }
 
 /// A copy's directory, locked and recovered.
-pub(crate) struct Directory {
+pub(crate) struct OpenDirectory {
     pub(super) storage: Storage,
     pub(super) recovered: Recovered,
     pub(super) bases: BaseStore,
 }
 
 impl CopyConfig {
-    pub(crate) fn of_default(env: Env, config: NodeConfig) -> Self {
+    pub(crate) fn for_default_journal(env: Env, config: NodeConfig) -> Self {
         CopyConfig {
             env,
             config,
@@ -52,11 +52,11 @@ impl CopyConfig {
     }
 
     /// Opens the directory, and formats it if it is empty. Blocks.
-    pub(crate) fn open_directory(&self) -> Result<Directory, NodeError> {
+    pub(crate) fn open_directory(&self) -> Result<OpenDirectory, NodeError> {
         let CopyConfig { env, config, .. } = self;
         let opened = Storage::open(env, &config.dir, &config.name, config.storage, self.metadata());
         let (storage, recovered) = opened.inspect_err(|e| {
-            if e.is_for_want_of_room()
+            if e.is_out_of_space()
                 && let Err(e) = BaseStore::clear(env, &config.dir)
             {
                 tracing::warn!("what is on its way of bases can't be removed: {e}");
@@ -69,7 +69,7 @@ impl CopyConfig {
             );
         }
         let bases = BaseStore::open(env, &config.dir).map_err(NodeError::Bases)?;
-        Ok(Directory {
+        Ok(OpenDirectory {
             storage,
             recovered,
             bases,

@@ -29,9 +29,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// Compaction is due when fewer than this many editlogs would fit beside the next base.
 const EARLY_EDITLOGS: u64 = 4;
 /// A compaction that only frees space is worthwhile once the stream after the base has `1 / GAINED_PART` of the base's size.
-const GAINED_PART: u64 = 8;
+const GAIN_DIVISOR: u64 = 8;
 /// An allowance for the small files beside a base's RDB.
-const BESIDES_BYTES: u64 = 1024 * 1024;
+const BASE_OVERHEAD_BYTES: u64 = 1024 * 1024;
 
 /// Records how much free space each journal of a process needs, by journal number. The journals share one disk, so all of them drop their
 /// history when any journal is short of space.
@@ -50,7 +50,7 @@ impl DiskNeeds {
     }
 
     /// Records a journal's need and the current `free` space.
-    fn note(&self, number: u64, bytes: u64, free: u64) {
+    fn record_need(&self, number: u64, bytes: u64, free: u64) {
         let mut needs = self.needs();
         needs.bytes.insert(number, bytes);
         needs.is_short = needs.bytes.values().any(|bytes| free < *bytes);
@@ -67,13 +67,13 @@ impl DiskNeeds {
     }
 }
 
-fn short_below(next_base: NextBase, editlog: u64) -> u64 {
+fn shortage_threshold(next_base: NextBase, editlog: u64) -> u64 {
     next_base.at_most.saturating_add(EARLY_EDITLOGS * editlog)
 }
 
 /// The forecast of a node's disk space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Outlook {
+pub(super) struct DiskBudget {
     /// The space that is kept free for the next base.
     next_base: NextBase,
     /// Whether little more than `next_base` is free, or the quota is nearly used up. The node then drops the history for restores, and
@@ -83,47 +83,53 @@ pub(super) struct Outlook {
     fits: bool,
     /// The bases that seem abandoned: they have been complete for a while, this node hears from its leader, and another base didn't fit.
     /// Without that last condition, a base that is still being uploaded to other nodes would look the same.
-    pub(super) left_over: BTreeSet<BaseName>,
+    pub(super) abandoned_bases: BTreeSet<BaseName>,
 }
 
 /// The known sizes of bases, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-struct Bases {
+struct BaseSizes {
     newest: u64,
     /// The last base that didn't fit.
     refused: u64,
     /// The bases that are being received. Their space is already allocated.
-    coming: u64,
+    incoming: u64,
 }
 
-impl Outlook {
-    /// Returns the forecast for a node with `since` bytes of stream after its newest base, and `free` bytes on its disk. `folds_at` is the
+impl DiskBudget {
+    /// Returns the forecast for a node with `bytes_since_base` bytes of stream after its newest base, and `free` bytes on its disk. `compact_at_bytes` is the
     /// usual threshold for compaction.
     ///
     /// A dataset rarely grows by more than the bytes written, and most writes overwrite existing data. So the expected growth is capped.
     /// Otherwise a node that has long gone without compaction would stop at half of a large disk.
-    fn of(bases: Bases, since: u64, free: u64, editlog: u64, folds_at: u64) -> Outlook {
-        let growth = since
-            .min(bases.newest.max(folds_at))
-            .max(bases.newest / GAINED_PART);
-        let at_least = bases.newest.max(bases.refused) + BESIDES_BYTES;
-        let at_most = at_least.max(bases.newest + growth + BESIDES_BYTES);
+    fn forecast(
+        bases: BaseSizes,
+        bytes_since_base: u64,
+        free: u64,
+        editlog: u64,
+        compact_at_bytes: u64,
+    ) -> DiskBudget {
+        let growth = bytes_since_base
+            .min(bases.newest.max(compact_at_bytes))
+            .max(bases.newest / GAIN_DIVISOR);
+        let at_least = bases.newest.max(bases.refused) + BASE_OVERHEAD_BYTES;
+        let at_most = at_least.max(bases.newest + growth + BASE_OVERHEAD_BYTES);
         let next_base = NextBase {
-            at_least: at_least.saturating_sub(bases.coming),
-            at_most: at_most.saturating_sub(bases.coming),
+            at_least: at_least.saturating_sub(bases.incoming),
+            at_most: at_most.saturating_sub(bases.incoming),
         };
-        Outlook {
+        DiskBudget {
             next_base,
-            is_short: free < short_below(next_base, editlog),
+            is_short: free < shortage_threshold(next_base, editlog),
             fits: free >= next_base.at_least,
-            left_over: BTreeSet::new(),
+            abandoned_bases: BTreeSet::new(),
         }
     }
 }
 
 /// Returns the `settled` bases that may be removed. Removal needs two conditions: another base was refused for lack of space, and this node
 /// would know if a settled base had become the journal's base.
-fn left_over(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) -> BTreeSet<BaseName> {
+fn abandoned_bases(settled: BTreeSet<BaseName>, refused: u64, hears_of_commits: bool) -> BTreeSet<BaseName> {
     match refused > 0 && hears_of_commits {
         true => settled,
         false => BTreeSet::new(),
@@ -144,45 +150,54 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    pub(super) async fn look_at_room(&self) -> std::io::Result<()> {
+    pub(super) async fn check_free_space(&self) -> std::io::Result<()> {
         let editlog = u64::from(self.config.storage.segment_bytes);
-        let lacks_room = self.storage.is_refused();
+        let lacks_space = self.storage.is_refused();
         // A new base must not take space that a healthy log still needs. If the log is short of space already, the base may take
         // everything, because it lets the node trim the log.
-        let leaves = match lacks_room || self.conditions.board().outlook.is_short {
+        let min_free_bytes = match lacks_space || self.conditions.disks().disk_budget.is_short {
             true => 0,
             false => 2 * editlog,
         };
-        let shelf = self.bases.tidy(leaves, lacks_room).await?;
-        let bases = Bases {
+        let base_space = self.bases.tidy(min_free_bytes, lacks_space).await?;
+        let bases = BaseSizes {
             newest: self.consensus.state().admission.base().map_or(0, |b| b.bytes),
-            refused: shelf.refused,
-            coming: shelf.coming,
+            refused: base_space.refused,
+            incoming: base_space.coming,
         };
-        let folds_at = self.config.fold_after.bytes;
-        let (since, free) = (self.since_base().0, shelf.volume.free);
-        let outlook = Outlook::of(bases, since, free, editlog, folds_at);
-        self.storage.keep_room_for(outlook.next_base);
-        let hears_of_commits =
-            self.consensus.leading().is_ok() || self.consensus.book().is_led_since(self.env.now());
-        let left_over = left_over(shelf.settled, shelf.refused, hears_of_commits);
+        let compact_at_bytes = self.config.fold_after.bytes;
+        let (bytes_since_base, free) = (self.since_base().0, base_space.volume.free);
+        let budget = DiskBudget::forecast(bases, bytes_since_base, free, editlog, compact_at_bytes);
+        self.storage.keep_space_for(budget.next_base);
+        let hears_of_commits = self.consensus.leading().is_ok()
+            || self.consensus.book().has_recent_leader_contact(self.env.now());
+        let abandoned_bases = abandoned_bases(base_space.settled, base_space.refused, hears_of_commits);
         // Ignore the refused base here. It may be too large ever to fit, and the other journals must not lose their history because of it.
-        let usual = Outlook::of(Bases { refused: 0, ..bases }, since, free, editlog, folds_at);
-        self.disk_needs
-            .note(self.consensus.number, short_below(usual.next_base, editlog), free);
+        let usual = DiskBudget::forecast(
+            BaseSizes { refused: 0, ..bases },
+            bytes_since_base,
+            free,
+            editlog,
+            compact_at_bytes,
+        );
+        self.disk_needs.record_need(
+            self.consensus.number,
+            shortage_threshold(usual.next_base, editlog),
+            free,
+        );
         let is_short =
-            outlook.is_short || self.disk_needs.is_short() || self.quota.usage().is_short(bases.newest);
-        self.conditions.board().outlook = Outlook {
-            left_over,
+            budget.is_short || self.disk_needs.is_short() || self.quota.usage().is_short(bases.newest);
+        self.conditions.disks().disk_budget = DiskBudget {
+            abandoned_bases,
             is_short,
-            ..outlook
+            ..budget
         };
         self.quota.measure_disk().await
     }
 
-    /// Whether this leader should compact to free space, with `since` bytes of stream after the base. Compaction is due at once if data is
+    /// Whether this leader should compact to free space, with `bytes_since_base` bytes of stream after the base. Compaction is due at once if data is
     /// waiting for space. It is also due when a disk will soon lack space for a base, but only if there is enough to gain.
-    pub(super) fn folds_for_room(&self, since: u64) -> bool {
+    pub(super) fn should_compact_for_space(&self, bytes_since_base: u64) -> bool {
         let Ok((raft, term)) = self.consensus.leading() else {
             return false;
         };
@@ -191,9 +206,9 @@ impl DiskSpace {
         }
         let now = self.env.now();
         let base = self.consensus.state().admission.base().map_or(0, |b| b.bytes);
-        let board = self.conditions.board();
-        let is_near = (board.outlook.is_short && board.outlook.fits) || board.is_any_low(now);
-        is_near && since >= base / GAINED_PART
+        let disks = self.conditions.disks();
+        let is_nearly_full = (disks.disk_budget.is_short && disks.disk_budget.fits) || disks.is_any_low(now);
+        is_nearly_full && bytes_since_base >= base / GAIN_DIVISOR
     }
 
     /// Returns the size of the stream after the base: in bytes, and as a multiple of this node's editlog size.
@@ -209,7 +224,7 @@ impl DiskSpace {
 
     /// The condition of this node's disk.
     pub(super) fn condition(&self) -> Condition {
-        Condition::of(&self.storage)
+        Condition::from_storage(&self.storage)
     }
 
     /// Checks that there is space for data, as far as this leader of `term` knows (H4).
@@ -223,7 +238,7 @@ impl DiskSpace {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
-        match self.conditions.board().has_room(me, term, configs, now) {
+        match self.conditions.disks().has_space(me, term, configs, now) {
             true => Ok(()),
             false => Err(ProposeError::NoRoom),
         }
@@ -239,26 +254,26 @@ impl DiskSpace {
         raft: &Raft,
         term: u64,
     ) -> Result<(), ProposeError> {
-        let mine = self.condition();
-        let has_room = match command {
+        let own_condition = self.condition();
+        let has_space = match command {
             Command::Append(entry) => {
-                self.quota.usage().at(entry.start).admits_data()?;
+                self.quota.usage().with_tail(entry.start).admits_data()?;
                 return self.admits_data(raft, term);
             }
             // Both commands free disk space.
             Command::Base(_) | Command::Catalog(CatalogChange::Delete(_)) => {
-                mine < Condition::Full || self.storage.has_last_room(0)
+                own_condition < Condition::Full || self.storage.has_emergency_space(0)
             }
-            _ if mine == Condition::Full => false,
+            _ if own_condition == Condition::Full => false,
             _ => {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow_watched();
                 let configs = metrics.membership_config.membership().get_joint_config();
-                let me = (self.consensus.identity().node.get(), mine);
-                self.conditions.board().takes_control(me, configs)
+                let me = (self.consensus.identity().node.get(), own_condition);
+                self.conditions.disks().accepts_control_entries(me, configs)
             }
         };
-        has_room.then_some(()).ok_or(ProposeError::NoRoom)
+        has_space.then_some(()).ok_or(ProposeError::NoRoom)
     }
 }
 
@@ -270,71 +285,71 @@ mod tests {
         n * 1024 * 1024
     }
 
-    fn of(newest: u64, since: u64, free: u64) -> Outlook {
-        let bases = Bases {
+    fn budget_in_mb(newest: u64, bytes_since_base: u64, free: u64) -> DiskBudget {
+        let bases = BaseSizes {
             newest: mb(newest),
-            ..Bases::default()
+            ..BaseSizes::default()
         };
-        Outlook::of(bases, mb(since), mb(free), mb(1), mb(4096))
+        DiskBudget::forecast(bases, mb(bytes_since_base), mb(free), mb(1), mb(4096))
     }
 
     #[test]
     fn h04_a_small_journal_is_short_when_its_large_neighbour_is() {
         let needs = DiskNeeds::default();
-        needs.note(1, 10_000, 20_000);
+        needs.record_need(1, 10_000, 20_000);
         assert!(!needs.is_short());
-        needs.note(2, 5, 8000);
+        needs.record_need(2, 5, 8000);
         assert!(needs.is_short());
         needs.forget(1);
-        needs.note(2, 5, 8000);
+        needs.record_need(2, 5, 8000);
         assert!(!needs.is_short());
     }
 
     #[test]
-    fn h19_a_base_that_still_goes_to_other_nodes_stays_however_long_that_takes() {
+    fn h19_a_base_is_kept_during_its_upload_to_other_nodes() {
         let base = BaseName {
             at: redoubt_types::Offset::new(7),
             checksum: 1,
         };
         let settled = BTreeSet::from([base]);
-        assert!(left_over(settled.clone(), 0, true).is_empty());
+        assert!(abandoned_bases(settled.clone(), 0, true).is_empty());
         assert!(
-            left_over(settled.clone(), mb(1), false).is_empty(),
+            abandoned_bases(settled.clone(), mb(1), false).is_empty(),
             "it may be the journal's by now"
         );
-        assert_eq!(left_over(settled.clone(), mb(1), true), settled);
+        assert_eq!(abandoned_bases(settled.clone(), mb(1), true), settled);
     }
 
     #[test]
-    fn h04_the_next_base_has_room_before_the_log_takes_it() {
+    fn h04_the_next_base_has_space_before_the_log_takes_it() {
         // All written bytes may be new data.
-        assert_eq!(of(10, 30, 500).next_base.at_most, mb(41));
-        assert!(!of(10, 30, 46).is_short && of(10, 30, 44).is_short);
+        assert_eq!(budget_in_mb(10, 30, 500).next_base.at_most, mb(41));
+        assert!(!budget_in_mb(10, 30, 46).is_short && budget_in_mb(10, 30, 44).is_short);
         assert!(
-            of(94, 1, 50).is_short && !of(94, 1, 50).fits,
+            budget_in_mb(94, 1, 50).is_short && !budget_in_mb(94, 1, 50).fits,
             "a fold would come to nothing"
         );
-        assert!(of(94, 1, 100).is_short && of(94, 1, 100).fits);
+        assert!(budget_in_mb(94, 1, 100).is_short && budget_in_mb(94, 1, 100).fits);
         // A long time without compaction does not cost half of a large disk.
-        assert_eq!(of(0, 200_000, 9).next_base.at_most, mb(4097));
+        assert_eq!(budget_in_mb(0, 200_000, 9).next_base.at_most, mb(4097));
     }
 
     #[test]
-    fn h04_a_base_that_was_refused_tells_its_size_and_one_that_comes_has_its_room() {
-        let one = Bases {
+    fn h04_the_budget_accounts_for_refused_and_incoming_bases() {
+        let one = BaseSizes {
             newest: mb(10),
-            ..Bases::default()
+            ..BaseSizes::default()
         };
-        let refused = Bases {
+        let refused = BaseSizes {
             refused: mb(20),
             ..one
         };
-        assert!(!Outlook::of(refused, 0, mb(15), mb(1), 0).fits);
-        let coming = Bases {
-            coming: mb(12),
+        assert!(!DiskBudget::forecast(refused, 0, mb(15), mb(1), 0).fits);
+        let coming = BaseSizes {
+            incoming: mb(12),
             ..one
         };
-        let outlook = Outlook::of(coming, mb(2), mb(5), mb(1), mb(10));
-        assert!(!outlook.is_short, "{outlook:?}");
+        let budget = DiskBudget::forecast(coming, mb(2), mb(5), mb(1), mb(10));
+        assert!(!budget.is_short, "{budget:?}");
     }
 }

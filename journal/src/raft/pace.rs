@@ -34,24 +34,24 @@ type Request = AppendEntriesRequest<TypeConfig>;
 
 /// Decides from the responses on one stream whether its follower is surplus.
 #[derive(Default)]
-pub(super) struct Pace {
+pub(super) struct FollowerBatching {
     matched: Option<LogId>,
     is_surplus: watch::Sender<bool>,
 }
 
-impl Pace {
+impl FollowerBatching {
     /// Records that the follower has the log up to `matched`. The entries before `committed_end` were committed without this response.
-    pub(super) fn answered(&mut self, matched: LogId, committed_end: u64) {
+    pub(super) fn record_response(&mut self, matched: LogId, committed_end: u64) {
         // The response to a request without entries repeats the previous position, so ignore it.
         if self.matched.replace(matched) != Some(matched) {
             let is_surplus = matched.index < committed_end;
             self.is_surplus
-                .send_if_modified(|was| std::mem::replace(was, is_surplus) != is_surplus);
+                .send_if_modified(|previous| std::mem::replace(previous, is_surplus) != is_surplus);
         }
     }
 
     /// Yields `requests`, with a `pause` between them while the follower is surplus.
-    pub(super) fn apply<S>(
+    pub(super) fn batch_requests<S>(
         &self,
         env: Env,
         pause: Duration,
@@ -60,18 +60,18 @@ impl Pace {
     where
         S: Stream<Item = Request>,
     {
-        let paced = Paced {
+        let batched = BatchedRequests {
             env,
             pause,
             requests: Box::pin(requests),
             is_surplus: self.is_surplus.subscribe(),
             pause_end: BootTime::default(),
         };
-        unfold(paced, Paced::next).fuse()
+        unfold(batched, BatchedRequests::next).fuse()
     }
 }
 
-struct Paced<S> {
+struct BatchedRequests<S> {
     env: Env,
     pause: Duration,
     requests: Pin<Box<S>>,
@@ -79,13 +79,13 @@ struct Paced<S> {
     pause_end: BootTime,
 }
 
-impl<S: Stream<Item = Request>> Paced<S> {
+impl<S: Stream<Item = Request>> BatchedRequests<S> {
     async fn next(mut self) -> Option<(Request, Self)> {
         let request = loop {
-            let rest = self.pause_end.since(self.env.now());
-            if *self.is_surplus.borrow_and_update() && !rest.is_zero() {
+            let remaining = self.pause_end.since(self.env.now());
+            if *self.is_surplus.borrow_and_update() && !remaining.is_zero() {
                 let is_needed = self.is_surplus.wait_for(|is_surplus| !is_surplus);
-                drop(self.env.timeout(rest, is_needed).await);
+                drop(self.env.timeout(remaining, is_needed).await);
             }
             tokio::select! {
                 biased; // a late answer already holds the next request back

@@ -5,11 +5,11 @@
 //! readers at similar positions share them. The rest of the journal takes no memory, however long it is.
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
-use super::machine::{JournalState, Machine};
+use super::machine::{JournalState, StateMachine};
 use super::types::entry_from_disk;
 use crate::append::{EntryIndex, IndexEntry, Seek};
 use crate::storage::{ReadError, Storage};
-use crate::workers::{Duty, TimeSlice};
+use crate::workers::{RecurringJob, TimeSlice};
 use redoubt_env::Env;
 use redoubt_types::ClusterId;
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
@@ -33,22 +33,22 @@ struct Page {
 
 impl Page {
     /// Copies the index of `state`, which covers all entries since the second-last checkpoint.
-    fn of(state: &JournalState) -> Self {
+    fn from_state(state: &JournalState) -> Self {
         Page {
             index: state.index.clone(),
-            ends_at: state.next(),
+            ends_at: state.next_index(),
         }
     }
 
-    /// Returns up to `most` entries from `seek` on. The list is empty if this page has no more. Returns `None` if `seek` lies in another
+    /// Returns up to `entries_max` entries from `seek` on. The list is empty if this page has no more. Returns `None` if `seek` lies in another
     /// page.
-    fn read(&self, seek: Seek, most: usize) -> Option<Vec<IndexEntry>> {
-        let found = self.index.read(seek, most)?;
-        let here = match seek {
+    fn read(&self, seek: Seek, entries_max: usize) -> Option<Vec<IndexEntry>> {
+        let found = self.index.read(seek, entries_max)?;
+        let is_in_page = match seek {
             Seek::Log(index) => index < self.ends_at,
             Seek::Offset(_) => !found.is_empty(),
         };
-        here.then_some(found)
+        is_in_page.then_some(found)
     }
 }
 
@@ -56,19 +56,19 @@ impl Page {
 pub(super) struct Pages {
     env: Env,
     storage: Storage,
-    every: CheckpointEvery,
+    checkpoint_every: CheckpointEvery,
     /// The cached pages, most recently used first.
     recent: Arc<Mutex<VecDeque<Arc<Page>>>>,
     /// Empties `recent`.
-    expiry: Duty,
+    expiry: RecurringJob,
     /// Allows one build at a time. Readers that need the same page wait for it.
-    making: tokio::sync::Mutex<()>,
+    build_lock: tokio::sync::Mutex<()>,
 }
 
 impl Pages {
     pub(super) fn new(env: Env, storage: Storage, every: CheckpointEvery) -> Self {
         let recent = Arc::new(Mutex::new(VecDeque::new()));
-        let (expiry, pages) = (Duty::new(&env), recent.clone());
+        let (expiry, pages) = (RecurringJob::new(&env), recent.clone());
         let expire = move || {
             pages.lock().unwrap_or_else(PoisonError::into_inner).clear();
             None
@@ -79,35 +79,35 @@ impl Pages {
         Pages {
             env,
             storage,
-            every,
+            checkpoint_every: every,
             recent,
             expiry,
-            making: tokio::sync::Mutex::default(),
+            build_lock: tokio::sync::Mutex::default(),
         }
     }
 
-    /// Returns up to `most` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
+    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
     /// yet. `machine` is the live state, whose index has the newest entries.
     ///
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
     pub(super) async fn read(
         &self,
-        machine: &Machine,
+        machine: &StateMachine,
         mut seek: Seek,
-        most: usize,
+        entries_max: usize,
     ) -> Result<Vec<IndexEntry>, ReadError> {
         loop {
             let (end, cluster) = {
                 let state = machine.state();
-                if let Some(found) = state.index.read(seek, most) {
+                if let Some(found) = state.index.read(seek, entries_max) {
                     return Ok(found);
                 }
                 // The live index begins at a checkpoint, so no transaction spans that boundary.
                 (state.index.begins_at(), state.admission.cluster())
             };
-            let page = self.page(machine, seek, end, cluster).await?;
-            match page.read(seek, most) {
+            let page = self.find_or_build_page(machine, seek, end, cluster).await?;
+            match page.read(seek, entries_max) {
                 Some(found) if !found.is_empty() => return Ok(found),
                 // The rest of this page has only renewals.
                 Some(_) => seek = Seek::Log(page.ends_at),
@@ -128,9 +128,9 @@ impl Pages {
         Some(page)
     }
 
-    async fn page(
+    async fn find_or_build_page(
         &self,
-        machine: &Machine,
+        machine: &StateMachine,
         seek: Seek,
         end: u64,
         cluster: Option<ClusterId>,
@@ -138,11 +138,11 @@ impl Pages {
         if let Some(page) = self.find(seek) {
             return Ok(page);
         }
-        let _one_at_a_time = self.making.lock().await;
+        let _one_at_a_time = self.build_lock.lock().await;
         if let Some(page) = self.find(seek) {
             return Ok(page);
         }
-        let page = Arc::new(self.make(machine, seek, end, cluster).await?);
+        let page = Arc::new(self.build_page(machine, seek, end, cluster).await?);
         let mut recent = self.recent();
         recent.push_front(page.clone());
         recent.truncate(PAGES_MAX);
@@ -153,29 +153,37 @@ impl Pages {
     /// Returns the state at the newest checkpoint before `seek`, or at the log's beginning.
     fn state_before(
         &self,
-        machine: &Machine,
+        machine: &StateMachine,
         seek: Seek,
         cluster: Option<ClusterId>,
     ) -> Result<JournalState, ReadError> {
         let checkpoint = cluster.and_then(|c| Checkpoint::before(&self.storage, seek, c));
         if checkpoint.is_some() {
-            return Ok(JournalState::from(checkpoint, self.every, &self.env));
+            return Ok(JournalState::from_checkpoint(
+                checkpoint,
+                self.checkpoint_every,
+                &self.env,
+            ));
         }
         let Some(trimmed) = self.storage.trimmed() else {
-            return Ok(JournalState::from(None, self.every, &self.env));
+            return Ok(JournalState::from_checkpoint(
+                None,
+                self.checkpoint_every,
+                &self.env,
+            ));
         };
         // A trim may be about to move the beginning. A reader of the trimmed part then finds out at its next step.
         let beginning = machine.beginning().filter(|b| {
             b.applied.index == trimmed.index
                 && match seek {
                     Seek::Log(index) => index > trimmed.index,
-                    Seek::Offset(offset) => offset >= b.standing.tail,
+                    Seek::Offset(offset) => offset >= b.admission_state.tail,
                 }
         });
         let beginning = beginning.ok_or(ReadError::NotFound { index: trimmed.index })?;
-        Ok(JournalState::from(
+        Ok(JournalState::from_checkpoint(
             Some(Checkpoint::clone(&beginning)),
-            self.every,
+            self.checkpoint_every,
             &self.env,
         ))
     }
@@ -187,7 +195,7 @@ impl Pages {
     /// When the log can't be read up to there, or does not reach back to `from`.
     pub(super) async fn first_boundary(
         &self,
-        machine: &Machine,
+        machine: &StateMachine,
         from: u64,
         to: u64,
     ) -> Result<Option<Checkpoint>, ReadError> {
@@ -196,14 +204,14 @@ impl Pages {
         let mut slice = TimeSlice::new(&self.env);
         let mut records = VecDeque::new();
         loop {
-            let next = state.next();
+            let next = state.next_index();
             if next >= from
-                && let (Some(applied), Some(standing)) = (state.applied, state.admission.standing())
+                && let (Some(applied), Some(admission_state)) = (state.applied, state.admission.snapshot())
             {
                 return Ok(Some(Checkpoint {
                     applied,
                     membership: state.membership,
-                    standing,
+                    admission_state,
                     catalog: state.catalog,
                 }));
             }
@@ -218,7 +226,7 @@ impl Pages {
                 records.extend(self.storage.read(next, to, RAFT_BATCH_BYTES_MAX as u64).await?);
             }
             let record = records.pop_front().ok_or(ReadError::NotFound { index: next })?;
-            slice.yield_if_over().await;
+            slice.yield_if_used_up().await;
             let entry = entry_from_disk(record).map_err(unreadable)?;
             state.apply(&entry, &self.env).map_err(unreadable)?;
         }
@@ -226,17 +234,17 @@ impl Pages {
 
     /// Builds the page for `seek` by replaying the log from the preceding checkpoint, up to `end` at most. It also recreates the missing
     /// checkpoints that it passes.
-    async fn make(
+    async fn build_page(
         &self,
-        machine: &Machine,
+        machine: &StateMachine,
         seek: Seek,
         end: u64,
         cluster: Option<ClusterId>,
     ) -> Result<Page, ReadError> {
         let mut state = self.state_before(machine, seek, cluster)?;
         let mut slice = TimeSlice::new(&self.env);
-        while state.next() < end {
-            let next = state.next();
+        while state.next_index() < end {
+            let next = state.next_index();
             let unreadable = |e: io::Error| ReadError::Io {
                 index: next,
                 message: e.to_string(),
@@ -245,19 +253,19 @@ impl Pages {
             let end = end.min(next.saturating_add(left.entries));
             let bytes = left.bytes.min(RAFT_BATCH_BYTES_MAX as u64);
             for record in self.storage.read(next, end, bytes).await? {
-                slice.yield_if_over().await;
+                slice.yield_if_used_up().await;
                 let entry = entry_from_disk(record).map_err(unreadable)?;
                 state.apply(&entry, &self.env).map_err(unreadable)?;
                 let Some(checkpoint) = state.checkpoint() else {
                     continue;
                 };
-                let page = Page::of(&state);
+                let page = Page::from_state(&state);
                 if page.read(seek, 1).is_some() {
                     return Ok(page);
                 }
-                checkpoint.keep(&self.storage);
+                checkpoint.save(&self.storage);
             }
         }
-        Ok(Page::of(&state))
+        Ok(Page::from_state(&state))
     }
 }

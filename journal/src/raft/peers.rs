@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 /// A call's responses, once the peer has accepted the call.
-type Answers = Result<Messages<RaftAppendResponse>, Status>;
+type CallResult = Result<Messages<RaftAppendResponse>, Status>;
 
 /// One connection to each address, made when it is first used and again when it breaks. Clones share the connections.
 #[derive(Clone)]
@@ -43,12 +43,12 @@ impl Peers {
     }
 
     /// The peer at `address`, over the shared connection.
-    pub(super) fn at(&self, address: &str) -> RaftClient<Channel> {
+    pub(super) fn shared_client(&self, address: &str) -> RaftClient<Channel> {
         raft_client(self.channel(address))
     }
 
     /// The peer at `address`, over a new connection that closes when its last user is gone.
-    pub(super) fn dedicated(&self, address: &str) -> RaftClient<Channel> {
+    pub(super) fn dedicated_client(&self, address: &str) -> RaftClient<Channel> {
         raft_client(channel(&self.env, address))
     }
 
@@ -62,11 +62,11 @@ impl Peers {
         address: String,
         mut requests: BoxStream<'static, RaftAppendRequest>,
     ) -> Messages<RaftAppendResponse> {
-        let answers = async move {
+        let responses = async move {
             let Some(first) = requests.next().await else {
                 return Ok(stream::empty().boxed());
             };
-            let answer = self.append_entries(peer, stream::iter([first])).await?;
+            let first_response = self.append_entries(peer, stream::iter([first])).await?;
             let rest = async move {
                 let Some(second) = requests.next().await else {
                     return Ok(stream::empty().boxed());
@@ -74,9 +74,9 @@ impl Peers {
                 self.replicate(&address, stream::iter([second]).chain(requests))
                     .await
             };
-            Ok(answer.chain(rest.try_flatten_stream()).boxed())
+            Ok(first_response.chain(rest.try_flatten_stream()).boxed())
         };
-        answers.try_flatten_stream().boxed()
+        responses.try_flatten_stream().boxed()
     }
 
     /// Streams `requests` to the peer at `address` over a new connection. It uses frames, or gRPC if the peer does not accept frames.
@@ -84,7 +84,7 @@ impl Peers {
         &'a self,
         address: &'a str,
         requests: impl Stream<Item = RaftAppendRequest> + Send + 'static,
-    ) -> BoxFuture<'a, Answers> {
+    ) -> BoxFuture<'a, CallResult> {
         Box::pin(async move {
             let connected = self.env.connect_to_node(address, RPC_DEADLINE).await;
             let mut conn = connected.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -96,7 +96,8 @@ impl Peers {
                 }
             }
             drop(conn);
-            self.append_entries(self.dedicated(address), requests).await
+            self.append_entries(self.dedicated_client(address), requests)
+                .await
         })
     }
 
@@ -105,11 +106,13 @@ impl Peers {
         &self,
         mut peer: RaftClient<Channel>,
         requests: impl Stream<Item = RaftAppendRequest> + Send + 'static,
-    ) -> BoxFuture<'_, Answers> {
+    ) -> BoxFuture<'_, CallResult> {
         Box::pin(async move {
             let call = self.env.timeout(RPC_DEADLINE, peer.append_entries(requests));
-            let answers = call.await.map_err(|late| Status::unavailable(late.to_string()))?;
-            Ok(answers?.into_inner().boxed())
+            let responses = call
+                .await
+                .map_err(|elapsed| Status::unavailable(elapsed.to_string()))?;
+            Ok(responses?.into_inner().boxed())
         })
     }
 

@@ -1,12 +1,12 @@
 //! Proposes commands, and waits for their outcomes.
 
 use super::config::ProposeError;
-use super::consensus::{Consensus, Raft, forward};
+use super::consensus::{Consensus, Raft, not_leader_error};
 use super::machine::JournalState;
 use super::outlook::DiskSpace;
 use super::pulse::Heartbeats;
-use super::types::{Data, Peer, StoredMembership, TypeConfig};
-use crate::append::{Command, Verdict};
+use super::types::{EncodedCommand, Peer, StoredMembership, TypeConfig};
+use crate::append::{AdmissionOutcome, Command};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
@@ -17,17 +17,17 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// A pending proposal. It resolves when this node has applied the entry.
-pub struct Proposed(pub(super) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
+pub struct PendingProposal(pub(super) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
-impl Proposed {
+impl PendingProposal {
     /// Waits for the outcome.
     ///
     /// # Errors
     /// When this node lost track of the proposal, for example because it lost the leadership. The entry may still be applied elsewhere.
-    pub async fn verdict(self) -> Result<Verdict, ProposeError> {
+    pub async fn verdict(self) -> Result<AdmissionOutcome, ProposeError> {
         match self.0.await {
             Ok(Ok(response)) => Ok(response.data),
-            Ok(Err(ClientWriteError::ForwardToLeader(f))) => Err(forward(&f)),
+            Ok(Err(ClientWriteError::ForwardToLeader(f))) => Err(not_leader_error(&f)),
             Ok(Err(e)) => Err(ProposeError::NotReady(e.to_string())),
             Err(_) => Err(ProposeError::NotReady("Raft dropped the proposal".into())),
         }
@@ -47,7 +47,7 @@ impl Proposer {
     ///
     /// # Errors
     /// When this node may not propose. Nothing was proposed in that case.
-    pub(super) async fn propose(&self, command: &Command) -> Result<Proposed, ProposeError> {
+    pub(super) async fn propose(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
         if matches!(command, Command::Append(_)) {
             self.space.quota.throttle().await;
         }
@@ -55,29 +55,29 @@ impl Proposer {
         self.enqueue(command).await
     }
 
-    async fn enqueue(&self, command: &Command) -> Result<Proposed, ProposeError> {
+    async fn enqueue(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
         let (raft, term) = self.consensus.leading()?;
         self.space.admits_command(command, &raft, term)?;
         if let Command::Append(entry) = command {
             let bytes = entry.payload.len() as u64;
-            self.space.quota.usage().add(bytes, self.env.now());
+            self.space.quota.usage().record_append(bytes, self.env.now());
         }
-        let (responder, verdict) = ProgressResponder::complete_only();
+        let (responder, outcome) = ProgressResponder::complete_only();
         let enqueued = raft
-            .client_write_ff(Data(command.encode()), Some(responder))
+            .client_write_ff(EncodedCommand(command.encode()), Some(responder))
             .await;
         enqueued.map_err(|fatal| ProposeError::NotReady(fatal.to_string()))?;
-        Ok(Proposed(verdict))
+        Ok(PendingProposal(outcome))
     }
 
     /// Proposes the command that `decide` derives from the current state, and waits for its verdict.
     ///
     /// # Errors
-    /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Proposer::propose`] and [`Proposed::verdict`].
+    /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Proposer::propose`] and [`PendingProposal::verdict`].
     pub(super) async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
-    ) -> Result<Result<Verdict, R>, ProposeError> {
+    ) -> Result<Result<AdmissionOutcome, R>, ProposeError> {
         // Wake the Raft group first, so that no wait comes between the decision and the proposal.
         self.heartbeats.wake().await;
         self.consensus.leading()?;
@@ -86,8 +86,8 @@ impl Proposer {
             Err(refused) => return Ok(Err(refused)),
         };
         let proposed = self.enqueue(&command).await?;
-        let verdict = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
-        verdict
+        let outcome = self.env.timeout(RPC_DEADLINE, proposed.verdict()).await;
+        outcome
             .map_err(|e| ProposeError::NotReady(e.to_string()))?
             .map(Ok)
     }

@@ -19,13 +19,13 @@ mod placement;
 use super::condition::Condition;
 use super::consensus::{Consensus, Raft};
 use super::outlook::DiskSpace;
-use super::types::{LogId, TypeConfig, carried, log_id_from_disk, log_id_to_wire, vote_to_wire};
+use super::types::{LogId, TypeConfig, has_joint_majority, log_id_from_disk, log_id_to_wire, vote_to_wire};
 use crate::storage::Storage;
-use election::{ElectionTimer, PATIENCE};
+use election::{ElectionTimer, LEADER_SILENCE_MAX};
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant, RaftMetrics};
-use placement::{Probation, preference};
+use placement::{Probation, preferred_leaders};
 use redoubt_env::Env;
 use redoubt_proto::v1;
 use redoubt_proto::v1::group_echo::Kind;
@@ -42,7 +42,7 @@ const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTB
 /// How long a journal's background tasks (its upkeep) continue after the last change. After that the journal is *quiet*.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
 /// The upkeep of a quiet journal still runs once per this many ticks.
-const STIR_EVERY: u64 = 120;
+const QUIET_UPKEEP_EVERY_TICKS: u64 = 120;
 
 /// The values that a journal's upkeep depends on. Lease renewals change none of them.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,13 +57,13 @@ struct Activity {
 
 /// The state that a copy keeps between shared heartbeats.
 #[derive(Debug, Default)]
-pub(super) struct Pulse {
-    beats: u64,
+pub(super) struct HeartbeatState {
+    ticks: u64,
     /// When this copy started, or last led.
     follows_since: Option<BootTime>,
     /// The term whose leadership this copy has handed over. The copy sends no more shared heartbeats in that term, so an election follows
     /// if the successor fails.
-    pub(super) abdicated: Option<u64>,
+    pub(super) handed_over_term: Option<u64>,
     committed_end: u64,
     election: Option<ElectionTimer>,
     probation: Probation,
@@ -75,14 +75,14 @@ fn committed_end(metrics: &Metrics) -> u64 {
     metrics.local_committed.map_or(0, |id| id.index + 1)
 }
 
-fn is_settled(metrics: &Metrics) -> bool {
+fn is_membership_stable(metrics: &Metrics) -> bool {
     let membership = &metrics.membership_config;
     membership.membership().get_joint_config().len() == 1
         && membership.log_id() == metrics.committed_membership_config.log_id()
 }
 
 /// Queues a trigger, unless the Raft group's queue is full. A full queue must not delay the other journals, and a later tick tries again.
-fn without_waiting(trigger: impl Future) {
+fn trigger_without_waiting(trigger: impl Future) {
     tokio::task::unconstrained(trigger).now_or_never();
 }
 
@@ -94,95 +94,105 @@ pub(crate) struct Heartbeats {
     pub(super) storage: Storage,
     /// `false` for the journal `default`, which uses openraft's own timers.
     pub(super) is_named: bool,
-    pub(super) pulse: Mutex<Pulse>,
+    pub(super) heartbeat_state: Mutex<HeartbeatState>,
     /// Whether the upkeep tasks may sleep.
     pub(super) quiet: watch::Sender<bool>,
 }
 
 impl Heartbeats {
-    pub(super) fn pulse(&self) -> MutexGuard<'_, Pulse> {
-        self.pulse.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn heartbeat_state(&self) -> MutexGuard<'_, HeartbeatState> {
+        self.heartbeat_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn sends_beats(&self, metrics: &Metrics) -> bool {
-        metrics.state.is_leader() && self.pulse().abdicated != Some(metrics.current_term)
+    fn sends_heartbeats(&self, metrics: &Metrics) -> bool {
+        metrics.state.is_leader() && self.heartbeat_state().handed_over_term != Some(metrics.current_term)
     }
 
     /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and
     /// heartbeat. If this copy stands for election, it decrements `elections_left`.
-    pub(crate) fn beat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
+    pub(crate) fn heartbeat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
         let Ok(raft) = self.consensus.raft() else {
             return self.set_quiet(true);
         };
         let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
-        if self.sends_beats(&metrics) {
-            let mut pulse = self.pulse();
-            pulse.follows_since = Some(now);
+        if self.sends_heartbeats(&metrics) {
+            let mut heartbeat_state = self.heartbeat_state();
+            heartbeat_state.follows_since = Some(now);
             // Send the commit of the previous tick, because under load every follower lags slightly.
-            let committed_end = std::mem::replace(&mut pulse.committed_end, committed_end(&metrics));
+            let committed_end =
+                std::mem::replace(&mut heartbeat_state.committed_end, committed_end(&metrics));
             for (id, peer) in metrics
                 .membership_config
                 .nodes()
                 .filter(|(id, _)| **id != metrics.id)
             {
-                let beat = v1::GroupBeat {
+                let heartbeat = v1::GroupBeat {
                     number: self.consensus.number,
                     from_node: metrics.id,
                     to_node: *id,
                     term: metrics.current_term,
                     committed_end,
-                    life: self.consensus.life,
+                    life: self.consensus.process_nonce,
                 };
-                send(self.consensus.address_of(*id, peer), beat);
+                send(self.consensus.address_of(*id, peer), heartbeat);
             }
         }
-        let since = *self.pulse().follows_since.get_or_insert(now);
-        let heard = self.consensus.book().led_at().map_or(since, |at| at.max(since));
-        let is_leaderless = now.since(heard) >= PATIENCE;
+        let since = *self.heartbeat_state().follows_since.get_or_insert(now);
+        let last_leader_contact = self
+            .consensus
+            .book()
+            .leader_contact_at()
+            .map_or(since, |at| at.max(since));
+        let is_leaderless = now.since(last_leader_contact) >= LEADER_SILENCE_MAX;
         if !is_leaderless {
-            self.pulse().election = None;
-        } else if *elections_left > 0 && self.is_election_due(&metrics, heard, now) {
+            self.heartbeat_state().election = None;
+        } else if *elections_left > 0 && self.is_election_due(&metrics, last_leader_contact, now) {
             *elections_left -= 1;
-            without_waiting(raft.trigger().elect(true));
+            trigger_without_waiting(raft.trigger().elect(true));
         }
         self.set_quiet(self.is_idle(&metrics, now) && !is_leaderless);
     }
 
-    fn is_election_due(&self, metrics: &Metrics, heard: BootTime, now: BootTime) -> bool {
-        let (mut pulse, term) = (self.pulse(), metrics.current_term);
-        let timer = pulse
+    fn is_election_due(&self, metrics: &Metrics, last_leader_contact: BootTime, now: BootTime) -> bool {
+        let (mut heartbeat_state, term) = (self.heartbeat_state(), metrics.current_term);
+        let timer = heartbeat_state
             .election
-            .get_or_insert_with(|| ElectionTimer::new(heard, self.rank(metrics), term));
+            .get_or_insert_with(|| ElectionTimer::new(last_leader_contact, self.rank(metrics), term));
         timer.is_due(term, now, || self.env.random_nonzero())
     }
 
     /// How many followers should stand for election before this one.
     fn rank(&self, metrics: &Metrics) -> u32 {
-        let voters = preference(metrics.membership_config.membership(), self.consensus.number);
+        let voters = preferred_leaders(metrics.membership_config.membership(), self.consensus.number);
         let before = voters.iter().take_while(|id| **id != metrics.id);
         before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
     }
 
     /// Responds to a leader's shared heartbeat.
-    pub(crate) fn echo(&self, beat: &v1::GroupBeat) -> v1::GroupEcho {
+    pub(crate) fn response(&self, heartbeat: &v1::GroupBeat) -> v1::GroupEcho {
         let Some(raft) = self
             .consensus
             .raft()
             .ok()
-            .filter(|_| self.consensus.identity().node.get() == beat.to_node)
+            .filter(|_| self.consensus.identity().node.get() == heartbeat.to_node)
         else {
             return v1::GroupEcho::default();
         };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let follows = (metrics.current_leader, metrics.current_term) == (Some(beat.from_node), beat.term);
+        let follows =
+            (metrics.current_leader, metrics.current_term) == (Some(heartbeat.from_node), heartbeat.term);
         if follows {
-            self.consensus.book().is_led(self.env.now(), beat.life);
+            self.consensus
+                .book()
+                .record_leader_contact(self.env.now(), heartbeat.life);
         }
         let kind = match follows {
             false => Kind::Astray,
-            true if committed_end(&metrics) < beat.committed_end => Kind::Behind,
+            true if committed_end(&metrics) < heartbeat.committed_end => Kind::Behind,
             true => Kind::Level,
         };
         v1::GroupEcho {
@@ -192,17 +202,24 @@ impl Heartbeats {
     }
 
     /// Handles a follower's response to a shared heartbeat.
-    pub(crate) fn echoed(&self, follower: u64, echo: v1::GroupEcho) {
-        let (now, kind, condition) = (self.env.now(), echo.kind(), Condition::from_wire(echo.condition));
+    pub(crate) fn handle_heartbeat_response(&self, follower: u64, response: v1::GroupEcho) {
+        let (now, kind, condition) = (
+            self.env.now(),
+            response.kind(),
+            Condition::from_wire(response.condition),
+        );
         if matches!(kind, Kind::Behind | Kind::Level) {
-            self.space.conditions.board().note(follower, condition, now);
+            self.space
+                .conditions
+                .disks()
+                .record_report(follower, condition, now);
         }
-        self.pulse()
+        self.heartbeat_state()
             .probation
-            .note(follower, kind == Kind::Level, condition, now);
+            .record_response(follower, kind == Kind::Level, condition, now);
         if let (Kind::Astray | Kind::Behind, Ok(raft)) = (kind, self.consensus.raft()) {
-            without_waiting(raft.trigger().reset_backoff([follower]));
-            without_waiting(raft.trigger().heartbeat());
+            trigger_without_waiting(raft.trigger().reset_backoff([follower]));
+            trigger_without_waiting(raft.trigger().heartbeat());
         }
     }
 
@@ -215,13 +232,13 @@ impl Heartbeats {
         let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
         let is_recent = |ago: Option<Duration>| ago.is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
-        let has_leader = if self.sends_beats(&metrics) {
+        let has_leader = if self.sends_heartbeats(&metrics) {
             let configs = metrics.membership_config.membership().get_joint_config();
-            carried(configs, |id| {
-                id == metrics.id || is_recent(self.space.conditions.board().heard(id, now))
+            has_joint_majority(configs, |id| {
+                id == metrics.id || is_recent(self.space.conditions.disks().last_report(id, now))
             })
         } else {
-            is_recent(self.consensus.book().led_at().map(|at| now.since(at)))
+            is_recent(self.consensus.book().leader_contact_at().map(|at| now.since(at)))
         };
         has_leader.then(|| v1::RaftVoteResponse {
             vote: Some(vote_to_wire(&metrics.vote)),
@@ -240,7 +257,7 @@ impl Heartbeats {
         let Some(raft) = self.is_named.then(|| self.consensus.raft()).and_then(Result::ok) else {
             return;
         };
-        let has_rested = |metrics: &Metrics| {
+        let is_idle_leader = |metrics: &Metrics| {
             let acknowledged = metrics
                 .last_quorum_acked
                 .map(|at| Instant::elapsed(&at.into_inner()));
@@ -251,11 +268,11 @@ impl Heartbeats {
                 && metrics.membership_config.voter_ids().any(|id| id != metrics.id)
         };
         let mut metrics = raft.metrics();
-        if !has_rested(&metrics.borrow_watched()) || raft.trigger().heartbeat().await.is_err() {
+        if !is_idle_leader(&metrics.borrow_watched()) || raft.trigger().heartbeat().await.is_err() {
             return;
         }
         let woken =
-            async { while has_rested(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
+            async { while is_idle_leader(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
         let _in_time = self.env.timeout(HEARTBEAT_INTERVAL, woken).await;
     }
 
@@ -263,12 +280,12 @@ impl Heartbeats {
     pub(crate) fn better_leader(&self) -> Option<u64> {
         let (now, metrics) = (self.env.now(), self.consensus.raft().ok()?.metrics());
         let metrics = metrics.borrow_watched();
-        if !self.sends_beats(&metrics) || !is_settled(&metrics) {
+        if !self.sends_heartbeats(&metrics) || !is_membership_stable(&metrics) {
             return None;
         }
-        let voters = preference(metrics.membership_config.membership(), self.consensus.number);
+        let voters = preferred_leaders(metrics.membership_config.membership(), self.consensus.number);
         let mut preferred = voters.into_iter().take_while(|id| *id != metrics.id);
-        preferred.find(|id| self.pulse().probation.take_passed(*id, now))
+        preferred.find(|id| self.heartbeat_state().probation.take_if_eligible(*id, now))
     }
 
     /// Whether the journal's upkeep has nothing to do.
@@ -284,21 +301,21 @@ impl Heartbeats {
                 is_disk_short: self.space.disk_needs.is_short(),
             }
         };
-        let is_well = is_settled(metrics)
+        let is_well = is_membership_stable(metrics)
             && self.space.condition() == Condition::Well
             && self.space.quota.usage().admits_data().is_ok()
             && !self.consensus.book().has_moved();
-        let mut pulse = self.pulse();
-        pulse.beats += 1;
-        if !is_well || pulse.activity != activity {
-            (pulse.activity, pulse.active_at) = (activity, now);
+        let mut heartbeat_state = self.heartbeat_state();
+        heartbeat_state.ticks += 1;
+        if !is_well || heartbeat_state.activity != activity {
+            (heartbeat_state.activity, heartbeat_state.active_at) = (activity, now);
         }
-        now.since(pulse.active_at) >= QUIET_AFTER
-            && !(pulse.beats + self.consensus.number).is_multiple_of(STIR_EVERY)
+        now.since(heartbeat_state.active_at) >= QUIET_AFTER
+            && !(heartbeat_state.ticks + self.consensus.number).is_multiple_of(QUIET_UPKEEP_EVERY_TICKS)
     }
 
     fn set_quiet(&self, is_quiet: bool) {
         self.quiet
-            .send_if_modified(|was| std::mem::replace(was, is_quiet) != is_quiet);
+            .send_if_modified(|previous| std::mem::replace(previous, is_quiet) != is_quiet);
     }
 }

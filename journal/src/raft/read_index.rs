@@ -15,7 +15,7 @@
 use super::calls::Transport;
 use super::config::ProposeError;
 use super::consensus::{Consensus, Raft};
-use super::types::{LogId, Membership, TypeConfig, Vote, carried, log_id_from_wire};
+use super::types::{LogId, Membership, TypeConfig, Vote, has_joint_majority, log_id_from_wire};
 use crate::append::Refused;
 use crate::storage::Storage;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -31,55 +31,55 @@ use tokio::sync::oneshot;
 
 /// A leader's request for confirmation, and the voters that have confirmed so far.
 #[derive(Debug)]
-struct Question {
+struct QuorumCheck {
     term: u64,
     /// The voters. There are two sets while the membership changes, and each needs a majority.
     configs: Vec<BTreeSet<u64>>,
-    vouching: BTreeSet<u64>,
+    confirmed_by: BTreeSet<u64>,
 }
 
-impl Question {
+impl QuorumCheck {
     fn new(term: u64, configs: Vec<BTreeSet<u64>>) -> Self {
-        Question {
+        QuorumCheck {
             term,
             configs,
-            vouching: BTreeSet::new(),
+            confirmed_by: BTreeSet::new(),
         }
     }
 
     /// Records the current `vote` of `node`. Returns whether a quorum has confirmed.
-    fn answered(&mut self, node: u64, vote: &Vote) -> bool {
+    fn record_vote(&mut self, node: u64, vote: &Vote) -> bool {
         if vote.leader_id.term <= self.term || planted::on("h08_any_vote_vouches") {
-            self.vouching.insert(node);
+            self.confirmed_by.insert(node);
         }
-        carried(&self.configs, |id| self.vouching.contains(&id))
+        has_joint_majority(&self.configs, |id| self.confirmed_by.contains(&id))
     }
 }
 
 /// The state that the leader notes before it asks the voters.
-struct Noted {
+struct ReadIndex {
     vote: Vote,
     committed: Option<LogId>,
     membership: Membership,
 }
 
-/// Runs `look` on Raft's internal state, after all earlier requests to Raft.
+/// Runs `read` on Raft's internal state, after all earlier requests to Raft.
 ///
 /// openraft's `with_raft_state` does the same, but logs an error if the caller has gone. That is normal here: a leader drops the remaining
 /// requests once it has its quorum.
 ///
 /// # Errors
 /// When Raft has ended.
-pub(super) async fn of_core<T: Send + 'static>(
+pub(super) async fn read_raft_state<T: Send + 'static>(
     raft: &Raft,
-    look: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+    read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
 ) -> Result<T, String> {
-    let (seen, answer) = oneshot::channel();
-    let asked = raft.external_request(move |state| {
-        let _left = seen.send(look(state));
+    let (sender, receiver) = oneshot::channel();
+    let request = raft.external_request(move |state| {
+        let _left = sender.send(read(state));
     });
-    asked.await.map_err(|fatal| fatal.to_string())?;
-    answer.await.map_err(|_| "Raft has ended".to_owned())
+    request.await.map_err(|fatal| fatal.to_string())?;
+    receiver.await.map_err(|_| "Raft has ended".to_owned())
 }
 
 /// Confirms with a quorum that this node has applied every acknowledged entry.
@@ -96,7 +96,7 @@ impl QuorumReads {
     /// # Errors
     /// When no quorum confirms within [`RPC_DEADLINE`].
     pub(super) async fn confirm(&self) -> Result<(), ProposeError> {
-        let asked = self.env.timeout(RPC_DEADLINE, async {
+        let request = self.env.timeout(RPC_DEADLINE, async {
             let read = if self.consensus.raft()?.is_leader() {
                 self.read_index_as_leader().await
             } else {
@@ -104,7 +104,7 @@ impl QuorumReads {
             }?;
             self.applied(read).await
         });
-        asked
+        request
             .await
             .map_err(|e| ProposeError::NotReady(format!("no quorum answered: {e}")))?
     }
@@ -131,11 +131,11 @@ impl QuorumReads {
         holder: HolderId,
     ) -> Result<Result<(), Refused>, ProposeError> {
         if !planted::on("h14_leader_vouches_alone") {
-            let asked = self.env.timeout(RPC_DEADLINE, async {
+            let request = self.env.timeout(RPC_DEADLINE, async {
                 let read = self.read_index_as_leader().await?;
                 self.applied(read).await
             });
-            asked
+            request
                 .await
                 .map_err(|e| ProposeError::NotReady(format!("no quorum answered: {e}")))??;
         }
@@ -157,36 +157,39 @@ impl QuorumReads {
     /// When this node does not lead, or no quorum confirms that it does.
     pub(super) async fn read_index_as_leader(&self) -> Result<LogId, ProposeError> {
         let raft = self.consensus.raft()?;
-        let noted = of_core(&raft, |state| Noted {
+        let read_index = read_raft_state(&raft, |state| ReadIndex {
             vote: *state.vote_ref(),
             committed: state.cluster_committed().copied(),
             membership: state.membership_state.effective().membership().clone(),
         });
-        let noted = noted.await.map_err(ProposeError::NotReady)?;
-        let (term, me) = (noted.vote.leader_id.term, self.consensus.identity().node.get());
-        if !noted.vote.committed || noted.vote.leader_id.voted_for != me {
+        let read_index = read_index.await.map_err(ProposeError::NotReady)?;
+        let (term, me) = (
+            read_index.vote.leader_id.term,
+            self.consensus.identity().node.get(),
+        );
+        if !read_index.vote.committed || read_index.vote.leader_id.voted_for != me {
             return Err(ProposeError::NotLeader {
                 leader: self.consensus.leader(),
             });
         }
-        let committed = noted
+        let committed = read_index
             .committed
             .filter(|id| id.leader_id.term == term)
             .ok_or_else(|| {
                 ProposeError::NotReady("the leader has not committed an entry of its own term yet".into())
             })?;
-        let mut question = Question::new(term, noted.membership.get_joint_config().clone());
-        let mut carried = question.answered(me, &noted.vote);
-        let mut answers: FuturesUnordered<_> = noted
+        let mut quorum_check = QuorumCheck::new(term, read_index.membership.get_joint_config().clone());
+        let mut has_quorum = quorum_check.record_vote(me, &read_index.vote);
+        let mut responses: FuturesUnordered<_> = read_index
             .membership
             .nodes()
             .filter(|(id, _)| **id != me)
             .map(|(id, peer)| self.transport.vote_of(*id, peer))
             .collect();
         let mut why = String::new();
-        while !carried {
-            match answers.next().await {
-                Some((id, Ok(vote))) => carried = question.answered(id, &vote),
+        while !has_quorum {
+            match responses.next().await {
+                Some((id, Ok(vote))) => has_quorum = quorum_check.record_vote(id, &vote),
                 Some((_, Err(e))) => why = e,
                 None => {
                     return Err(ProposeError::NotReady(format!(
@@ -205,7 +208,7 @@ impl QuorumReads {
     /// When this node does not lead, loses the leadership, or can't commit within [`RPC_DEADLINE`].
     pub(super) async fn whole_log_as_leader(&self) -> Result<LogId, ProposeError> {
         let raft = self.consensus.raft()?;
-        let term = of_core(&raft, |state| state.vote_ref().leader_id.term).await;
+        let term = read_raft_state(&raft, |state| state.vote_ref().leader_id.term).await;
         let term = term.map_err(ProposeError::NotReady)?;
         // Every entry that was ever sent to a peer was read from this log, so `last` covers them all.
         let last = self.storage.last_log_id();
@@ -242,11 +245,16 @@ impl QuorumReads {
             envelope: self.transport.envelope_to(leader),
             whole_log: false,
         };
-        let answer = self.transport.peers.at(&address).read_index(request).await;
-        let answer = answer
+        let response = self
+            .transport
+            .peers
+            .shared_client(&address)
+            .read_index(request)
+            .await;
+        let response = response
             .map_err(|e| ProposeError::NotReady(e.to_string()))?
             .into_inner();
-        match (answer.read, answer.refused) {
+        match (response.read, response.refused) {
             (Some(read), None) => Ok(log_id_from_wire(&read)),
             (_, why) => Err(ProposeError::NotReady(
                 why.unwrap_or_else(|| "the leader's answer is empty".into()),
@@ -278,50 +286,50 @@ impl QuorumReads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::vote_of;
+    use crate::raft::types::new_vote;
 
     fn three() -> Vec<BTreeSet<u64>> {
         vec![BTreeSet::from([1, 2, 3])]
     }
 
     #[test]
-    fn a_majority_that_has_voted_for_nobody_later_carries() {
-        let mut q = Question::new(7, three());
-        assert!(!q.answered(1, &vote_of(7, 1, true)), "one of three");
-        assert!(!q.answered(1, &vote_of(7, 1, true)), "it counts once");
+    fn a_majority_without_a_later_vote_confirms_the_leader() {
+        let mut q = QuorumCheck::new(7, three());
+        assert!(!q.record_vote(1, &new_vote(7, 1, true)), "one of three");
+        assert!(!q.record_vote(1, &new_vote(7, 1, true)), "it counts once");
         assert!(
-            q.answered(3, &vote_of(6, 2, true)),
+            q.record_vote(3, &new_vote(6, 2, true)),
             "it has not heard of term 7 yet"
         );
     }
 
     #[test]
-    fn h08_whoever_has_voted_for_a_later_leader_does_not_vouch() {
-        let mut q = Question::new(7, three());
-        assert!(!q.answered(1, &vote_of(7, 1, true)));
+    fn h08_a_voter_for_a_later_leader_does_not_confirm() {
+        let mut q = QuorumCheck::new(7, three());
+        assert!(!q.record_vote(1, &new_vote(7, 1, true)));
         assert!(
-            !q.answered(2, &vote_of(8, 3, false)),
+            !q.record_vote(2, &new_vote(8, 3, false)),
             "granted, whether or not it won"
         );
-        assert!(!q.answered(3, &vote_of(8, 3, true)), "it leads");
+        assert!(!q.record_vote(3, &new_vote(8, 3, true)), "it leads");
     }
 
     #[test]
-    fn learners_do_not_count_and_each_half_of_a_change_must_carry() {
-        let mut q = Question::new(2, vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])]);
-        let vote = vote_of(2, 1, true);
-        assert!(!q.answered(1, &vote));
-        assert!(!q.answered(9, &vote), "no voter");
-        assert!(!q.answered(2, &vote), "the old half only");
-        assert!(!q.answered(4, &vote));
-        assert!(q.answered(5, &vote));
+    fn learners_do_not_count_and_both_voter_sets_must_confirm() {
+        let mut q = QuorumCheck::new(2, vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([3, 4, 5])]);
+        let vote = new_vote(2, 1, true);
+        assert!(!q.record_vote(1, &vote));
+        assert!(!q.record_vote(9, &vote), "no voter");
+        assert!(!q.record_vote(2, &vote), "the old half only");
+        assert!(!q.record_vote(4, &vote));
+        assert!(q.record_vote(5, &vote));
     }
 
     #[cfg(feature = "planted-bugs")]
     #[test]
     fn catches_a_quorum_of_any_votes() {
         planted::assert_catches(
-            "raft::read_index::tests::h08_whoever_has_voted_for_a_later_leader_does_not_vouch",
+            "raft::read_index::tests::h08_a_voter_for_a_later_leader_does_not_confirm",
             "h08_any_vote_vouches",
         );
     }

@@ -33,7 +33,7 @@ pub use service::RepairService;
 use super::addresses::Caller;
 use super::checkpoint::Checkpoint;
 use super::config::{NodeConfig, NodeError};
-use super::envelope::{envelope, said};
+use super::envelope::{describe_status, envelope};
 use super::open::CopyConfig;
 use super::peers::Peers;
 use super::types::{
@@ -41,8 +41,8 @@ use super::types::{
     log_id_to_wire,
 };
 use crate::storage::{
-    ClusterMembershipSeed, Gap, LogId, LogRecord, Metadata, NOBODY, PAYLOAD_BYTES_MAX, RecordKind,
-    SEGMENT_BYTES_MAX, Salvage,
+    ClusterMembershipSeed, EDITLOG_BYTES_MAX, FILLER_LEADER, Gap, LogId, LogRecord, Metadata,
+    PAYLOAD_BYTES_MAX, RecordKind, Salvage,
 };
 use crate::workers;
 use futures_util::future::join_all;
@@ -56,29 +56,29 @@ use std::time::Duration;
 use tonic::Response;
 
 /// The pause between attempts to fill the remaining gaps.
-const TRY_AGAIN: Duration = Duration::from_millis(300);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// The number of attempts between two log messages.
-const TELL_EVERY: u32 = 100;
+const LOG_EVERY_ATTEMPTS: u32 = 100;
 /// The number of attempts between two rounds of asking all known nodes for the members.
-const MEET_EVERY: u32 = 10;
+const DISCOVER_EVERY_ATTEMPTS: u32 = 10;
 /// The number of log entries that are searched at once for a membership.
-const LOOK_THROUGH_ENTRIES: u64 = 4096;
+const SEARCH_BATCH_ENTRIES: u64 = 4096;
 
 /// Another node's name and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Other {
+struct KnownPeer {
     name: String,
     address: String,
 }
 
 /// The other nodes that this node can ask, by id.
-type Others = BTreeMap<u64, Other>;
+type KnownPeers = BTreeMap<u64, KnownPeer>;
 
 /// Returns the last readable membership at or after log index `after`.
 fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
     let mut end = salvage.end();
     while end > after {
-        let start = end.saturating_sub(LOOK_THROUGH_ENTRIES).max(after);
+        let start = end.saturating_sub(SEARCH_BATCH_ENTRIES).max(after);
         let (mut next, mut found) = (start, None);
         while next < end {
             let readable = salvage.log_id_at(next).is_some();
@@ -101,21 +101,24 @@ fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
 }
 
 /// Returns all other nodes that this node's disk lists as current or former members.
-fn others_known(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMembershipSeed) -> Others {
-    let began_with = seed.members.iter().map(|m| {
+fn peers_on_disk(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMembershipSeed) -> KnownPeers {
+    let initial_members = seed.members.iter().map(|m| {
         let (name, address) = (m.name.clone(), m.address.clone());
-        (m.node.get(), Other { name, address })
+        (m.node.get(), KnownPeer { name, address })
     });
-    let mut others: Others = began_with.collect();
-    let kept = Checkpoint::last_in(metadata);
+    let mut others: KnownPeers = initial_members.collect();
+    let last_checkpoint = Checkpoint::last_in(metadata);
     let beginning = salvage.beginning().and_then(Checkpoint::decode);
-    let newest = kept.into_iter().chain(beginning).max_by_key(|c| c.applied.index);
+    let newest = last_checkpoint
+        .into_iter()
+        .chain(beginning)
+        .max_by_key(|c| c.applied.index);
     let after = newest.as_ref().map_or(0, |c| c.applied.index + 1);
     let checkpointed = newest.map(|c| c.membership.membership().clone());
     for membership in checkpointed.into_iter().chain(last_membership(salvage, after)) {
         others.extend(membership.nodes().map(|(id, peer)| {
             let (name, address) = (peer.name.clone(), peer.address.clone());
-            (*id, Other { name, address })
+            (*id, KnownPeer { name, address })
         }));
     }
     others.remove(&salvage.identity().node.get());
@@ -128,8 +131,8 @@ pub struct Repair {
     peers: Peers,
     caller: Caller,
     /// The addresses of `--peers`.
-    named: Vec<String>,
-    others: Arc<Mutex<Others>>,
+    configured_peers: Vec<String>,
+    others: Arc<Mutex<KnownPeers>>,
     salvage: Arc<Mutex<Salvage>>,
 }
 
@@ -139,17 +142,17 @@ impl Repair {
     /// # Errors
     /// When the directory can't be read, or the data around the damage doesn't show what is missing.
     pub fn open(env: &Env, config: &NodeConfig) -> Result<Option<Repair>, NodeError> {
-        Repair::of(&CopyConfig::of_default(env.clone(), config.clone()))
+        Repair::open_copy(&CopyConfig::for_default_journal(env.clone(), config.clone()))
     }
 
     /// Like [`Repair::open`], but for the copy of any journal. Blocks.
-    pub(crate) fn of(copy: &CopyConfig) -> Result<Option<Repair>, NodeError> {
+    pub(crate) fn open_copy(copy: &CopyConfig) -> Result<Option<Repair>, NodeError> {
         let (env, config, metadata) = (&copy.env, &copy.config, copy.metadata());
         let salvage = Salvage::open(env, &config.dir, &*metadata, &mut |_| {})?;
         let Some(seed) = salvage.identity().cluster.clone() else {
             return Ok(None);
         };
-        let others = others_known(&salvage, &*metadata, &seed);
+        let others = peers_on_disk(&salvage, &*metadata, &seed);
         Ok(Some(Repair {
             env: env.clone(),
             peers: Peers::new(env.clone()),
@@ -159,9 +162,9 @@ impl Repair {
                 me: salvage.identity().node,
                 name: salvage.identity().name.clone(),
                 address: config.address.clone(),
-                life: env.random_nonzero(),
+                process_nonce: env.random_nonzero(),
             },
-            named: config.peers.clone(),
+            configured_peers: config.peers.clone(),
             others: Arc::new(Mutex::new(others)),
             salvage: Arc::new(Mutex::new(salvage)),
         }))
@@ -180,7 +183,7 @@ impl Repair {
         }
     }
 
-    fn others(&self) -> Others {
+    fn others(&self) -> KnownPeers {
         lock(&self.others).clone()
     }
 
@@ -189,26 +192,33 @@ impl Repair {
     }
 
     /// Asks all known nodes for the current members and their addresses.
-    async fn meet(&self) {
+    async fn discover_members(&self) {
         let known = self
             .others()
             .into_iter()
             .map(|(id, other)| (Some(id), other.address));
-        let named = self.named.iter().map(|address| (None, address.clone()));
-        let called = known.chain(named).map(|(id, address)| async move {
+        let configured = self
+            .configured_peers
+            .iter()
+            .map(|address| (None, address.clone()));
+        let called = known.chain(configured).map(|(id, address)| async move {
             let met = self.caller.call(&self.peers, id, &address, true).await;
             met.ok().map(|met| (address, met))
         });
-        let answers: Vec<_> = join_all(called).await.into_iter().flatten().collect();
-        let there: BTreeSet<u64> = answers.iter().map(|(_, met)| met.from.node_id).collect();
+        let responses: Vec<_> = join_all(called).await.into_iter().flatten().collect();
+        let responding: BTreeSet<u64> = responses.iter().map(|(_, met)| met.from.node_id).collect();
         let mut others = lock(&self.others);
-        for (address, met) in answers {
+        for (address, met) in responses {
             let name = met.from.name;
-            others.insert(met.from.node_id, Other { name, address });
+            others.insert(met.from.node_id, KnownPeer { name, address });
             // For members that did not respond, take the address that another node knows.
-            for m in met.members.into_iter().filter(|m| !there.contains(&m.node_id)) {
+            for m in met
+                .members
+                .into_iter()
+                .filter(|m| !responding.contains(&m.node_id))
+            {
                 let (name, address) = (m.name, m.address);
-                others.insert(m.node_id, Other { name, address });
+                others.insert(m.node_id, KnownPeer { name, address });
             }
         }
         others.remove(&self.caller.me.get());
@@ -223,23 +233,25 @@ impl Repair {
         let gaps = lock(&self.salvage).gaps().to_vec();
         let mut attempts: u32 = 0;
         loop {
-            if attempts.is_multiple_of(MEET_EVERY) {
-                self.meet().await;
+            if attempts.is_multiple_of(DISCOVER_EVERY_ATTEMPTS) {
+                self.discover_members().await;
             }
             let mut closed = Vec::new();
             for gap in gaps.iter().filter(|gap| !gap.waits()) {
-                match self.find(gap).await {
-                    Ok((as_there, records, peer)) => {
+                match self.fetch_gap(gap).await {
+                    Ok((adjusted_gap, records, peer)) => {
                         let (salvage, count) = (self.salvage.clone(), records.len());
-                        workers::run(&self.env, move || lock(&salvage).close_gap(&as_there, &records))
-                            .await
-                            .map_err(|error| NodeError::Storage(error.to_string()))?
-                            .map_err(|failure| NodeError::Storage(failure.to_string()))?;
-                        let first = as_there.first_wanted();
+                        workers::run(&self.env, move || {
+                            lock(&salvage).close_gap(&adjusted_gap, &records)
+                        })
+                        .await
+                        .map_err(|error| NodeError::Storage(error.to_string()))?
+                        .map_err(|failure| NodeError::Storage(failure.to_string()))?;
+                        let first = adjusted_gap.first_wanted();
                         tracing::info!(first, records = count, peer, "repaired what rotted on this disk");
                         closed.push(*gap);
                     }
-                    Err(why) if attempts.is_multiple_of(TELL_EVERY) => {
+                    Err(why) if attempts.is_multiple_of(LOG_EVERY_ATTEMPTS) => {
                         tracing::warn!(first = gap.first_wanted(), "can't be repaired yet: {why}");
                     }
                     Err(_) => {}
@@ -250,12 +262,12 @@ impl Repair {
                 return Ok(closed);
             }
             attempts = attempts.wrapping_add(1);
-            self.env.sleep(TRY_AGAIN).await;
+            self.env.sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Fetches the records of `gap`. Returns the gap as adjusted to the peer's log, the records, and the peer's name.
-    async fn find(&self, gap: &Gap) -> Result<(Gap, Vec<LogRecord>, String), String> {
+    async fn fetch_gap(&self, gap: &Gap) -> Result<(Gap, Vec<LogRecord>, String), String> {
         let others = self.others();
         if others.is_empty() {
             return Err(
@@ -264,16 +276,16 @@ impl Repair {
             );
         }
         let committed = if gap.is_open_ended() {
-            self.log_end_by_now(&others).await?
+            self.committed_log_end(&others).await?
         } else {
             0
         };
         let mut why = Vec::new();
-        let mut wanted = Wanted::new(*gap, committed);
+        let mut gap_fetch = GapFetch::new(*gap, committed);
         for (id, peer) in others {
-            wanted.next_peer(gap);
-            match self.fetch(id, &peer, &mut wanted).await {
-                Ok(()) => return Ok((wanted.gap, wanted.records, peer.name)),
+            gap_fetch.reset_for_next_peer(gap);
+            match self.fetch(id, &peer, &mut gap_fetch).await {
+                Ok(()) => return Ok((gap_fetch.gap, gap_fetch.records, peer.name)),
                 Err(e) => why.push(format!("{} ({}): {e}", peer.name, peer.address)),
             }
         }
@@ -282,45 +294,45 @@ impl Repair {
 
     /// Returns the end that the leader's log had at the request, once a quorum has committed all of it. The commit at the time of the
     /// request would not be enough: this node may have acknowledged a record that the leader commits later, counting that acknowledgement.
-    async fn log_end_by_now(&self, others: &Others) -> Result<u64, String> {
+    async fn committed_log_end(&self, others: &KnownPeers) -> Result<u64, String> {
         let mut why = Vec::new();
         for (id, peer) in others {
             let request = v1::RaftReadIndexRequest {
                 envelope: self.envelope(*id),
                 whole_log: true,
             };
-            let mut client = self.peers.at(&peer.address);
-            let answer = self.env.timeout(RPC_DEADLINE, client.read_index(request)).await;
-            let no = match answer.map(|a| a.map(Response::into_inner)) {
+            let mut client = self.peers.shared_client(&peer.address);
+            let response = self.env.timeout(RPC_DEADLINE, client.read_index(request)).await;
+            let reason = match response.map(|a| a.map(Response::into_inner)) {
                 Ok(Ok(v1::RaftReadIndexResponse { read: Some(read), .. })) => return Ok(read.index + 1),
                 Ok(Ok(refused)) => refused
                     .refused
                     .unwrap_or_else(|| "its answer is empty".to_owned()),
-                Ok(Err(status)) => said(&status),
+                Ok(Err(status)) => describe_status(&status),
                 Err(elapsed) => elapsed.to_string(),
             };
-            why.push(format!("{} ({}): {no}", peer.name, peer.address));
+            why.push(format!("{} ({}): {reason}", peer.name, peer.address));
         }
         Err(format!("no leader says where the log ends: {}", why.join("; ")))
     }
 
     /// Fetches all records that are still wanted from one peer.
-    async fn fetch(&self, id: u64, peer: &Other, wanted: &mut Wanted) -> Result<(), String> {
+    async fn fetch(&self, id: u64, peer: &KnownPeer, gap_fetch: &mut GapFetch) -> Result<(), String> {
         loop {
             let request = v1::RaftFetchRequest {
                 envelope: self.envelope(id),
-                first: wanted.next(),
-                end: wanted.end(),
+                first: gap_fetch.next_index(),
+                end: gap_fetch.end(),
             };
-            let mut client = self.peers.at(&peer.address);
-            let answer = self
+            let mut client = self.peers.shared_client(&peer.address);
+            let response = self
                 .env
                 .timeout(RPC_DEADLINE, client.fetch_entries(request))
                 .await;
-            let answer = answer.map_err(|e| e.to_string())?;
-            let answer = answer.map_err(|status| said(&status))?.into_inner();
+            let response = response.map_err(|e| e.to_string())?;
+            let response = response.map_err(|status| describe_status(&status))?.into_inner();
             let id_at = |index| lock(&self.salvage).log_id_at(index);
-            if wanted.take(answer, id_at)? == Taken::All {
+            if gap_fetch.accept_response(response, id_at)? == FetchProgress::Complete {
                 return Ok(());
             }
         }
@@ -328,13 +340,13 @@ impl Repair {
 }
 
 /// The reason why a gap can't be filled yet.
-const ANOTHER_FIRST: &str = "another gap must be closed first";
+const OTHER_GAP_FIRST: &str = "another gap must be closed first";
 
 /// The maximum size of the records in a lost file. The node can't have lost more than this.
-const LOST_BYTES_MAX: u64 = SEGMENT_BYTES_MAX as u64 + PAYLOAD_BYTES_MAX as u64;
+const LOST_BYTES_MAX: u64 = EDITLOG_BYTES_MAX as u64 + PAYLOAD_BYTES_MAX as u64;
 
 /// The progress of fetching one gap's records.
-struct Wanted {
+struct GapFetch {
     gap: Gap,
     /// The end of the leader's log. It limits a gap whose own end is unknown.
     log_end: u64,
@@ -345,31 +357,31 @@ struct Wanted {
     proven: usize,
     /// The lowest index at which a peer has a record of a later term than the record after the gap. If the peer's record is committed, this
     /// node's records from that index on were truncated.
-    later_at: Option<u64>,
+    later_term_at: Option<u64>,
 }
 
 /// The result of processing one response.
 #[derive(Debug, PartialEq, Eq)]
-enum Taken {
+enum FetchProgress {
     /// More records are needed.
-    Part,
+    Incomplete,
     /// All records are here, and are proven to be the missing ones.
-    All,
+    Complete,
 }
 
-impl Wanted {
+impl GapFetch {
     fn new(gap: Gap, log_end: u64) -> Self {
-        Wanted {
+        GapFetch {
             gap,
             log_end,
             records: Vec::new(),
             bytes: 0,
             proven: 0,
-            later_at: None,
+            later_term_at: None,
         }
     }
 
-    fn next(&self) -> u64 {
+    fn next_index(&self) -> u64 {
         self.gap.first_wanted() + self.records.len() as u64
     }
 
@@ -383,36 +395,36 @@ impl Wanted {
 
     /// Prepares to ask another peer. Drops everything that the last peer did not prove, including any truncation that its records
     /// suggested.
-    fn next_peer(&mut self, gap: &Gap) {
+    fn reset_for_next_peer(&mut self, gap: &Gap) {
         if self.proven == 0 {
-            *self = Wanted::new(*gap, self.log_end);
+            *self = GapFetch::new(*gap, self.log_end);
         }
         self.records.truncate(self.proven);
         self.bytes = self.records.iter().map(|r| r.payload.len() as u64).sum();
         self.gap = self.gap.removed_as(gap);
-        self.later_at = None;
+        self.later_term_at = None;
     }
 
     /// Processes a peer's response. `id_at` returns the id of this node's record at an index.
-    fn take(
+    fn accept_response(
         &mut self,
-        answer: v1::RaftFetchResponse,
+        response: v1::RaftFetchResponse,
         id_at: impl Fn(u64) -> Option<LogId>,
-    ) -> Result<Taken, String> {
-        if let Some(why) = answer.refused {
+    ) -> Result<FetchProgress, String> {
+        if let Some(why) = response.refused {
             return Err(why);
         }
         // If the preceding record matches, all earlier records match too.
-        let before = answer.before.map(|id| (id.term, id.index));
-        let ours = self.last().map(|id| (id.term, id.index));
-        if ours.is_some() && before != ours && !redoubt_env::planted::on("h07_repair_from_any_history") {
-            let theirs = answer.before.or(answer.last);
+        let before = response.before.map(|id| (id.term, id.index));
+        let own_id = self.last().map(|id| (id.term, id.index));
+        if own_id.is_some() && before != own_id && !redoubt_env::planted::on("h07_repair_from_any_history") {
+            let peer_id = response.before.or(response.last);
             return self
-                .step_back(theirs.map(|id| (id.term, id.index)), id_at)
-                .map(|()| Taken::Part);
+                .step_back(peer_id.map(|id| (id.term, id.index)), id_at)
+                .map(|()| FetchProgress::Incomplete);
         }
-        let (next, came) = (self.next(), answer.entries.len());
-        for (entry, index) in answer.entries.into_iter().zip(next..self.end()) {
+        let (next, received_count) = (self.next_index(), response.entries.len());
+        for (entry, index) in response.entries.into_iter().zip(next..self.end()) {
             let entry = entry_from_wire(entry).map_err(|e| e.to_string())?;
             let record = entry_to_disk(&entry);
             if record.id.index != index || self.last().is_some_and(|last| record.id.term < last.term) {
@@ -423,7 +435,7 @@ impl Wanted {
                 ));
             }
             if self.gap.is_later(record.id.term) {
-                self.later_at = Some(index);
+                self.later_term_at = Some(index);
                 self.gap = self.gap.removed_from(index);
                 break;
             }
@@ -441,50 +453,50 @@ impl Wanted {
         self.proven = if by_term {
             self.records.len()
         } else {
-            let below = answer.committed_end.saturating_sub(first);
+            let below = response.committed_end.saturating_sub(first);
             self.proven.max(self.records.len().min(below as usize))
         };
-        if self.next() < end {
-            return match came {
+        if self.next_index() < end {
+            return match received_count {
                 0 => Err(format!("it has nothing from {next} on")),
-                _ => Ok(Taken::Part),
+                _ => Ok(FetchProgress::Incomplete),
             };
         }
         // This check applies even if no record is missing. The commit then proves the preceding record, or the truncation.
-        let needed = end.max(self.later_at.map_or(0, |index| index + 1));
-        if !by_term && answer.committed_end < needed {
+        let needed = end.max(self.later_term_at.map_or(0, |index| index + 1));
+        if !by_term && response.committed_end < needed {
             return Err(format!(
                 "it knows what is below {} to be committed, not what is below {needed}",
-                answer.committed_end
+                response.committed_end
             ));
         }
-        Ok(Taken::All)
+        Ok(FetchProgress::Complete)
     }
 
-    /// Extends the gap backwards, because the peer's record `theirs` (term and index) differs from this node's.
+    /// Extends the gap backwards, because the peer's record `peer_id` (term and index) differs from this node's.
     fn step_back(
         &mut self,
-        theirs: Option<(u64, u64)>,
+        peer_id: Option<(u64, u64)>,
         id_at: impl Fn(u64) -> Option<LogId>,
     ) -> Result<(), String> {
-        let stands = self.last();
-        let Some((term, index)) = theirs.filter(|_| self.records.is_empty()) else {
-            return Err(format!("it has {theirs:?} where {stands:?} stands here"));
+        let own_last = self.last();
+        let Some((term, index)) = peer_id.filter(|_| self.records.is_empty()) else {
+            return Err(format!("it has {peer_id:?} where {own_last:?} stands here"));
         };
         if index + 1 > self.gap.first_wanted() {
-            return Err(format!("its log ends with {theirs:?}"));
+            return Err(format!("its log ends with {peer_id:?}"));
         }
         if !self.gap.may_step_back() {
-            return Err(ANOTHER_FIRST.to_owned());
+            return Err(OTHER_GAP_FIRST.to_owned());
         }
         // If this node's record is missing too, it can't be compared with the peer's.
-        let here = id_at(index).ok_or(ANOTHER_FIRST)?;
-        if here.term == term && here.leader != NOBODY {
-            return Err(format!("its log ends with {theirs:?}"));
+        let own_id = id_at(index).ok_or(OTHER_GAP_FIRST)?;
+        if own_id.term == term && own_id.leader != FILLER_LEADER {
+            return Err(format!("its log ends with {peer_id:?}"));
         }
-        let before = index.checked_sub(1).map(|i| id_at(i).ok_or(ANOTHER_FIRST));
+        let before = index.checked_sub(1).map(|i| id_at(i).ok_or(OTHER_GAP_FIRST));
         if self.gap.is_later(term) {
-            self.later_at = Some(index);
+            self.later_term_at = Some(index);
         }
         self.gap = self.gap.stepped_back(index, term, before.transpose()?);
         Ok(())
@@ -492,13 +504,13 @@ impl Wanted {
 }
 
 /// Builds the response to a fetch.
-pub(super) fn fetched(
+pub(super) fn fetch_response(
     records: Vec<LogRecord>,
     before: Option<LogId>,
     last: Option<LogId>,
     committed_end: u64,
 ) -> Result<v1::RaftFetchResponse, String> {
-    if records.iter().any(|r| r.id.leader == NOBODY) {
+    if records.iter().any(|r| r.id.leader == FILLER_LEADER) {
         return Err("a record was removed here, and is missing too".to_owned());
     }
     let to_wire = |id: LogId| log_id_to_wire(&log_id_from_disk(&id));
@@ -508,8 +520,8 @@ pub(super) fn fetched(
         .collect::<Result<_, _>>();
     Ok(v1::RaftFetchResponse {
         entries: entries.map_err(|e| e.to_string())?,
-        before: before.filter(|id| id.leader != NOBODY).map(to_wire),
-        last: last.filter(|id| id.leader != NOBODY).map(to_wire),
+        before: before.filter(|id| id.leader != FILLER_LEADER).map(to_wire),
+        last: last.filter(|id| id.leader != FILLER_LEADER).map(to_wire),
         committed_end,
         refused: None,
     })

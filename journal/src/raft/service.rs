@@ -4,9 +4,9 @@ use super::checkpoint::Checkpoint;
 use super::condition::Condition;
 use super::frames::Messages;
 use super::machine::snapshot_of;
-use super::node::Node;
-use super::read_index::of_core;
-use super::repair::{fetch_refused, fetched};
+use super::node::JournalCopy;
+use super::read_index::read_raft_state;
+use super::repair::{fetch_refused, fetch_response};
 use super::types::{
     TypeConfig, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
@@ -24,12 +24,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC service between nodes.
 pub struct RaftService {
-    node: Arc<Node>,
+    node: Arc<JournalCopy>,
 }
 
 impl RaftService {
     /// Returns the service of `node`.
-    pub fn new(node: Arc<Node>) -> Self {
+    pub fn new(node: Arc<JournalCopy>) -> Self {
         RaftService { node }
     }
 }
@@ -42,7 +42,7 @@ fn append_refused(message: String) -> v1::RaftAppendResponse {
     }
 }
 
-fn append_answer(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResponse {
+fn append_response(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResponse {
     let (kind, matching, vote) = match result {
         Ok(id) => (Kind::Success, id, None),
         Err(StreamAppendError::Conflict(id)) => (Kind::Conflict, Some(id), None),
@@ -95,56 +95,58 @@ impl RaftService {
         first: v1::RaftAppendRequest,
         requests: Messages<v1::RaftAppendRequest>,
     ) -> Messages<v1::RaftAppendResponse> {
-        let raft = match self.node.consensus.meant_for_us(first.envelope.as_ref()) {
+        let raft = match self.node.consensus.raft_if_addressed(first.envelope.as_ref()) {
             Ok(raft) => raft,
             Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
         };
-        let life = first.life;
+        let process_nonce = first.life;
         // An unacceptable request ends the input. Its refusal follows the responses to the earlier requests.
-        let broken = Arc::new(Mutex::new(None));
-        let (node, sink) = (self.node.clone(), broken.clone());
-        let taken = stream::iter([Ok(first)])
+        let refusal = Arc::new(Mutex::new(None));
+        let (node, refusal_slot) = (self.node.clone(), refusal.clone());
+        let accepted = stream::iter([Ok(first)])
             .chain(requests)
             .map(move |request: Result<_, Status>| {
                 let request = request.map_err(|status| status.to_string())?;
-                node.consensus.meant_for_us(request.envelope.as_ref())?;
+                node.consensus.raft_if_addressed(request.envelope.as_ref())?;
                 // Refuse entries that don't fit. They would block the storage, and every operation after them.
                 if !request.entries.is_empty() && node.condition() == Condition::Full {
                     let bytes = request.entries.iter().map(|e| e.encoded_len() as u64).sum();
-                    if !node.storage.has_last_room(bytes) {
+                    if !node.storage.has_emergency_space(bytes) {
                         return Err("this node's disk is full".to_owned());
                     }
                 }
                 append_request(request)
             });
-        let input = taken.scan((), move |(), request| {
+        let input = accepted.scan((), move |(), request| {
             std::future::ready(match request {
                 Ok(request) => Some(request),
                 Err(why) => {
-                    *sink.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+                    *refusal_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
                     None
                 }
             })
         });
-        let answers = raft.stream_append(input).map(|result| match result {
-            Ok(answer) => Ok(append_answer(answer)),
+        let responses = raft.stream_append(input).map(|result| match result {
+            Ok(response) => Ok(append_response(response)),
             Err(fatal) => Ok(append_refused(fatal.to_string())),
         });
-        let last = stream::once(async move { broken.lock().unwrap_or_else(PoisonError::into_inner).take() })
+        let last = stream::once(async move { refusal.lock().unwrap_or_else(PoisonError::into_inner).take() })
             .filter_map(async |why| why.map(|why| Ok(append_refused(why))));
         let node = self.node.clone();
-        let answers = answers.chain(last).map(move |answer| {
-            answer.map(|answer: v1::RaftAppendResponse| {
-                if matches!(answer.kind(), Kind::Success | Kind::Conflict) {
-                    node.consensus.book().is_led(node.env().now(), life);
+        let responses = responses.chain(last).map(move |response| {
+            response.map(|response: v1::RaftAppendResponse| {
+                if matches!(response.kind(), Kind::Success | Kind::Conflict) {
+                    node.consensus
+                        .book()
+                        .record_leader_contact(node.env().now(), process_nonce);
                 }
                 v1::RaftAppendResponse {
                     condition: node.condition().to_wire() as i32,
-                    ..answer
+                    ..response
                 }
             })
         });
-        answers.boxed()
+        responses.boxed()
     }
 
     /// Returns records of `first..end` for a peer that lacks them.
@@ -154,13 +156,17 @@ impl RaftService {
         let before = first.checked_sub(1).and_then(|i| self.node.storage.log_id_at(i));
         let records = self.node.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
         let last = self.node.storage.last_log_id();
-        fetched(records.map_err(|e| e.to_string())?, before, last, committed_end)
+        fetch_response(records.map_err(|e| e.to_string())?, before, last, committed_end)
     }
 
-    async fn voted(&self, request: v1::RaftVoteRequest, pre: bool) -> Result<v1::RaftVoteResponse, String> {
-        let raft = self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+    async fn handle_vote(
+        &self,
+        request: v1::RaftVoteRequest,
+        is_pre_vote: bool,
+    ) -> Result<v1::RaftVoteResponse, String> {
+        let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
         let rpc = vote_request(&request)?;
-        let answer = if pre {
+        let response = if is_pre_vote {
             if let Some(denial) = self.node.heartbeats.deny_pre_vote(&raft) {
                 return Ok(denial);
             }
@@ -168,11 +174,11 @@ impl RaftService {
         } else {
             raft.vote(rpc).await
         };
-        let answer = answer.map_err(|e| e.to_string())?;
+        let response = response.map_err(|e| e.to_string())?;
         Ok(v1::RaftVoteResponse {
-            vote: Some(vote_to_wire(&answer.vote)),
-            granted: answer.vote_granted,
-            last: answer.last_log_id.as_ref().map(log_id_to_wire),
+            vote: Some(vote_to_wire(&response.vote)),
+            granted: response.vote_granted,
+            last: response.last_log_id.as_ref().map(log_id_to_wire),
             refused: None,
         })
     }
@@ -204,14 +210,18 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::RaftVoteRequest>,
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        Ok(or_vote_refused(self.voted(request.into_inner(), false).await))
+        Ok(or_vote_refused(
+            self.handle_vote(request.into_inner(), false).await,
+        ))
     }
 
     async fn pre_vote(
         &self,
         request: Request<v1::RaftVoteRequest>,
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        Ok(or_vote_refused(self.voted(request.into_inner(), true).await))
+        Ok(or_vote_refused(
+            self.handle_vote(request.into_inner(), true).await,
+        ))
     }
 
     async fn transfer_leader(
@@ -220,7 +230,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftTransferResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            let raft = self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+            let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let from = request
                 .from_leader
                 .as_ref()
@@ -228,11 +238,11 @@ impl Raft for RaftService {
                 .ok_or("field `from_leader` is missing")?;
             let last = request.last.as_ref().map(log_id_from_wire);
             let transfer = TransferLeaderRequest::new(from, request.to, last);
-            let answer = raft
+            let response = raft
                 .handle_transfer_leader(transfer)
                 .await
                 .map_err(|e| e.to_string())?;
-            answer.map_err(|e| e.to_string())
+            response.map_err(|e| e.to_string())
         };
         Ok(Response::new(v1::RaftTransferResponse {
             refused: result.await.err(),
@@ -245,7 +255,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
         let result = async {
             let request = request.into_inner();
-            self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let read = if request.whole_log {
                 self.node.reads.whole_log_as_leader().await
             } else {
@@ -266,7 +276,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftFetchResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
             self.fetch(request.first, request.end).await
         };
         Ok(Response::new(result.await.unwrap_or_else(fetch_refused)))
@@ -278,8 +288,8 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
         let result = async {
             let envelope = request.into_inner().envelope;
-            let raft = self.node.consensus.meant_for_us(envelope.as_ref())?;
-            of_core(&raft, |state| *state.vote_ref()).await
+            let raft = self.node.consensus.raft_if_addressed(envelope.as_ref())?;
+            read_raft_state(&raft, |state| *state.vote_ref()).await
         };
         let (vote, refused) = match result.await {
             Ok(vote) => (Some(vote_to_wire(&vote)), None),
@@ -294,7 +304,7 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let base = request.base.as_ref().ok_or("field `base` is missing")?;
             let base = redoubt_proto::base_from(base).map_err(|e| e.to_string())?;
             let vouched = match request.adopts {
@@ -325,14 +335,14 @@ impl Raft for RaftService {
     ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
         let request = request.into_inner();
         let result = async {
-            let raft = self.node.consensus.meant_for_us(request.envelope.as_ref())?;
+            let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let vote = request
                 .vote
                 .as_ref()
                 .map(vote_from_wire)
                 .ok_or("field `vote` is missing")?;
             let state = Checkpoint::decode(&request.state).ok_or("the state can't be read here")?;
-            let at = state.standing.tail;
+            let at = state.admission_state.tail;
             let installed = raft
                 .install_full_snapshot(vote, snapshot_of(Arc::new(state)))
                 .await;

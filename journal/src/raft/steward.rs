@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a node checks its own condition.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_DISK_EVERY: Duration = Duration::from_millis(250);
 /// The pause after an attempt to hand over the leadership, which gives the next leader time to appear.
-const REST: Duration = Duration::from_secs(5);
+const PAUSE_AFTER_HANDOVER: Duration = Duration::from_secs(5);
 /// How long a leader waits for its successor.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -29,22 +29,22 @@ impl LeaderTransfer {
     pub(super) async fn look(&self) -> Duration {
         let condition = self.space.condition();
         if condition == Condition::Well {
-            return LOOK_EVERY;
+            return CHECK_DISK_EVERY;
         }
         let now = self.env.now();
-        let well = |id| self.space.conditions.board().is_well(id, now);
+        let well = |id| self.space.conditions.disks().is_well(id, now);
         let Some(to) = self.most_advanced_follower(well) else {
-            return LOOK_EVERY;
+            return CHECK_DISK_EVERY;
         };
         tracing::warn!(?condition, "this node's disk does not let it lead well");
         self.hand_over_to(to).await;
-        REST
+        PAUSE_AFTER_HANDOVER
     }
 
     /// Transfers the leadership, if this node leads and another voter can take over. After a timeout it stops waiting, and an ordinary
     /// election chooses the leader.
     pub(crate) async fn hand_over(&self) {
-        let is_well = |id| self.space.conditions.board().is_well(id, self.env.now());
+        let is_well = |id| self.space.conditions.disks().is_well(id, self.env.now());
         if let Some(to) = self
             .most_advanced_follower(is_well)
             .or_else(|| self.most_advanced_follower(|_| true))
@@ -57,20 +57,21 @@ impl LeaderTransfer {
     pub(crate) async fn hand_over_to(&self, to: u64) {
         let Ok(raft) = self.consensus.raft() else { return };
         tracing::info!(to, "hands the leadership over");
-        self.heartbeats.pulse().abdicated = Some(raft.metrics().borrow_watched().current_term);
+        self.heartbeats.heartbeat_state().handed_over_term =
+            Some(raft.metrics().borrow_watched().current_term);
         if raft.trigger().transfer_leader(to).await.is_err() {
             return;
         }
         let me = self.consensus.identity().node.get();
         let mut metrics = raft.metrics();
-        let another = async {
+        let new_leader = async {
             while metrics.borrow_watched().current_leader.is_none_or(|id| id == me) {
                 if metrics.changed().await.is_err() {
                     return;
                 }
             }
         };
-        if self.env.timeout(HAND_OVER_WITHIN, another).await.is_err() {
+        if self.env.timeout(HAND_OVER_WITHIN, new_leader).await.is_err() {
             tracing::warn!(to, "no other node leads yet");
         }
     }

@@ -19,7 +19,7 @@
 //! - The whole log. This includes entries that are not known to be committed, because they may have been committed. The log's first entry
 //!   and its checkpoints still name the original cluster ([`super::checkpoint::began_as`]).
 //!
-//! **The new term is far above the old terms** ([`TERMS_APART`]). The lost nodes may have reached terms that this node never saw. If one of
+//! **The new term is far above the old terms** ([`TERM_GAP`]). The lost nodes may have reached terms that this node never saw. If one of
 //! their records shared a term and index with a record of the new cluster, a checkpoint of one log would be accepted for the other.
 //!
 //! There are three writes, each durable before the next:
@@ -38,11 +38,11 @@ mod pace;
 mod tests;
 
 pub use choice::furthest;
-pub use pace::Pace;
+pub use pace::WriteRate;
 
 use super::checkpoint::Checkpoint;
 use super::types::{Membership, Peer, entry_from_disk, entry_to_disk, log_id};
-use crate::append::{Admission, Command, Position, Verdict};
+use crate::append::{Admission, AdmissionOutcome, Command, Position};
 use crate::base::BaseStore;
 use crate::catalog::Catalog;
 use crate::storage::{
@@ -51,7 +51,7 @@ use crate::storage::{
 };
 use crate::verify::NamedCopy;
 use openraft::EntryPayload;
-use pace::Recent;
+use pace::RecentPositions;
 use redoubt_env::{Env, planted};
 use redoubt_types::{BaseName, ClusterId, NodeId, Quota, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,7 +62,7 @@ use std::sync::{Arc, mpsc};
 /// Bytes of records that are read at once.
 const READ_BYTES: u64 = 4 * 1024 * 1024;
 /// The distance between the terms of an old cluster and of the new cluster. No series of elections raises the term that much.
-const TERMS_APART: u64 = 1 << 32;
+const TERM_GAP: u64 = 1 << 32;
 
 /// The end of a log. If two logs belong to one cluster, the log with the greater end has every committed record that the other has. This
 /// holds because the leader of its last term had all earlier commits, and a leader writes one record per index.
@@ -96,7 +96,7 @@ pub struct Survivor {
     /// When the newest bytes were captured.
     pub captured: Option<WallTime>,
     /// How fast the journal grew at the end.
-    pub pace: Pace,
+    pub pace: WriteRate,
     /// The members of the log's last membership, and whether each votes.
     pub members: Vec<(NodeId, Peer, bool)>,
     /// The journal's base, if the node lacks it.
@@ -136,7 +136,7 @@ impl Survivor {
         let salvage = Salvage::open(env, dir, &MapMetadata::default(), progress)?;
         let identity = salvage.identity().clone();
         let cluster = identity.cluster.ok_or(SurvivorError::NoCluster)?.cluster;
-        let replayed = Replayed::of(&salvage)?;
+        let replayed = ReplayedLog::from_salvage(&salvage)?;
         let position = replayed.admission.position();
         let held = BaseStore::peek(env, dir).map_err(OpenError::io("list the bases in", dir))?;
         let base = replayed.admission.base();
@@ -154,7 +154,7 @@ impl Survivor {
             position,
             committed: replayed.committed.unwrap_or(position),
             captured: replayed.captured,
-            pace: replayed.recent.pace(position),
+            pace: replayed.recent.write_rate(position),
             members: members.collect(),
             lacks_base: base.filter(|base| !held.contains(base)).map(|base| base.name),
             damage: salvage.gaps().iter().map(|gap| gap.describe()).collect(),
@@ -182,7 +182,7 @@ impl Survivor {
         let volume = env.files().volume(dir);
         let options = volume.map_or_else(|_| Options::default(), |v| Options::fitting(v.total));
         let metadata = Arc::new(SledMetadata::new(&dir.join("metadata")));
-        self.renew(env, dir, address, options, metadata)
+        self.rewrite_as_new_cluster(env, dir, address, options, metadata)
     }
 
     /// Like [`Survivor::make_new_cluster`], but for a named journal's copy.
@@ -192,10 +192,10 @@ impl Survivor {
     pub fn renew_copy(&self, copy: &NamedCopy, address: &str) -> Result<ClusterId, SurvivorError> {
         // Editlogs of the usual size would fill a disk that holds hundreds of journals.
         let options = Options::fitting(Quota::DISK_BYTES_MIN);
-        self.renew(&copy.env, &copy.dir, address, options, copy.metadata())
+        self.rewrite_as_new_cluster(&copy.env, &copy.dir, address, options, copy.metadata())
     }
 
-    fn renew(
+    fn rewrite_as_new_cluster(
         &self,
         env: &Env,
         dir: &Path,
@@ -231,30 +231,30 @@ impl Survivor {
                 address: address.to_owned(),
             }],
         });
-        durable(|done| storage.save_identity(identity, done))?;
+        run_storage_operation(|done| storage.save_identity(identity, done))?;
 
         let highest = found.vote.map_or(0, |vote| vote.term).max(self.end.term);
         // The random part separates the terms even if two directories of one cluster are both recovered by mistake.
-        let term = highest + TERMS_APART + u64::from(env.random_nonzero() as u32);
+        let term = highest + TERM_GAP + u64::from(env.random_nonzero() as u32);
         let vote = Vote {
             term,
             node: me,
             committed: false,
         };
-        durable(|done| storage.save_vote(vote, done))?;
+        run_storage_operation(|done| storage.save_vote(vote, done))?;
 
-        let membership = alone(&self.name, me, address)?;
+        let membership = single_node_membership(&self.name, me, address)?;
         let record = entry_to_disk(&super::types::Entry {
             log_id: log_id(term, self.end.index + 1),
             payload: EntryPayload::Membership(membership),
         });
-        durable(|done| storage.append(vec![record], done))?;
-        durable(|done| storage.close(done))?;
+        run_storage_operation(|done| storage.append(vec![record], done))?;
+        run_storage_operation(|done| storage.close(done))?;
         Ok(cluster)
     }
 }
 
-fn alone(name: &str, id: u64, address: &str) -> io::Result<Membership> {
+fn single_node_membership(name: &str, id: u64, address: &str) -> io::Result<Membership> {
     let peer = Peer {
         name: name.to_owned(),
         address: address.to_owned(),
@@ -263,27 +263,27 @@ fn alone(name: &str, id: u64, address: &str) -> io::Result<Membership> {
 }
 
 /// Returns the result of a storage operation that completes within the submitting call ([`Execution::Immediate`]).
-fn durable(submit: impl FnOnce(Done)) -> io::Result<()> {
+fn run_storage_operation(submit: impl FnOnce(Done)) -> io::Result<()> {
     let (tx, rx) = mpsc::channel();
     submit(Box::new(move |result| drop(tx.send(result))));
-    let answer = rx.try_recv();
-    answer.unwrap_or_else(|_| Err(io::Error::other("the storage has ended")))
+    let result = rx.try_recv();
+    result.unwrap_or_else(|_| Err(io::Error::other("the storage has ended")))
 }
 
 /// The result of replaying a log as far as it is readable.
-struct Replayed {
+struct ReplayedLog {
     end: LogEnd,
     admission: Admission,
     catalog: Catalog,
     committed: Option<Position>,
     captured: Option<WallTime>,
-    recent: Recent,
+    recent: RecentPositions,
     membership: Option<Membership>,
 }
 
-impl Replayed {
-    fn of(salvage: &Salvage) -> Result<Replayed, SurvivorError> {
-        let unreadable = |what: String| SurvivorError::Unreadable(what);
+impl ReplayedLog {
+    fn from_salvage(salvage: &Salvage) -> Result<ReplayedLog, SurvivorError> {
+        let unreadable = |reason: String| SurvivorError::Unreadable(reason);
         let beginning = match salvage.beginning() {
             None => None,
             Some(state) => Some(Checkpoint::decode(state).ok_or_else(|| {
@@ -299,14 +299,14 @@ impl Replayed {
         let mut next = beginning.as_ref().map_or(0, |b| b.applied.index + 1);
         let membership = beginning.as_ref().map(|b| b.membership.membership().clone());
         let catalog = beginning.as_ref().map(|b| Catalog::clone(&b.catalog));
-        let admission = beginning.map_or_else(Admission::new, |b| b.standing.into());
-        let mut replayed = Replayed {
+        let admission = beginning.map_or_else(Admission::new, |b| b.admission_state.into());
+        let mut replayed = ReplayedLog {
             end,
             captured: admission.base().map(|base| base.captured),
             admission,
             catalog: catalog.unwrap_or_default(),
             committed: None,
-            recent: Recent::default(),
+            recent: RecentPositions::default(),
             membership,
         };
         while next < salvage.end() {
@@ -341,9 +341,9 @@ impl Replayed {
                     self.catalog.apply(change);
                 }
                 let before = self.admission.position();
-                let verdict = self.admission.apply(&command);
-                if let (Command::Append(append), Verdict::Admitted { .. }) = (&command, verdict) {
-                    self.recent.note(append.captured, before);
+                let outcome = self.admission.apply(&command);
+                if let (Command::Append(append), AdmissionOutcome::Admitted { .. }) = (&command, outcome) {
+                    self.recent.record_append(append.captured, before);
                     self.captured = Some(append.captured);
                 }
             }

@@ -9,7 +9,7 @@
 //!
 //! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
 
-use super::bases::{BaseChecker, BaseDoubt};
+use super::bases::{BaseCheckError, BaseChecker};
 use super::condition::Conditions;
 use super::consensus::Consensus;
 use super::pages::Pages;
@@ -21,9 +21,9 @@ use redoubt_types::{Base, BaseName, Offset};
 use std::sync::Arc;
 
 /// The maximum number of complete bases that are kept although they are newer than the journal's base. Such a base may be committed soon.
-const NEWER_MAX: usize = 2;
+const NEWER_BASES_MAX: usize = 2;
 
-fn unread(e: &dyn std::fmt::Display) -> String {
+fn unreadable_log_message(e: &dyn std::fmt::Display) -> String {
     format!("nothing is trimmed, since the log can't be read: {e}")
 }
 
@@ -44,7 +44,7 @@ impl Trimmer {
     ///
     /// # Errors
     /// When trimming is due but not possible.
-    pub(super) async fn trim_what_bases_cover(&self) -> Result<(), String> {
+    pub(super) async fn trim_below_bases(&self) -> Result<(), String> {
         let (base, position, beginning) = {
             let state = self.consensus.state();
             let base = state.admission.base().cloned();
@@ -53,18 +53,21 @@ impl Trimmer {
         let Some(base) = base else { return Ok(()) };
         let held = self.bases.held().borrow().clone();
         let mut bases = Vec::new();
-        for (base, judged) in self.checker.judge_bases().await {
-            match judged {
+        for (base, checked) in self.checker.check_bases().await {
+            match checked {
                 Ok(()) => bases.push(base),
                 // The base may be valid, and the log may be readable later.
-                Err(BaseDoubt::Unreadable(e)) => return Err(unread(&e)),
+                Err(BaseCheckError::Unreadable(e)) => return Err(unreadable_log_message(&e)),
                 // A restore can't start from a base that the log doesn't confirm, so that base is removed.
                 Err(_) => {}
             }
         }
-        let (is_short, left_over) = {
-            let board = self.conditions.board();
-            (board.outlook.is_short, board.outlook.left_over.clone())
+        let (is_short, abandoned) = {
+            let disks = self.conditions.disks();
+            (
+                disks.disk_budget.is_short,
+                disks.disk_budget.abandoned_bases.clone(),
+            )
         };
         if bases.last() != Some(&base) {
             if planted::on("h19_trims_without_the_base") {
@@ -75,7 +78,7 @@ impl Trimmer {
             // Space is short, and old history may take the space that the journal's base needs. So trim up to an earlier base.
         }
         let damage = self.bases.damage().await.map_err(|e| e.to_string())?;
-        let is_damaged = |of: &Base| damage.iter().any(|(name, _)| *name == of.name);
+        let is_damaged = |candidate: &Base| damage.iter().any(|(name, _)| *name == candidate.name);
         let newest = match bases.last() {
             Some(newest) if *newest == base || !is_damaged(newest) => newest.clone(),
             _ => return Ok(()),
@@ -86,22 +89,22 @@ impl Trimmer {
             true => Retention::NEWEST,
             false => self.retention,
         };
-        let kept = retention.keeps(beginning, position.tail, &bases, self.env.wall());
+        let kept = retention.history_to_keep(beginning, position.tail, &bases, self.env.wall());
         // A newer base may be about to become the journal's. It may also have been abandoned, so keep only the newest few.
         let newer = held.iter().rev().filter(|b| b.at() > base.at());
-        let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_MAX || left_over.contains(&b.name);
+        let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_BASES_MAX || abandoned.contains(&b.name);
         let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();
-        let journals = base.name;
-        let keeps = move |name: BaseName| match name.at > journals.at {
+        let current_base = base.name;
+        let should_keep = move |name: BaseName| match name.at > current_base.at {
             true => !stale.contains(&name),
             // Keep the journal's base even if it is still being received.
-            false => name == journals || (name.at >= kept.from && bases_kept.contains(&name)),
+            false => name == current_base || (name.at >= kept.from && bases_kept.contains(&name)),
         };
-        let gone = self.bases.retain(keeps).await;
-        let gone = gone.map_err(|e| format!("old bases can't be removed: {e}"))?;
-        if !gone.is_empty() {
+        let removed = self.bases.retain(should_keep).await;
+        let removed = removed.map_err(|e| format!("old bases can't be removed: {e}"))?;
+        if !removed.is_empty() {
             tracing::info!(
-                count = gone.len(),
+                count = removed.len(),
                 kept_from = kept.from.get(),
                 "removed old bases"
             );
@@ -121,9 +124,9 @@ impl Trimmer {
                 return Err(format!("nothing is trimmed, since base {name} is damaged here"));
             }
             let vouched = self.checker.vouch_for(needed).await;
-            vouched.map_err(|doubt| {
+            vouched.map_err(|error| {
                 let name = needed.name;
-                format!("nothing is trimmed, since base {name} is not vouched for here: {doubt}")
+                format!("nothing is trimmed, since base {name} is not vouched for here: {error}")
             })?;
         }
         self.trim_to(kept.from).await
@@ -135,11 +138,11 @@ impl Trimmer {
             .pages
             .read(&self.consensus.machine, Seek::Offset(from), 1)
             .await
-            .map_err(|e| unread(&e))?
+            .map_err(|e| unreadable_log_message(&e))?
             .first()
         {
             Some(entry) => entry.log_index,
-            None => self.consensus.state().next(),
+            None => self.consensus.state().next_index(),
         };
         let trimmed = self.storage.trimmed().map_or(0, |id| id.index + 1);
         let starts = self.storage.starts().into_iter().rev();
@@ -153,11 +156,11 @@ impl Trimmer {
                 .first_boundary(&self.consensus.machine, start, last)
                 .await;
             // The file begins inside a transaction that is not finished yet.
-            let Some(checkpoint) = boundary.map_err(|e| unread(&e))? else {
+            let Some(checkpoint) = boundary.map_err(|e| unreadable_log_message(&e))? else {
                 continue;
             };
-            let at = checkpoint.standing.tail;
-            self.consensus.machine.prepare(checkpoint);
+            let at = checkpoint.admission_state.tail;
+            self.consensus.machine.prepare_snapshot(checkpoint);
             let raft = self.consensus.raft().map_err(|e| e.to_string())?;
             raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
             tracing::info!(

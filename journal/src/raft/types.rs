@@ -1,6 +1,6 @@
 //! Defines this journal's openraft types, and converts them to and from their disk and wire forms.
 
-use crate::append::Verdict;
+use crate::append::AdmissionOutcome;
 use crate::storage;
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -17,15 +17,15 @@ pub(super) type Runtime = openraft_rt_tokio::TokioRuntime;
 
 /// An application entry: an encoded [`crate::append::Command`]. It reaches the disk and the peers without being encoded again.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct Data(pub(super) Bytes);
+pub(super) struct EncodedCommand(pub(super) Bytes);
 
-impl fmt::Debug for Data {
+impl fmt::Debug for EncodedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Data({} bytes)", self.0.len())
     }
 }
 
-impl fmt::Display for Data {
+impl fmt::Display for EncodedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
@@ -43,8 +43,8 @@ pub struct Peer {
 openraft::declare_raft_types!(
     /// The journal's configuration of openraft.
     pub(super) TypeConfig:
-        D = Data,
-        R = Verdict,
+        D = EncodedCommand,
+        R = AdmissionOutcome,
         NodeId = u64,
         Node = Peer,
         Term = u64,
@@ -53,7 +53,7 @@ openraft::declare_raft_types!(
 );
 
 /// Whether `counts` holds for a majority of each of `configs`. There are two sets while the membership changes.
-pub(super) fn carried(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
+pub(super) fn has_joint_majority(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
     configs
         .iter()
         .all(|voters| 2 * voters.iter().filter(|id| counts(**id)).count() > voters.len())
@@ -96,7 +96,7 @@ pub(super) fn log_id_to_wire(id: &LogId) -> v1::RaftLogId {
     }
 }
 
-pub(super) fn vote_of(term: u64, node: u64, committed: bool) -> Vote {
+pub(super) fn new_vote(term: u64, node: u64, committed: bool) -> Vote {
     Vote {
         leader_id: leader_id_std::LeaderId::new(term, node),
         committed,
@@ -120,7 +120,7 @@ pub(super) fn vote_to_wire(vote: &Vote) -> v1::RaftVoteState {
 }
 
 pub(super) fn vote_from_wire(vote: &v1::RaftVoteState) -> Vote {
-    vote_of(vote.term, vote.node, vote.committed)
+    new_vote(vote.term, vote.node, vote.committed)
 }
 
 pub(super) fn membership_to_wire(membership: &Membership) -> v1::RaftMembership {
@@ -165,7 +165,7 @@ pub(super) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Me
 }
 
 /// Returns an entry's kind and payload in their disk and wire form.
-fn parts(entry: &Entry) -> (storage::RecordKind, Bytes) {
+fn kind_and_payload(entry: &Entry) -> (storage::RecordKind, Bytes) {
     match &entry.payload {
         EntryPayload::Blank => (storage::RecordKind::Blank, Bytes::new()),
         EntryPayload::Normal(data) => (storage::RecordKind::Normal, data.0.clone()),
@@ -176,10 +176,10 @@ fn parts(entry: &Entry) -> (storage::RecordKind, Bytes) {
     }
 }
 
-fn entry_of(id: LogId, kind: storage::RecordKind, payload: Bytes) -> io::Result<Entry> {
+fn decode_entry(id: LogId, kind: storage::RecordKind, payload: Bytes) -> io::Result<Entry> {
     let payload = match kind {
         storage::RecordKind::Blank => EntryPayload::Blank,
-        storage::RecordKind::Normal => EntryPayload::Normal(Data(payload)),
+        storage::RecordKind::Normal => EntryPayload::Normal(EncodedCommand(payload)),
         storage::RecordKind::Membership => {
             let message = v1::RaftMembership::decode(payload).map_err(io::Error::other)?;
             EntryPayload::Membership(membership_from_wire(message)?)
@@ -189,7 +189,7 @@ fn entry_of(id: LogId, kind: storage::RecordKind, payload: Bytes) -> io::Result<
 }
 
 pub(super) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
-    let (kind, payload) = parts(entry);
+    let (kind, payload) = kind_and_payload(entry);
     storage::LogRecord {
         id: log_id_to_disk(&entry.log_id),
         kind,
@@ -198,7 +198,7 @@ pub(super) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
 }
 
 pub(super) fn entry_from_disk(record: storage::LogRecord) -> io::Result<Entry> {
-    entry_of(log_id_from_disk(&record.id), record.kind, record.payload)
+    decode_entry(log_id_from_disk(&record.id), record.kind, record.payload)
 }
 
 const WIRE_BLANK: u32 = 0;
@@ -215,7 +215,7 @@ pub(super) fn blank(index: u64) -> Entry {
 }
 
 pub(super) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
-    let (kind, payload) = parts(entry);
+    let (kind, payload) = kind_and_payload(entry);
     let kind = match kind {
         storage::RecordKind::Blank => WIRE_BLANK,
         storage::RecordKind::Normal => WIRE_NORMAL,
@@ -243,5 +243,5 @@ pub(super) fn entry_from_wire(entry: v1::RaftEntry) -> io::Result<Entry> {
             )));
         }
     };
-    entry_of(log_id_from_wire(id), kind, entry.payload)
+    decode_entry(log_id_from_wire(id), kind, entry.payload)
 }

@@ -2,7 +2,7 @@
 //! proposals.
 
 use super::config::ProposeError;
-use super::machine::Machine;
+use super::machine::StateMachine;
 use crate::base::BaseStore;
 use crate::storage::Storage;
 use crate::workers;
@@ -35,7 +35,7 @@ pub struct Usage {
     tail: Offset,
     measure_at: BootTime,
     /// When everything proposed so far would have been appended at the quota's rate.
-    paid_at: BootTime,
+    rate_due_at: BootTime,
 }
 
 impl Usage {
@@ -47,7 +47,7 @@ impl Usage {
 
     /// Returns the usage at the point where the stream reaches `tail`. The check of an append thus also counts the appends in flight before
     /// it.
-    pub(super) fn at(self, tail: Offset) -> Usage {
+    pub(super) fn with_tail(self, tail: Offset) -> Usage {
         Usage { tail, ..self }
     }
 
@@ -69,14 +69,14 @@ impl Usage {
 
     /// How long the next append must wait.
     fn delay(&self, now: BootTime) -> Duration {
-        self.paid_at.since(now).saturating_sub(BURST)
+        self.rate_due_at.since(now).saturating_sub(BURST)
     }
 
     /// Counts an append against the rate.
-    pub(super) fn add(&mut self, bytes: u64, now: BootTime) {
+    pub(super) fn record_append(&mut self, bytes: u64, now: BootTime) {
         if let Some(rate) = self.quota.bytes_per_second {
-            let takes = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate.max(1));
-            self.paid_at = self.paid_at.max(now).plus(takes);
+            let duration = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate.max(1));
+            self.rate_due_at = self.rate_due_at.max(now).plus(duration);
         }
     }
 }
@@ -84,7 +84,7 @@ impl Usage {
 /// Measures a journal's use of its quota, and delays appends that exceed the rate.
 pub(super) struct QuotaMeter {
     pub(super) env: Env,
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     pub(super) storage: Storage,
     pub(super) bases: BaseStore,
     pub(super) usage: Mutex<Usage>,
@@ -169,7 +169,7 @@ mod tests {
         let began = BootTime::new(Duration::from_secs(3600));
         let mut now = began;
         for _ in 0..100 {
-            usage.add(100, now);
+            usage.record_append(100, now);
             now = now.plus(usage.delay(now));
         }
         assert_eq!(now.since(began), Duration::from_secs(10) - BURST);
@@ -187,7 +187,7 @@ mod tests {
             (39, true, true),
             (1, true, false),
         ] {
-            usage = usage.at(usage.tail.advance(bytes));
+            usage = usage.with_tail(usage.tail.advance(bytes));
             assert_eq!(
                 (usage.is_short(20), usage.admits_data().is_ok()),
                 (is_short, admits)

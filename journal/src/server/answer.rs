@@ -1,6 +1,6 @@
 //! Converts admission results and errors to gRPC responses.
 
-use crate::append::{Position, Refused, Session, Verdict, WriterState};
+use crate::append::{AdmissionOutcome, Position, Refused, Session, WriterState};
 use crate::raft::ProposeError;
 use crate::tail::TailError;
 use redoubt_proto::{InvalidField, v1};
@@ -9,9 +9,9 @@ use std::time::Duration;
 use v1::Reason;
 
 /// The retry delay after a refusal whose cause is expected to pass quickly.
-const SOON: Duration = Duration::from_millis(50);
+const RETRY_SOON: Duration = Duration::from_millis(50);
 /// The retry delay when an administrator may have to free space.
-const WHEN_FULL: Duration = Duration::from_millis(500);
+const RETRY_WHEN_FULL: Duration = Duration::from_millis(500);
 
 pub(super) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal {
     v1::Refusal {
@@ -25,7 +25,7 @@ pub(super) fn invalid(e: InvalidField) -> v1::Refusal {
     refusal(Reason::Invalid, e.to_string())
 }
 
-pub(super) fn not_proposed(e: ProposeError) -> v1::Refusal {
+pub(super) fn proposal_refusal(e: ProposeError) -> v1::Refusal {
     let message = e.to_string();
     match e {
         ProposeError::NotBootstrapped => refusal(Reason::NotBootstrapped, message),
@@ -33,19 +33,21 @@ pub(super) fn not_proposed(e: ProposeError) -> v1::Refusal {
             leader,
             ..refusal(Reason::NotLeader, message)
         },
-        ProposeError::NotReady(_) => again(Reason::NotReady, message, SOON),
-        ProposeError::NoRoom | ProposeError::OverQuota { .. } => again(Reason::NoRoom, message, WHEN_FULL),
+        ProposeError::NotReady(_) => retryable_refusal(Reason::NotReady, message, RETRY_SOON),
+        ProposeError::NoRoom | ProposeError::OverQuota { .. } => {
+            retryable_refusal(Reason::NoRoom, message, RETRY_WHEN_FULL)
+        }
     }
 }
 
-fn again(reason: Reason, message: String, after: Duration) -> v1::Refusal {
+fn retryable_refusal(reason: Reason, message: String, after: Duration) -> v1::Refusal {
     v1::Refusal {
         retry_after_ms: Some(after.as_millis() as u64),
         ..refusal(reason, message)
     }
 }
 
-pub(super) fn refused(r: &Refused) -> v1::Refusal {
+pub(super) fn admission_refusal(r: &Refused) -> v1::Refusal {
     let (reason, at) = match r {
         Refused::NotBootstrapped => (Reason::NotBootstrapped, None),
         Refused::OtherCluster(_) => (Reason::WrongCluster, None),
@@ -64,10 +66,10 @@ pub(super) fn refused(r: &Refused) -> v1::Refusal {
     }
 }
 
-pub(super) fn tail_refused(e: TailError) -> v1::Refusal {
+pub(super) fn tail_refusal(e: TailError) -> v1::Refusal {
     let message = e.to_string();
     match e {
-        TailError::NotReady(e) => not_proposed(e),
+        TailError::NotReady(e) => proposal_refusal(e),
         TailError::BeforeBeginning { .. } => refusal(Reason::BeforeBeginning, message),
         TailError::BeyondEnd { .. } => refusal(Reason::BeyondEnd, message),
         TailError::Damaged { .. } | TailError::Confused { .. } => refusal(Reason::Damaged, message),
@@ -113,9 +115,9 @@ pub(super) fn writer(
     }
 }
 
-pub(super) fn unexpected(verdict: &Verdict) -> v1::Refusal {
+pub(super) fn unexpected_outcome(verdict: &AdmissionOutcome) -> v1::Refusal {
     match verdict {
-        Verdict::Refused(r) => refused(r),
+        AdmissionOutcome::Refused(r) => admission_refusal(r),
         other => refusal(Reason::NotReady, format!("the log answered {other:?}")),
     }
 }

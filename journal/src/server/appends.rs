@@ -1,9 +1,9 @@
 //! Serves a writer's stream of appends.
 
-use super::answer::{invalid, not_proposed, unexpected};
+use super::answer::{invalid, proposal_refusal, unexpected_outcome};
 use super::request::check;
-use crate::append::{AppendEntry, Command, Verdict};
-use crate::raft::{Node, Proposed};
+use crate::append::{AdmissionOutcome, AppendEntry, Command};
+use crate::raft::{JournalCopy, PendingProposal};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, replid, v1};
 use redoubt_types::limits::{APPEND_WINDOW_BYTES, APPEND_WINDOW_ENTRIES, ENTRY_PAYLOAD_BYTES_ACCEPTED};
@@ -17,27 +17,27 @@ use tonic::Status;
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Sends one response for each request, in order.
-pub(super) fn answer(
-    node: Arc<Node>,
+pub(super) fn serve_appends(
+    node: Arc<JournalCopy>,
     mut requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
     // One task proposes in stream order, and the responses follow in the same order. The channel between them also limits the entries that
     // a stream has in flight.
     let (tx, rx) = mpsc::channel(2 * APPEND_WINDOW_ENTRIES);
-    let room = Arc::new(Semaphore::new(PROPOSED_BYTES_MAX));
+    let byte_budget = Arc::new(Semaphore::new(PROPOSED_BYTES_MAX));
     let proposing = node.env().clone().spawn(async move {
         // An undecodable request has no id to respond to. Its error ends the stream, after the responses to all earlier requests.
         while let Some(request) = requests.next().await {
             let (broken, step) = match request {
                 Ok(request) => {
                     let bytes = request.entry.as_ref().map_or(0, |entry| entry.payload.len());
-                    let share = room
+                    let permit = byte_budget
                         .clone()
                         .acquire_many_owned(bytes.min(PROPOSED_BYTES_MAX) as u32)
                         .await;
                     (
                         false,
-                        Ok((request.request_id, propose(&node, request).await, share)),
+                        Ok((request.request_id, propose(&node, request).await, permit)),
                     )
                 }
                 Err(status) => (true, Err(status)),
@@ -47,17 +47,17 @@ pub(super) fn answer(
             }
         }
     });
-    let answers = stream::unfold((rx, proposing), |(mut rx, proposing)| async move {
-        let answer = match rx.recv().await? {
-            Ok((request_id, proposed, _share)) => Ok(answered(request_id, proposed).await),
+    let responses = stream::unfold((rx, proposing), |(mut rx, proposing)| async move {
+        let response = match rx.recv().await? {
+            Ok((request_id, proposed, _permit)) => Ok(await_response(request_id, proposed).await),
             Err(status) => Err(status),
         };
-        Some((answer, (rx, proposing)))
+        Some((response, (rx, proposing)))
     });
-    answers.boxed()
+    responses.boxed()
 }
 
-fn entry_of(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
+fn decode_entry(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
     let e = e.ok_or_else(|| InvalidField::new("entry", "is missing"))?;
     if e.payload.len() > ENTRY_PAYLOAD_BYTES_ACCEPTED {
         let why = format!(
@@ -81,16 +81,21 @@ fn entry_of(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
 }
 
 /// Proposes one append. Its order in the log is fixed when this returns.
-async fn propose(node: &Node, request: v1::AppendRequest) -> Result<Proposed, v1::Refusal> {
+async fn propose(node: &JournalCopy, request: v1::AppendRequest) -> Result<PendingProposal, v1::Refusal> {
     check(node, &request.cluster_id, &request.journal)?;
-    let entry = entry_of(request.entry).map_err(invalid)?;
-    node.propose(&Command::Append(entry)).await.map_err(not_proposed)
+    let entry = decode_entry(request.entry).map_err(invalid)?;
+    node.propose(&Command::Append(entry))
+        .await
+        .map_err(proposal_refusal)
 }
 
-async fn answered(request_id: u64, proposed: Result<Proposed, v1::Refusal>) -> v1::AppendResponse {
+async fn await_response(
+    request_id: u64,
+    proposed: Result<PendingProposal, v1::Refusal>,
+) -> v1::AppendResponse {
     use v1::append_response::Outcome;
     let verdict = match proposed {
-        Ok(proposed) => proposed.verdict().await.map_err(not_proposed),
+        Ok(proposed) => proposed.verdict().await.map_err(proposal_refusal),
         Err(refused) => Err(refused),
     };
     let admitted = |end: Offset, tail: Offset, duplicate| {
@@ -101,9 +106,9 @@ async fn answered(request_id: u64, proposed: Result<Proposed, v1::Refusal>) -> v
         })
     };
     let outcome = match verdict {
-        Ok(Verdict::Admitted { end, tail, .. }) => admitted(end, tail, false),
-        Ok(Verdict::Duplicate { end, tail }) => admitted(end, tail, true),
-        Ok(other) => Outcome::Refused(unexpected(&other)),
+        Ok(AdmissionOutcome::Admitted { end, tail, .. }) => admitted(end, tail, false),
+        Ok(AdmissionOutcome::Duplicate { end, tail }) => admitted(end, tail, true),
+        Ok(other) => Outcome::Refused(unexpected_outcome(&other)),
         Err(refused) => Outcome::Refused(refused),
     };
     v1::AppendResponse {

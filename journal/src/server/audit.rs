@@ -49,16 +49,16 @@ impl AuditLog {
         journal: &str,
         action: &str,
     ) -> Result<PendingAction<'_>, Status> {
-        let access = Access::of(request)?;
+        let access = Access::from_request(request)?;
         let entry = Entry {
             number: 0,
             at: self.env.wall(),
             since_boot: self.env.now(),
-            caller: access.caller_name().map(shortened),
+            caller: access.caller_name().map(shorten),
             address: access.address().to_owned(),
-            journal: shortened(meant(journal)),
+            journal: shorten(meant(journal)),
             kind: Kind::Change,
-            action: shortened(action),
+            action: shorten(action),
             outcome: Outcome::Unknown("the caller did not wait for the answer".to_owned()),
         };
         Ok(PendingAction {
@@ -74,7 +74,7 @@ impl AuditLog {
         journal: &str,
         action: &str,
     ) -> Result<PendingAction<'_>, Status> {
-        Ok(self.begin(request, journal, action)?.of_kind(Kind::Catalog))
+        Ok(self.begin(request, journal, action)?.with_kind(Kind::Catalog))
     }
 
     /// Begins the record of a request that cells make too. It records nothing unless an administrator makes the request.
@@ -84,7 +84,7 @@ impl AuditLog {
         journal: &str,
         action: &str,
     ) -> Result<PendingAction<'_>, Status> {
-        match is_command(request) || Access::of(request)?.is_admin_of(meant(journal)) {
+        match is_command(request) || Access::from_request(request)?.is_admin_of(meant(journal)) {
             true => self.begin(request, journal, action),
             false => Ok(self.unrecorded()),
         }
@@ -112,7 +112,7 @@ impl AuditLog {
         action: &str,
     ) -> Result<(), Status> {
         let read = self.begin_unless_routine(request, journal, action)?;
-        read.of_kind(Kind::Read).end(Outcome::Started);
+        read.with_kind(Kind::Read).end(Outcome::Started);
         Ok(())
     }
 
@@ -135,7 +135,7 @@ impl AuditLog {
                 address: entry.address.clone(),
                 journal: entry.journal.clone(),
                 action: entry.action.clone(),
-                outcome: shortened(&entry.outcome.to_string()),
+                outcome: shorten(&entry.outcome.to_string()),
             });
         v1::ListActionsResponse {
             run: self.run,
@@ -157,7 +157,7 @@ impl AuditLog {
 }
 
 impl PendingAction<'_> {
-    fn of_kind(mut self, kind: Kind) -> Self {
+    fn with_kind(mut self, kind: Kind) -> Self {
         if let Some(entry) = &mut self.entry {
             entry.kind = kind;
         }
@@ -171,7 +171,7 @@ impl PendingAction<'_> {
     }
 
     /// Records the request as done, or as refused.
-    pub(super) fn answered(self, refused: Option<&v1::Refusal>) {
+    pub(super) fn end_with_response(self, refused: Option<&v1::Refusal>) {
         let Some(refused) = refused else {
             return self.end(Outcome::Done);
         };
@@ -179,8 +179,8 @@ impl PendingAction<'_> {
             // The caller asks the leader next, and the leader records the request.
             v1::Reason::NotLeader => self.discard(),
             // The node may have proposed the change before it lost its quorum.
-            v1::Reason::NotReady => self.end(Outcome::Unknown(shortened(&refused.message))),
-            _ => self.end(Outcome::Refused(shortened(&refused.message))),
+            v1::Reason::NotReady => self.end(Outcome::Unknown(shorten(&refused.message))),
+            _ => self.end(Outcome::Refused(shorten(&refused.message))),
         }
     }
 
@@ -214,6 +214,6 @@ fn is_command<T>(request: &Request<T>) -> bool {
     user_agent.is_some_and(|agent| agent.as_bytes().starts_with(ADMIN_USER_AGENT.as_bytes()))
 }
 
-fn shortened(text: &str) -> String {
+fn shorten(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }

@@ -1,12 +1,12 @@
 //! Serves the calls that read, upload and commit bases, and those that schedule compaction.
 
-use super::answer::{invalid, not_proposed, refusal, refused};
-use super::replicas::ReplicaBoard;
+use super::answer::{admission_refusal, invalid, proposal_refusal, refusal};
+use super::replicas::ReplicaReports;
 use super::request::check;
-use crate::append::{Adopt, NewBase, Verdict};
-use crate::base::{Folding, Incoming, Offer, PutError, ReadBaseError};
+use crate::append::{AdmissionOutcome, Adopt, NewBase};
+use crate::base::{CompactionState, Incoming, Offer, PutError, ReadBaseError};
 use crate::budget::Account;
-use crate::raft::{BaseCommand, Node};
+use crate::raft::{BaseCommand, JournalCopy};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, v1};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
@@ -23,13 +23,13 @@ const TEXT_BYTES_MAX: usize = 1024;
 /// The maximum number of divergent replicas in a replay's report.
 pub(super) const DIFFERING_MAX: usize = 64;
 /// The number of responses that are queued for the sender of a base.
-const ANSWERS_AHEAD: usize = 16;
+const RESPONSE_QUEUE_MAX: usize = 16;
 
-pub(super) type Got = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
-pub(super) type Put = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
+pub(super) type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
+pub(super) type PutBaseStream = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
 type NextPart = Result<Option<v1::put_base_request::Part>, v1::Refusal>;
 
-fn not_read(e: &ReadBaseError) -> v1::Refusal {
+fn read_refusal(e: &ReadBaseError) -> v1::Refusal {
     let reason = match e {
         ReadBaseError::NotHeld(_) => Reason::NoBase,
         ReadBaseError::Damaged { .. } | ReadBaseError::Io { .. } => Reason::Damaged,
@@ -37,7 +37,7 @@ fn not_read(e: &ReadBaseError) -> v1::Refusal {
     refusal(reason, e.to_string())
 }
 
-fn not_put(e: &PutError) -> v1::Refusal {
+fn put_refusal(e: &PutError) -> v1::Refusal {
     let reason = match e {
         PutError::Bad { .. } => Reason::BadBase,
         PutError::Busy(_) | PutError::Again(_) => Reason::NotReady,
@@ -48,8 +48,8 @@ fn not_put(e: &PutError) -> v1::Refusal {
 }
 
 /// Streams a base's RDB from the requested byte on.
-pub(super) fn get(node: Arc<Node>, account: Arc<Account>, r: v1::GetBaseRequest) -> Got {
-    let asked = check(&node, &r.cluster_id, &r.journal).and_then(|()| {
+pub(super) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseRequest) -> GetBaseStream {
+    let requested_name = check(&node, &r.cluster_id, &r.journal).and_then(|()| {
         let name = r
             .name
             .as_ref()
@@ -57,11 +57,11 @@ pub(super) fn get(node: Arc<Node>, account: Arc<Account>, r: v1::GetBaseRequest)
         name.map(redoubt_proto::base_name_from).map_err(invalid)
     });
     let event = |event| Ok(v1::GetBaseResponse { event: Some(event) });
-    let name = match asked {
+    let name = match requested_name {
         Ok(name) => name,
         Err(refused) => return stream::iter([event(Event::Refused(refused))]).boxed(),
     };
-    let next = move |at: Option<(Arc<Node>, Arc<Account>, BaseName, u64)>| async move {
+    let next = move |at: Option<(Arc<JournalCopy>, Arc<Account>, BaseName, u64)>| async move {
         let (node, account, name, from) = at?;
         let _reading = match account.reserve(BASE_CHUNK_BYTES) {
             Ok(hold) => hold,
@@ -75,22 +75,22 @@ pub(super) fn get(node: Arc<Node>, account: Arc<Account>, r: v1::GetBaseRequest)
         match node.read_base(name, from).await {
             Ok(bytes) if bytes.is_empty() => None,
             Ok(bytes) => {
-                let behind = from + bytes.len() as u64;
+                let next_byte = from + bytes.len() as u64;
                 let chunk = v1::BaseChunk {
                     from,
                     crc: payload_crc(&bytes),
                     bytes,
                 };
-                Some((event(Event::Chunk(chunk)), Some((node, account, name, behind))))
+                Some((event(Event::Chunk(chunk)), Some((node, account, name, next_byte))))
             }
-            Err(e) => Some((event(Event::Refused(not_read(&e))), None)),
+            Err(e) => Some((event(Event::Refused(read_refusal(&e))), None)),
         }
     };
     stream::unfold(Some((node, account, name, r.start.unwrap_or(r.from))), next).boxed()
 }
 
 /// Lists this node's bases from which a restore can start.
-pub(super) async fn list(node: &Node, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
+pub(super) async fn list(node: &JournalCopy, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
     let (beginning, _) = node.begins_at();
     let (bases, refused) = match check(node, &r.cluster_id, &r.journal) {
         Ok(()) => (node.bases_vouched_for().await, None),
@@ -105,44 +105,47 @@ pub(super) async fn list(node: &Node, r: &v1::ListBasesRequest) -> v1::ListBases
 
 /// Receives a base, whose `first` part has been read. The transfer ends when `closed` resolves.
 pub(super) fn put(
-    node: &Arc<Node>,
+    node: &Arc<JournalCopy>,
     closed: impl Future<Output = ()> + Send + 'static,
     first: NextPart,
     parts: Streaming<v1::PutBaseRequest>,
-) -> Put {
-    let (answers, told) = mpsc::channel(ANSWERS_AHEAD);
-    let taken = take(node.clone(), first, parts, answers);
+) -> PutBaseStream {
+    let (outcomes, outcome_receiver) = mpsc::channel(RESPONSE_QUEUE_MAX);
+    let received = receive_base(node.clone(), first, parts, outcomes);
     let task = node.env().spawn(async move {
         tokio::select! {
             biased; // a closed copy's directory may be open again, and must not be written to
             () = closed => {}
-            () = taken => {}
+            () = received => {}
         }
     });
-    let told = stream::unfold((told, task), |(mut told, task)| async move {
-        let outcome = told.recv().await?;
-        Some((
-            Ok(v1::PutBaseResponse {
-                outcome: Some(outcome),
-            }),
-            (told, task),
-        ))
-    });
-    told.boxed()
+    let outcome_receiver = stream::unfold(
+        (outcome_receiver, task),
+        |(mut outcome_receiver, task)| async move {
+            let outcome = outcome_receiver.recv().await?;
+            Some((
+                Ok(v1::PutBaseResponse {
+                    outcome: Some(outcome),
+                }),
+                (outcome_receiver, task),
+            ))
+        },
+    );
+    outcome_receiver.boxed()
 }
 
-async fn take(
-    node: Arc<Node>,
+async fn receive_base(
+    node: Arc<JournalCopy>,
     first: NextPart,
     mut parts: Streaming<v1::PutBaseRequest>,
-    answers: mpsc::Sender<Outcome>,
+    outcomes: mpsc::Sender<Outcome>,
 ) {
-    let taken = async {
+    let received = async {
         let started = begin(&node, first?).await?;
         let Some(mut incoming) = started else {
             return Ok(());
         };
-        if answers.send(Outcome::Stored(incoming.came())).await.is_err() {
+        if outcomes.send(Outcome::Stored(incoming.came())).await.is_err() {
             return Ok(());
         }
         while !incoming.is_whole() {
@@ -161,21 +164,21 @@ async fn take(
                 ));
             }
             let written = incoming.write(chunk.bytes).await;
-            let (rest, durable) = written.map_err(|e| not_put(&e))?;
+            let (rest, durable) = written.map_err(|e| put_refusal(&e))?;
             incoming = rest;
             // Don't wait: a sender that does not read its responses must not stop the transfer.
             if let Some(durable) = durable {
-                drop(answers.try_send(Outcome::Stored(durable)));
+                drop(outcomes.try_send(Outcome::Stored(durable)));
             }
         }
-        incoming.finish().await.map_err(|e| not_put(&e))
+        incoming.finish().await.map_err(|e| put_refusal(&e))
     };
-    let outcome = match taken.await {
+    let outcome = match received.await {
         Ok(()) => Outcome::Held(true),
         Err(refused) => Outcome::Refused(refused),
     };
     // The sender may have disconnected.
-    drop(answers.send(outcome).await);
+    drop(outcomes.send(outcome).await);
 }
 
 pub(super) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> NextPart {
@@ -186,14 +189,14 @@ pub(super) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> Next
 }
 
 async fn begin(
-    node: &Node,
+    node: &JournalCopy,
     part: Option<v1::put_base_request::Part>,
 ) -> Result<Option<Incoming>, v1::Refusal> {
     let Some(v1::put_base_request::Part::Start(start)) = part else {
         return Err(invalid(InvalidField::new("start", "must come first")));
     };
     check(node, &start.cluster_id, &start.journal)?;
-    let base = base_of(start.base.as_ref())?;
+    let base = decode_base(start.base.as_ref())?;
     // A base that is not newer than the journal's current base can never replace it, so skip the transfer.
     if let Some(current) = node.state().admission.base()
         && base.at() <= current.at()
@@ -212,10 +215,10 @@ async fn begin(
         );
         return Err(refusal(Reason::NoRoom, why));
     }
-    node.bases().begin(base).await.map_err(|e| not_put(&e))
+    node.bases().begin(base).await.map_err(|e| put_refusal(&e))
 }
 
-fn base_of(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
+fn decode_base(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     let base = base.ok_or_else(|| InvalidField::new("base", "is missing"));
     let base = base.and_then(redoubt_proto::base_from).map_err(invalid)?;
     if base.server.len() > TEXT_BYTES_MAX {
@@ -232,9 +235,9 @@ fn base_of(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
 }
 
 /// Makes the base in the request the journal's current base.
-pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
+pub(super) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
-    let base = base_of(r.base.as_ref())?;
+    let base = decode_base(r.base.as_ref())?;
     let name = base.name;
     let command = match r.adopt_as {
         None => BaseCommand::New(NewBase {
@@ -246,16 +249,16 @@ pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), 
             base,
         }),
     };
-    match node.commit_base(command).await.map_err(not_proposed)? {
-        Ok(Verdict::Done) => {
+    match node.commit_base(command).await.map_err(proposal_refusal)? {
+        Ok(AdmissionOutcome::Done) => {
             tracing::info!(base = %name, "the journal has a new base");
             Ok(())
         }
-        Ok(Verdict::Adopted(at)) => {
+        Ok(AdmissionOutcome::Adopted(at)) => {
             tracing::info!(base = %name, %at, "the journal begins with the dataset of a server that served before");
             Ok(())
         }
-        Ok(Verdict::Refused(r)) => Err(refused(&r)),
+        Ok(AdmissionOutcome::Refused(r)) => Err(admission_refusal(&r)),
         Ok(other) => Err(refusal(Reason::NotReady, format!("the log answered {other:?}"))),
         Err(why) => Err(refusal(Reason::BadBase, why)),
     }
@@ -263,46 +266,46 @@ pub(super) async fn commit(node: &Node, r: v1::CommitBaseRequest) -> Result<(), 
 
 /// Handles a replay's offer to compact, and returns whether that replay should compact now.
 pub(super) async fn offer(
-    node: &Node,
-    board: &ReplicaBoard,
+    node: &JournalCopy,
+    replica_reports: &ReplicaReports,
     r: v1::OfferFoldRequest,
 ) -> Result<bool, v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
-    let short = |text: &str| text.len() <= TEXT_BYTES_MAX;
-    let names = |all: &[String]| all.len() <= DIFFERING_MAX && all.iter().all(|name| short(name));
-    if !short(&r.replay) || !names(&r.differing) {
+    let is_short = |text: &str| text.len() <= TEXT_BYTES_MAX;
+    let names = |all: &[String]| all.len() <= DIFFERING_MAX && all.iter().all(|name| is_short(name));
+    if !is_short(&r.replay) || !names(&r.differing) {
         return Err(invalid(InvalidField::new(
             "replay",
             "or what it says is too long",
         )));
     }
     let message: String = r.message.chars().take(TEXT_BYTES_MAX).collect();
-    let folding = match r.state() {
-        v1::FoldState::Folding => Folding::Folding(message),
-        v1::FoldState::Failed => Folding::Failed(message),
-        v1::FoldState::Done => Folding::Done,
-        v1::FoldState::Idle | v1::FoldState::Unspecified => Folding::Idle,
+    let compaction_state = match r.state() {
+        v1::FoldState::Folding => CompactionState::Folding(message),
+        v1::FoldState::Failed => CompactionState::Failed(message),
+        v1::FoldState::Done => CompactionState::Done,
+        v1::FoldState::Idle | v1::FoldState::Unspecified => CompactionState::Idle,
     };
     // A replay without a replica (load 0) compares its result with another replay's replica. If that replica listens on loopback, the
     // serving cell's replay would reach its own master at that address. A replay without a replica is then chosen last.
     let load = match r.load {
-        0 if board.has_one_on_loopback(node.env()) => Offer::LAST_RESORT,
+        0 if replica_reports.has_loopback_replica(node.env()) => Offer::LAST_RESORT,
         load => load,
     };
     let offer = Offer {
         replay: r.replay,
         holder: holder("holder", r.holder).map_err(invalid)?,
         load,
-        folding,
+        folding: compaction_state,
         differing: r.differing,
     };
-    node.hear_offer(offer).map_err(not_proposed)
+    node.hear_offer(offer).map_err(proposal_refusal)
 }
 
 /// Requests a compaction.
-pub(super) fn compact(node: &Node, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
+pub(super) fn compact(node: &JournalCopy, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
-    match node.want_fold().map_err(not_proposed)? {
+    match node.want_compaction().map_err(proposal_refusal)? {
         true => Ok(()),
         false => Err(refusal(
             Reason::BadBase,

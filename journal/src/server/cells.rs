@@ -13,15 +13,15 @@ use std::time::Duration;
 /// The maximum number of cells that are remembered. The cell with the oldest report is dropped first.
 const CELLS_MAX: usize = 64;
 /// The age at which a cell's report is outdated. A cell reports twice a second.
-const FRESH: Duration = Duration::from_secs(2);
+const REPORT_FRESH_FOR: Duration = Duration::from_secs(2);
 /// Age at which a cell is forgotten.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const FORGET_CELL_AFTER: Duration = Duration::from_secs(60);
 /// How long the successor may take to catch up. The writer serves meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// How long a planned handover keeps others from taking the lease.
 const HAND_OVER_MAX: Duration = Duration::from_secs(5);
 /// How long a free lease is reserved for a cell that is nearer to the tail.
-const NEAREST_FIRST: Duration = Duration::from_millis(150);
+const NEAREST_CELL_HEAD_START: Duration = Duration::from_millis(150);
 
 /// A requested handover.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ struct HandOver {
 }
 
 #[derive(Default)]
-struct Board {
+struct CellReports {
     cells: BTreeMap<u64, (v1::Cell, BootTime)>,
     /// A handover that begins once the successor's server has reached this offset. If it began earlier, writes would stop for as long as
     /// the successor's replay stalls.
@@ -45,7 +45,7 @@ struct Board {
     ended: Option<((Epoch, HolderId), WallTime)>,
 }
 
-impl Board {
+impl CellReports {
     /// Begins the waiting handover, if its cell has caught up in time.
     fn begin_hand_over(&mut self, now: BootTime) {
         let caught_up = |(planned, tail): &mut (HandOver, Offset)| {
@@ -62,31 +62,31 @@ impl Board {
 
 /// The cells' reports and the planned handover.
 #[derive(Default)]
-pub(super) struct Cells(Mutex<Board>);
+pub(super) struct Cells(Mutex<CellReports>);
 
 impl Cells {
-    fn board(&self) -> MutexGuard<'_, Board> {
+    fn lock_reports(&self) -> MutexGuard<'_, CellReports> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a cell's report.
     pub(super) fn put(&self, cell: v1::Cell, now: BootTime) {
-        let mut board = self.board();
+        let mut reports = self.lock_reports();
         // A restarted proxy is still the same cell.
-        let is_it = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
-        board
+        let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
+        reports
             .cells
-            .retain(|_, (old, at)| now.since(*at) < FORGOTTEN && !is_it(old));
-        board.cells.insert(cell.holder, (cell, now));
-        board.begin_hand_over(now);
-        if board.cells.len() > CELLS_MAX
-            && let Some(oldest) = board
+            .retain(|_, (old, at)| now.since(*at) < FORGET_CELL_AFTER && !is_same_cell(old));
+        reports.cells.insert(cell.holder, (cell, now));
+        reports.begin_hand_over(now);
+        if reports.cells.len() > CELLS_MAX
+            && let Some(oldest) = reports
                 .cells
                 .iter()
                 .min_by_key(|(_, (_, at))| *at)
                 .map(|(id, _)| *id)
         {
-            board.cells.remove(&oldest);
+            reports.cells.remove(&oldest);
         }
     }
 
@@ -96,7 +96,7 @@ impl Cells {
             cell: Some(cell.clone()),
             age_ms: now.since(*at).as_millis() as u64,
         };
-        self.board().cells.values().map(status).collect()
+        self.lock_reports().cells.values().map(status).collect()
     }
 
     /// Plans a handover from `from`, the writer of `epoch`, and returns the successor. That is the cell named `to`, or else the one nearest
@@ -110,24 +110,33 @@ impl Cells {
         to: Option<&str>,
         now: BootTime,
     ) -> Result<v1::Cell, String> {
-        let mut board = self.board();
-        let others = board.cells.values().filter(|(cell, _)| cell.holder != from.get());
+        let mut reports = self.lock_reports();
+        let others = reports
+            .cells
+            .values()
+            .filter(|(cell, _)| cell.holder != from.get());
         let others: Vec<_> = others
             .filter(|(cell, _)| to.is_none_or(|to| cell.name == to))
             .collect();
-        let fit = others
+        let candidates = others
             .iter()
-            .filter(|(cell, at)| cell.unfit.is_empty() && now.since(*at) < FRESH);
-        let Some((chosen, _)) = fit.max_by_key(|(cell, _)| cell.offset) else {
-            let whys = others.iter().map(|(cell, at)| match now.since(*at) < FRESH {
-                true => format!("{}: {}", cell.name, cell.unfit),
-                false => format!("{} was last heard of {:.0?} ago", cell.name, now.since(*at)),
-            });
-            let whys: Vec<_> = whys.collect();
-            return Err(match (whys.is_empty(), to) {
-                (false, _) => format!("no other cell can take over: {}", whys.join("; ")),
+            .filter(|(cell, at)| cell.unfit.is_empty() && now.since(*at) < REPORT_FRESH_FOR);
+        let Some((chosen, _)) = candidates.max_by_key(|(cell, _)| cell.offset) else {
+            let reasons = others
+                .iter()
+                .map(|(cell, at)| match now.since(*at) < REPORT_FRESH_FOR {
+                    true => format!("{}: {}", cell.name, cell.unfit),
+                    false => format!("{} was last heard of {:.0?} ago", cell.name, now.since(*at)),
+                });
+            let reasons: Vec<_> = reasons.collect();
+            return Err(match (reasons.is_empty(), to) {
+                (false, _) => format!("no other cell can take over: {}", reasons.join("; ")),
                 (true, Some(to)) => {
-                    let known: Vec<_> = board.cells.values().map(|(cell, _)| cell.name.as_str()).collect();
+                    let known: Vec<_> = reports
+                        .cells
+                        .values()
+                        .map(|(cell, _)| cell.name.as_str())
+                        .collect();
                     format!(
                         "there is no other cell called {to}; known are: {}",
                         known.join(", ")
@@ -139,65 +148,70 @@ impl Cells {
         let chosen = chosen.clone();
         let to = HolderId::new(chosen.holder).ok_or("the cell has no identity")?;
         let until = now.plus(CATCH_UP_MAX);
-        board.catching_up = Some((HandOver { epoch, to, until }, tail));
-        board.begin_hand_over(now);
+        reports.catching_up = Some((HandOver { epoch, to, until }, tail));
+        reports.begin_hand_over(now);
         Ok(chosen)
     }
 
     /// Whether the writer of `epoch` must hand over now.
-    pub(super) fn hands_over(&self, epoch: Epoch, now: BootTime) -> bool {
-        let planned = self.board().hand_over;
+    pub(super) fn must_hand_over(&self, epoch: Epoch, now: BootTime) -> bool {
+        let planned = self.lock_reports().hand_over;
         planned.is_some_and(|planned| planned.epoch == epoch && now < planned.until)
     }
 
-    /// Whether `asking` should get the lease as soon as the writer of `epoch` has released it.
-    pub(super) fn is_next(&self, asking: HolderId, epoch: Epoch, now: BootTime) -> bool {
-        let planned = self.board().hand_over;
-        planned.is_some_and(|planned| planned.to == asking && planned.epoch == epoch && now < planned.until)
+    /// Whether `claimant` should get the lease as soon as the writer of `epoch` has released it.
+    pub(super) fn is_successor(&self, claimant: HolderId, epoch: Epoch, now: BootTime) -> bool {
+        let planned = self.lock_reports().hand_over;
+        planned.is_some_and(|planned| planned.to == claimant && planned.epoch == epoch && now < planned.until)
     }
 
     /// Records that `holder` stopped serving in `epoch`. `at` is the time by the holder's wall clock.
-    pub(super) fn ends(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
-        self.board().ended = Some(((epoch, holder), at));
+    pub(super) fn record_end(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
+        self.lock_reports().ended = Some(((epoch, holder), at));
     }
 
     /// Returns when `holder` stopped serving in `epoch`, if it reported that to this leader.
-    pub(super) fn ended(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
-        self.board()
+    pub(super) fn end_time(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
+        self.lock_reports()
             .ended
-            .filter(|(of, _)| *of == (epoch, holder))
+            .filter(|(known, _)| *known == (epoch, holder))
             .map(|(_, at)| at)
     }
 
-    /// Returns how long `asking` must wait before it takes the free lease of `writer`, because another cell is preferred.
-    pub(super) fn yields(&self, asking: HolderId, writer: &WriterState, now: BootTime) -> Option<Duration> {
-        let (mut board, epoch) = (self.board(), writer.epoch);
-        if let Some(planned) = board.hand_over.filter(|p| p.epoch == epoch && now < p.until) {
-            return (planned.to != asking).then(|| planned.until.since(now));
+    /// Returns how long `claimant` must wait before it takes the free lease of `writer`, because another cell is preferred.
+    pub(super) fn must_wait_for(
+        &self,
+        claimant: HolderId,
+        writer: &WriterState,
+        now: BootTime,
+    ) -> Option<Duration> {
+        let (mut reports, epoch) = (self.lock_reports(), writer.epoch);
+        if let Some(planned) = reports.hand_over.filter(|p| p.epoch == epoch && now < p.until) {
+            return (planned.to != claimant).then(|| planned.until.since(now));
         }
-        if writer.holder == asking && !writer.released {
+        if writer.holder == claimant && !writer.released {
             // The writer continues with its own server, and no other server is nearer to the tail.
             return None;
         }
         // A claimant that has sent no report has no server that could lag, so it need not wait.
-        let own = board.cells.get(&asking.get())?.0.offset;
-        let since = match board.free {
-            Some((of, since)) if of == epoch => since,
+        let claimant_offset = reports.cells.get(&claimant.get())?.0.offset;
+        let since = match reports.free {
+            Some((known, since)) if known == epoch => since,
             _ => {
-                board.free = Some((epoch, now));
+                reports.free = Some((epoch, now));
                 now
             }
         };
-        let until = since.plus(NEAREST_FIRST);
+        let until = since.plus(NEAREST_CELL_HEAD_START);
         let is_nearer = |(cell, at): &(v1::Cell, BootTime)| {
             // Ignore the last writer: its server's bytes beyond the tail are not in the journal.
-            cell.holder != asking.get()
+            cell.holder != claimant.get()
                 && cell.holder != writer.holder.get()
                 && cell.unfit.is_empty()
-                && now.since(*at) < FRESH
-                && cell.offset > own
+                && now.since(*at) < REPORT_FRESH_FOR
+                && cell.offset > claimant_offset
         };
-        (now < until && board.cells.values().any(is_nearer)).then(|| until.since(now))
+        (now < until && reports.cells.values().any(is_nearer)).then(|| until.since(now))
     }
 }
 
@@ -238,14 +252,14 @@ mod tests {
     #[test]
     fn only_the_holder_can_report_when_its_epoch_ended() {
         let (cells, end) = (Cells::default(), WallTime::from_ms(5));
-        cells.ends(Epoch::FIRST, id(2), end);
-        assert_eq!(cells.ended(Epoch::FIRST, id(1)), None);
-        cells.ends(Epoch::FIRST, id(1), end);
-        assert_eq!(cells.ended(Epoch::FIRST, id(1)), Some(end));
+        cells.record_end(Epoch::FIRST, id(2), end);
+        assert_eq!(cells.end_time(Epoch::FIRST, id(1)), None);
+        cells.record_end(Epoch::FIRST, id(1), end);
+        assert_eq!(cells.end_time(Epoch::FIRST, id(1)), Some(end));
     }
 
     #[test]
-    fn a_handover_goes_to_whom_a_person_names_and_else_to_the_nearest() {
+    fn a_handover_goes_to_the_named_cell_or_else_the_nearest() {
         let cells = Cells::default();
         let now = (Epoch::FIRST, id(1), Offset::new(50));
         assert!(
@@ -263,13 +277,23 @@ mod tests {
         assert!(why.contains("its link is down"), "{why}");
         let why = cells.plan(now, Some("cell-9"), at(10)).unwrap_err();
         assert!(why.contains("cell-3"), "{why}");
-        assert!(cells.hands_over(Epoch::FIRST, at(20)) && !cells.hands_over(Epoch::FIRST.next(), at(20)));
-        assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST), at(20)), None);
-        assert!(cells.yields(id(1), &writer(Epoch::FIRST), at(20)).is_some());
-        assert!(cells.yields(id(3), &writer(Epoch::FIRST), at(20)).is_some());
+        assert!(
+            cells.must_hand_over(Epoch::FIRST, at(20)) && !cells.must_hand_over(Epoch::FIRST.next(), at(20))
+        );
+        assert_eq!(cells.must_wait_for(id(2), &writer(Epoch::FIRST), at(20)), None);
+        assert!(
+            cells
+                .must_wait_for(id(1), &writer(Epoch::FIRST), at(20))
+                .is_some()
+        );
+        assert!(
+            cells
+                .must_wait_for(id(3), &writer(Epoch::FIRST), at(20))
+                .is_some()
+        );
         // The handover expires, because the named cell may have died.
-        assert!(!cells.hands_over(Epoch::FIRST, at(6000)));
-        assert_eq!(cells.yields(id(1), &writer(Epoch::FIRST), at(6000)), None);
+        assert!(!cells.must_hand_over(Epoch::FIRST, at(6000)));
+        assert_eq!(cells.must_wait_for(id(1), &writer(Epoch::FIRST), at(6000)), None);
     }
 
     #[test]
@@ -281,25 +305,35 @@ mod tests {
                 .plan((Epoch::FIRST, id(1), Offset::new(90)), None, at(0))
                 .unwrap();
             cells.put(cell(2, 89, ""), at(500));
-            assert!(!cells.hands_over(Epoch::FIRST, at(500)));
-            assert_eq!(cells.yields(id(3), &writer(Epoch::FIRST), at(500)), None);
+            assert!(!cells.must_hand_over(Epoch::FIRST, at(500)));
+            assert_eq!(cells.must_wait_for(id(3), &writer(Epoch::FIRST), at(500)), None);
             cells.put(cell(2, 90, ""), at(caught_up_at));
-            assert_eq!(cells.hands_over(Epoch::FIRST, at(caught_up_at + 4_000)), begins);
+            assert_eq!(
+                cells.must_hand_over(Epoch::FIRST, at(caught_up_at + 4_000)),
+                begins
+            );
         }
     }
 
     #[test]
-    fn the_nearest_takes_over_first_and_nobody_waits_long_for_it() {
+    fn the_nearest_cell_gets_a_short_head_start() {
         let cells = Cells::default();
         for (holder, offset) in [(2, 50), (3, 80)] {
             cells.put(cell(holder, offset, ""), at(0));
         }
-        assert!(cells.yields(id(2), &writer(Epoch::FIRST), at(100)).is_some());
-        assert_eq!(cells.yields(id(3), &writer(Epoch::FIRST), at(100)), None);
-        assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST), at(250)), None);
+        assert!(
+            cells
+                .must_wait_for(id(2), &writer(Epoch::FIRST), at(100))
+                .is_some()
+        );
+        assert_eq!(cells.must_wait_for(id(3), &writer(Epoch::FIRST), at(100)), None);
+        assert_eq!(cells.must_wait_for(id(2), &writer(Epoch::FIRST), at(250)), None);
         // A writer that is not a cell waits for no cell.
-        assert_eq!(cells.yields(id(4), &writer(Epoch::FIRST), at(100)), None);
+        assert_eq!(cells.must_wait_for(id(4), &writer(Epoch::FIRST), at(100)), None);
         // A cell without a recent report delays no other cell.
-        assert_eq!(cells.yields(id(2), &writer(Epoch::FIRST.next()), at(9000)), None);
+        assert_eq!(
+            cells.must_wait_for(id(2), &writer(Epoch::FIRST.next()), at(9000)),
+            None
+        );
     }
 }

@@ -27,7 +27,7 @@ const _: () = assert!(GREETING_BYTES <= frames::GREETING.len());
 pub(super) struct Incoming {
     conn: Box<dyn Conn>,
     peer: Arc<Peer>,
-    over: BoxFuture<'static, ()>,
+    aborted: BoxFuture<'static, ()>,
     greeting: Option<Greeting>,
     /// Receives the connection if its first byte announces the nodes' own frame protocol instead of gRPC. `None` after that byte.
     to_frames: Option<mpsc::Sender<Framed>>,
@@ -43,15 +43,15 @@ pub(super) struct Framed {
 /// An incomplete greeting.
 struct Greeting {
     bytes: usize,
-    late: Timer,
+    deadline: Timer,
 }
 
 impl Incoming {
-    /// Wraps `accepted`. The connection breaks when the sender of `life` is dropped.
+    /// Wraps `accepted`. The connection breaks when the sender of `node_running` is dropped.
     pub(super) fn new(
         env: &Env,
         accepted: Accepted,
-        mut life: watch::Receiver<()>,
+        mut node_running: watch::Receiver<()>,
         to_frames: mpsc::Sender<Framed>,
     ) -> Self {
         let Accepted {
@@ -60,35 +60,39 @@ impl Incoming {
             mut eviction,
             over_budget,
         } = accepted;
-        let ends = async move { while life.changed().await.is_ok() {} };
-        let over = Box::pin(async move {
+        let node_ended = async move { while node_running.changed().await.is_ok() {} };
+        let aborted = Box::pin(async move {
             tokio::select! {
                 biased; // either breaks the connection
-                () = eviction.race(ends).map(drop) => {}
+                () = eviction.race(node_ended).map(drop) => {}
                 () = over_budget => {}
             }
         });
-        let late = env.timer(HANDSHAKE_DEADLINE);
+        let deadline = env.timer(HANDSHAKE_DEADLINE);
         Incoming {
             conn,
             peer,
-            over,
-            greeting: Some(Greeting { bytes: 0, late }),
+            aborted,
+            greeting: Some(Greeting { bytes: 0, deadline }),
             to_frames: Some(to_frames),
         }
     }
 
     fn check_alive(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
-        if self.over.as_mut().poll(cx).is_pending() {
+        if self.aborted.as_mut().poll(cx).is_pending() {
             return Ok(());
         }
         // A finished future must not be polled again.
-        self.over = Box::pin(std::future::ready(()));
+        self.aborted = Box::pin(std::future::ready(()));
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
     /// Fails a blocked write if the connection is broken. HTTP/2 may stop reading while a write is blocked, so no read would notice.
-    fn unless_over<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn fail_if_aborted<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         if written.is_pending() {
             self.check_alive(cx)?;
         }
@@ -100,7 +104,7 @@ impl Incoming {
         let broken = Incoming {
             conn: Box::new(tokio::io::empty()),
             peer: self.peer.clone(),
-            over: Box::pin(std::future::ready(())),
+            aborted: Box::pin(std::future::ready(())),
             greeting: None,
             to_frames: None,
         };
@@ -128,7 +132,7 @@ impl AsyncRead for Incoming {
             greeting.bytes += buf.filled().len() - before;
             if greeting.bytes >= GREETING_BYTES {
                 self.greeting = None;
-            } else if greeting.late.as_mut().poll(cx).is_ready() {
+            } else if greeting.deadline.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
         }
@@ -149,17 +153,17 @@ impl AsyncRead for Incoming {
 impl AsyncWrite for Incoming {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.conn).poll_write(cx, buf);
-        self.unless_over(cx, written)
+        self.fail_if_aborted(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let written = Pin::new(&mut self.conn).poll_flush(cx);
-        self.unless_over(cx, written)
+        self.fail_if_aborted(cx, written)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let written = Pin::new(&mut self.conn).poll_shutdown(cx);
-        self.unless_over(cx, written)
+        self.fail_if_aborted(cx, written)
     }
 
     fn poll_write_vectored(
@@ -168,7 +172,7 @@ impl AsyncWrite for Incoming {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.conn).poll_write_vectored(cx, bufs);
-        self.unless_over(cx, written)
+        self.fail_if_aborted(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

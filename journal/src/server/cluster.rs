@@ -4,10 +4,10 @@ use super::answer::{invalid, refusal};
 use super::cells::Cells;
 use super::gate::is_open_to_all;
 use super::journal::describe;
-use super::replicas::ReplicaBoard;
+use super::replicas::ReplicaReports;
 use super::request::{check, meant};
-use crate::catalog::{member_to, seed_from};
-use crate::raft::{Node, Standing};
+use crate::catalog::{member_to_wire, seed_from_wire};
+use crate::raft::{JournalCopy, MemberHealth};
 use crate::storage::DiskTally;
 use crate::verify::{Found, live};
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -20,16 +20,16 @@ use tonic::{Request, Response, Status};
 use v1::Reason;
 
 /// The maximum number of findings that a check queues for its caller.
-const CHECK_EVENTS_AHEAD: usize = 16;
+const CHECK_EVENT_QUEUE_MAX: usize = 16;
 /// How long `Status` waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 
 pub(super) struct ClusterService {
-    node: Arc<Node>,
-    board: Arc<ReplicaBoard>,
+    node: Arc<JournalCopy>,
+    replica_reports: Arc<ReplicaReports>,
     cells: Arc<Cells>,
     /// The counts of disk damage and repairs from before this copy was last opened.
-    earlier: DiskTally,
+    earlier_counters: DiskTally,
     /// A lock that allows one check at a time.
     checking: Arc<Mutex<()>>,
 }
@@ -39,7 +39,7 @@ fn check_event(found: Found) -> v1::CheckResponse {
     v1::CheckResponse {
         found: Some(match found {
             Found::Read { bytes, of } => Wire::Read(v1::CheckRead { bytes, of }),
-            Found::Damage(what) => Wire::Damage(what),
+            Found::Damage(description) => Wire::Damage(description),
             Found::Unchecked(why) => Wire::Unchecked(why),
             Found::Chain(chain) => Wire::Chain(chain.get()),
         }),
@@ -48,42 +48,42 @@ fn check_event(found: Found) -> v1::CheckResponse {
 
 impl ClusterService {
     pub(super) fn new(
-        node: Arc<Node>,
-        board: Arc<ReplicaBoard>,
+        node: Arc<JournalCopy>,
+        replica_reports: Arc<ReplicaReports>,
         cells: Arc<Cells>,
-        earlier: DiskTally,
+        earlier_counters: DiskTally,
     ) -> Self {
         ClusterService {
             node,
-            board,
+            replica_reports,
             cells,
-            earlier,
+            earlier_counters,
             checking: Arc::default(),
         }
     }
 
-    fn disk(&self) -> v1::DiskStatus {
-        let tally = self.earlier + self.node.tally();
+    fn disk_status(&self) -> v1::DiskStatus {
+        let counters = self.earlier_counters + self.node.disk_counters();
         v1::DiskStatus {
             condition: self.node.condition().name().to_owned(),
-            rot_met: tally.rot_met,
-            ranges_repaired: tally.ranges_repaired,
-            copies_mended: tally.copies_mended,
-            passes: tally.passes,
+            rot_met: counters.rot_met,
+            ranges_repaired: counters.ranges_repaired,
+            copies_mended: counters.copies_mended,
+            passes: counters.passes,
         }
     }
 
-    fn fold(&self) -> v1::FoldStatus {
+    fn compaction_status(&self) -> v1::FoldStatus {
         let (bytes_since_base, _) = self.node.since_base();
-        let turns = self.node.turns();
-        let (replay, message) = turns.last();
+        let schedule = self.node.compaction_schedule();
+        let (replay, message) = schedule.last();
         v1::FoldStatus {
-            state: turns.state().to_owned(),
+            state: schedule.state().to_owned(),
             replay: replay.to_owned(),
             message: message.to_owned(),
             bytes_since_base,
-            failures: turns.failures(),
-            differing: self.board.differing(self.node.env(), &turns),
+            failures: schedule.failures(),
+            differing: self.replica_reports.differing(self.node.env(), &schedule),
         }
     }
 
@@ -101,13 +101,13 @@ impl ClusterService {
                 .filter(|s| !s.members.is_empty())
                 .map(|s| s.replid.to_string()),
             members: seed
-                .map(|s| s.members.iter().map(member_to).collect())
+                .map(|s| s.members.iter().map(member_to_wire).collect())
                 .unwrap_or_default(),
         }
     }
 }
 
-fn standing(s: Standing) -> v1::MemberStanding {
+fn encode_member_health(s: MemberHealth) -> v1::MemberStanding {
     v1::MemberStanding {
         member: Some(v1::Member {
             node_id: s.node.get(),
@@ -126,18 +126,21 @@ impl ClusterService {
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::CheckResponse, Status>>>, Status> {
         let r = request.into_inner();
-        let alone = self.checking.clone().try_lock_owned();
-        let refused = match (check(&self.node, "", &r.journal), alone) {
+        let check_guard = self.checking.clone().try_lock_owned();
+        let refused = match (check(&self.node, "", &r.journal), check_guard) {
             (Err(refused), _) => refused,
             (_, Err(_)) => refusal(Reason::NotReady, "it is being checked already"),
-            (Ok(()), Ok(alone)) => {
-                let (found, events) = mpsc::channel(CHECK_EVENTS_AHEAD);
+            (Ok(()), Ok(check_guard)) => {
+                let (found, events) = mpsc::channel(CHECK_EVENT_QUEUE_MAX);
                 let until = Offset::new(r.until);
                 let task = self.node.env().spawn(live(self.node.clone(), until, found));
-                let events = stream::unfold((events, task, alone), |(mut events, task, alone)| async move {
-                    let found = events.recv().await?;
-                    Some((Ok(check_event(found)), (events, task, alone)))
-                });
+                let events = stream::unfold(
+                    (events, task, check_guard),
+                    |(mut events, task, check_guard)| async move {
+                        let found = events.recv().await?;
+                        Some((Ok(check_event(found)), (events, task, check_guard)))
+                    },
+                );
                 return Ok(Response::new(events.boxed()));
             }
         };
@@ -151,7 +154,7 @@ impl ClusterService {
         &self,
         request: Request<v1::BootstrapRequest>,
     ) -> Result<Response<v1::BootstrapResponse>, Status> {
-        let refused = match seed_from(&request.into_inner()) {
+        let refused = match seed_from_wire(&request.into_inner()) {
             Err(e) => Some(invalid(e)),
             Ok(seed) => self
                 .node
@@ -217,17 +220,22 @@ impl ClusterService {
                     address: peer.address,
                 })
                 .collect(),
-            replicas: self.board.fresh(self.node.env()),
-            disk: Some(self.disk()),
-            fold: (self.node.role() == "leader").then(|| self.fold()),
-            standings: self.node.standings().into_iter().map(standing).collect(),
+            replicas: self.replica_reports.recent_reports(self.node.env()),
+            disk: Some(self.disk_status()),
+            fold: (self.node.role() == "leader").then(|| self.compaction_status()),
+            standings: self
+                .node
+                .standings()
+                .into_iter()
+                .map(encode_member_health)
+                .collect(),
             // Cells report only to the leader, so any reports on another node are outdated.
             cells: match self.node.role() {
                 "leader" => self.cells.all(self.node.env().now()),
                 _ => Vec::new(),
             },
             is_open_to_all: is_open_to_all(self.node.config()),
-            replay_warnings: self.board.warnings(self.node.env()),
+            replay_warnings: self.replica_reports.warnings(self.node.env()),
         }))
     }
 }

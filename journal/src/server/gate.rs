@@ -13,7 +13,7 @@ use futures_util::future::{Either, Ready, ready};
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{BoxFuture, Conn, Listener, Prepare, Prepared, host_of, is_loopback};
-use redoubt_security::limits::{Eviction, Lobby};
+use redoubt_security::limits::{Eviction, UnauthenticatedConnections};
 use redoubt_security::{Caller, PacedLog, Role, needed};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,9 +36,9 @@ pub(super) struct Accepted {
 }
 
 /// A listener that accepts connections and identifies their callers.
-pub(super) struct Door(Prepared<Accepted>);
+pub(super) struct Acceptor(Prepared<Accepted>);
 
-impl Door {
+impl Acceptor {
     /// Wraps `listener`. If `tls` is given, it checks each caller's certificate.
     pub(super) fn new(
         env: &Env,
@@ -47,12 +47,12 @@ impl Door {
         listener: Box<dyn Listener>,
         tls: Option<TlsServer>,
     ) -> Self {
-        let paced = PacedLog::new(env);
-        let lobby = Lobby::new(env, config.limits.lobby());
+        let limited_log = PacedLog::new(env);
+        let unauthenticated = UnauthenticatedConnections::new(env, config.limits.waiting_max());
         let quotas = Arc::new(Quotas::new(env, &config.ports, config.limits));
         let prepare: Prepare<Accepted> = Box::new(move |conn, address| {
-            let (ticket, mut eviction) = lobby.enter(&address);
-            let (tls, paced, quotas) = (tls.clone(), paced.clone(), Arc::clone(&quotas));
+            let (ticket, mut eviction) = unauthenticated.enter(&address);
+            let (tls, limited_log, quotas) = (tls.clone(), limited_log.clone(), Arc::clone(&quotas));
             let (account, closed) = budget.account();
             Box::pin(async move {
                 let (conn, caller) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
@@ -61,12 +61,12 @@ impl Door {
                         true => " (it does not use TLS: give that program --cluster-ca, --cluster-cert and --cluster-key)",
                         false => "",
                     };
-                    paced.warn(format!("a connection from {host} was refused: {error}{hint}"));
+                    limited_log.warn(format!("a connection from {host} was refused: {error}{hint}"));
                 })?;
                 let host = host_of(&address).to_owned();
                 let over_budget = Box::pin(async move {
                     if closed.await.is_ok() {
-                        paced.warn(format!("a connection from {host} was closed: {Exhausted}"));
+                        limited_log.warn(format!("a connection from {host} was closed: {Exhausted}"));
                     }
                 });
                 let peer = Arc::new(Peer::new(address, caller, account, quotas, ticket));
@@ -78,7 +78,7 @@ impl Door {
                 })
             })
         });
-        Door(Prepared::new(env.clone(), listener, prepare))
+        Acceptor(Prepared::new(env.clone(), listener, prepare))
     }
 
     /// Returns the next connection. Cancel-safe.
@@ -92,8 +92,8 @@ async fn identify(
     conn: Box<dyn Conn>,
 ) -> io::Result<(Box<dyn Conn>, Option<Caller>)> {
     let Some(tls) = tls else { return Ok((conn, None)) };
-    let (conn, shown) = tls.accept_known(conn).await?;
-    let caller = shown.as_deref().map(Caller::of).transpose()?;
+    let (conn, certificate) = tls.accept_known(conn).await?;
+    let caller = certificate.as_deref().map(Caller::of).transpose()?;
     Ok((conn, Some(caller.unwrap_or_default())))
 }
 
@@ -108,11 +108,11 @@ fn is_exposed(address: &str) -> bool {
 
 /// A layer that passes only authorized requests.
 #[derive(Clone)]
-pub(super) struct Gate(PacedLog);
+pub(super) struct AuthorizeLayer(PacedLog);
 
-impl Gate {
+impl AuthorizeLayer {
     pub(super) fn new(env: &Env) -> Self {
-        Gate(PacedLog::new(env))
+        AuthorizeLayer(PacedLog::new(env))
     }
 
     /// Authorizes a call of the method at `path` that does not come by gRPC.
@@ -121,21 +121,21 @@ impl Gate {
     }
 }
 
-impl<S> Layer<S> for Gate {
-    type Service = Gated<S>;
-    fn layer(&self, inner: S) -> Gated<S> {
-        Gated {
+impl<S> Layer<S> for AuthorizeLayer {
+    type Service = Authorized<S>;
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized {
             inner,
-            paced: self.0.clone(),
+            limited_log: self.0.clone(),
         }
     }
 }
 
 /// A service that receives only authorized requests.
 #[derive(Clone)]
-pub(super) struct Gated<S> {
+pub(super) struct Authorized<S> {
     inner: S,
-    paced: PacedLog,
+    limited_log: PacedLog,
 }
 
 /// A request's caller, and the role that the request needs.
@@ -143,7 +143,7 @@ pub(super) struct Gated<S> {
 pub(super) struct Access {
     peer: Arc<Peer>,
     needed: Role,
-    paced: PacedLog,
+    limited_log: PacedLog,
 }
 
 fn unknown_caller() -> Status {
@@ -151,7 +151,7 @@ fn unknown_caller() -> Status {
 }
 
 impl Access {
-    pub(super) fn of<T>(request: &tonic::Request<T>) -> Result<Access, Status> {
+    pub(super) fn from_request<T>(request: &tonic::Request<T>) -> Result<Access, Status> {
         request.extensions().get().cloned().ok_or_else(unknown_caller)
     }
 
@@ -172,7 +172,7 @@ impl Access {
     /// Whether the caller's certificate has the role admin in `journal`.
     pub(super) fn is_admin_of(&self, journal: &str) -> bool {
         let caller = self.peer.caller.as_ref();
-        caller.is_some_and(|known| known.may_in(Role::Admin, journal))
+        caller.is_some_and(|caller_identity| caller_identity.may_in(Role::Admin, journal))
     }
 
     /// Whether the caller has the needed role in `journal`.
@@ -180,52 +180,57 @@ impl Access {
         self.peer
             .caller
             .as_ref()
-            .is_none_or(|known| known.may_in(self.needed, journal))
+            .is_none_or(|caller_identity| caller_identity.may_in(self.needed, journal))
     }
 
     /// Refuses the request unless the caller has the needed role in the journal that the request's field `journal` names.
-    pub(super) fn to_journal(&self, journal: &str) -> Result<(), Status> {
+    pub(super) fn require_journal(&self, journal: &str) -> Result<(), Status> {
         let (needed, journal) = match (self.needed, meant(journal)) {
             (Role::Writer, OPERATOR_JOURNAL) => (Role::Admin, OPERATOR_JOURNAL),
             other => other,
         };
-        self.demand(
-            |known| known.may_in(needed, journal),
+        self.require(
+            |caller_identity| caller_identity.may_in(needed, journal),
             format_args!("the request needs the role {needed} of {journal:.64}"),
         )
     }
 
     /// Refuses the request unless the caller has the needed role in all journals.
-    pub(super) fn to_all(&self) -> Result<(), Status> {
+    pub(super) fn require_all_journals(&self) -> Result<(), Status> {
         let needed = self.needed;
-        self.demand(
-            |known| known.may(needed),
+        self.require(
+            |caller_identity| caller_identity.may(needed),
             format_args!("the request needs the role {needed} of all journals"),
         )
     }
 
-    /// Refuses unless `may` accepts the caller. Without TLS every caller is accepted.
-    fn demand(&self, may: impl Fn(&Caller) -> bool, rule: fmt::Arguments<'_>) -> Result<(), Status> {
-        let Some(known) = self.peer.caller.as_ref().filter(|known| !may(known)) else {
+    /// Refuses unless `is_allowed` accepts the caller. Without TLS every caller is accepted.
+    fn require(&self, is_allowed: impl Fn(&Caller) -> bool, rule: fmt::Arguments<'_>) -> Result<(), Status> {
+        let Some(caller_identity) = self
+            .peer
+            .caller
+            .as_ref()
+            .filter(|caller_identity| !is_allowed(caller_identity))
+        else {
             return Ok(());
         };
-        let why = format!("{known}; {rule}");
+        let why = format!("{caller_identity}; {rule}");
         let host = host_of(&self.peer.address);
-        self.paced.warn(format!("refused: {why} (from {host})"));
+        self.limited_log.warn(format!("refused: {why} (from {host})"));
         Err(Status::permission_denied(why))
     }
 }
 
-fn admit(peer: &Arc<Peer>, path: &str, paced: &PacedLog) -> Result<Access, Status> {
+fn admit(peer: &Arc<Peer>, path: &str, limited_log: &PacedLog) -> Result<Access, Status> {
     let needed = needed(path);
     let method = path.rsplit('/').next().unwrap_or_default();
     let access = Access {
         peer: peer.clone(),
         needed,
-        paced: paced.clone(),
+        limited_log: limited_log.clone(),
     };
-    access.demand(
-        |known| known.may_in_some(needed),
+    access.require(
+        |caller_identity| caller_identity.may_in_some(needed),
         format_args!("{method} is for the role {needed}"),
     )?;
     let Err((role, refusal)) = peer.admit(method, needed) else {
@@ -233,11 +238,11 @@ fn admit(peer: &Arc<Peer>, path: &str, paced: &PacedLog) -> Result<Access, Statu
     };
     let why = format!("the limit for the role {role} is reached: {refusal}");
     let host = host_of(&peer.address);
-    paced.warn(format!("a connection from {host} was refused: {why}"));
+    limited_log.warn(format!("a connection from {host} was refused: {why}"));
     Err(Status::resource_exhausted(why))
 }
 
-impl<S> Service<Request<Body>> for Gated<S>
+impl<S> Service<Request<Body>> for Authorized<S>
 where
     S: Service<Request<Body>, Response = Response<Body>>,
     S::Future: Send + 'static,
@@ -257,7 +262,7 @@ where
             request.uri().path(),
         );
         let admitted = peer.and_then(|peer| {
-            let access = admit(peer, path, &self.paced)?;
+            let access = admit(peer, path, &self.limited_log)?;
             let meter = Meter::start(peer, path, access.needed);
             Ok((
                 access,
@@ -272,8 +277,8 @@ where
         Either::Right(match meter {
             None => Box::pin(self.inner.call(request)),
             Some(meter) => {
-                let answered = self.inner.call(request.map(|body| meter.request(body)));
-                Box::pin(answered.map_ok(|response| response.map(|body| meter.response(body))))
+                let response_future = self.inner.call(request.map(|body| meter.charge_request(body)));
+                Box::pin(response_future.map_ok(|response| response.map(|body| meter.charge_response(body))))
             }
         })
     }
@@ -284,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_loopback_is_not_exposed() {
+    fn every_address_except_loopback_is_exposed() {
         for address in ["127.0.0.1:7101", "localhost:1", "[::1]:7101", "127.8.0.1:2"] {
             assert!(!is_exposed(address), "{address}");
         }

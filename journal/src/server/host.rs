@@ -1,6 +1,6 @@
 //! Hosts the journals of one process.
 //!
-//! Each journal has a [`Slot`], which requests look up, and a task that opens, repairs and closes this node's copy of it (`life.rs`).
+//! Each journal has a [`CopyHandle`], which requests look up, and a task that opens, repairs and closes this node's copy of it (`life.rs`).
 //! `roster.rs` starts and ends those tasks according to the catalog, and `beats.rs` sends the heartbeats of their Raft groups. The leader
 //! of the journal `default` also gives new journals their first voters, and keeps the voters of all journals the same (`survey.rs`,
 //! `align.rs`).
@@ -14,7 +14,7 @@ pub(super) mod roster;
 mod slot;
 pub(super) mod survey;
 
-pub(super) use slot::{CopyState, OpenCopy, Slot};
+pub(super) use slot::{CopyHandle, CopyState, OpenCopy};
 
 use super::audit::AuditLog;
 use crate::budget::Budget;
@@ -37,7 +37,7 @@ pub(super) struct Host {
     pub(super) config: NodeConfig,
     /// The storage options of named journals.
     pub(super) named_storage: Options,
-    pub(super) default: Arc<Slot>,
+    pub(super) default: Arc<CopyHandle>,
     /// The latest catalog from the copy of `default`.
     pub(super) catalog: watch::Sender<Arc<Catalog>>,
     pub(super) surveys: Surveys,
@@ -52,7 +52,7 @@ pub(super) struct Host {
 
 #[derive(Default)]
 struct NamedSlots {
-    by_number: BTreeMap<u64, Arc<Slot>>,
+    by_number: BTreeMap<u64, Arc<CopyHandle>>,
     by_name: BTreeMap<String, u64>,
     by_cluster: BTreeMap<String, u64>,
 }
@@ -61,7 +61,7 @@ impl Host {
     pub(super) fn new(env: Env, config: NodeConfig, named_storage: Options) -> Arc<Host> {
         Arc::new(Host {
             peers: Peers::new(env.clone()),
-            default: Slot::new(JournalName::default(), DEFAULT_NUMBER),
+            default: CopyHandle::new(JournalName::default(), DEFAULT_NUMBER),
             catalog: watch::Sender::default(),
             surveys: Surveys::default(),
             disk_needs: DiskNeeds::default(),
@@ -76,34 +76,34 @@ impl Host {
     }
 
     /// The named journals, in order of creation.
-    pub(super) fn named(&self) -> Vec<Arc<Slot>> {
+    pub(super) fn named(&self) -> Vec<Arc<CopyHandle>> {
         self.slots().by_number.values().cloned().collect()
     }
 
     /// The named journal with this number.
-    pub(super) fn numbered(&self, number: u64) -> Option<Arc<Slot>> {
+    pub(super) fn slot_by_number(&self, number: u64) -> Option<Arc<CopyHandle>> {
         self.slots().by_number.get(&number).cloned()
     }
 
     /// Returns the slot that serves requests for `name`. An unknown name goes to `default`, which refuses the request.
-    pub(super) fn called(&self, name: &str) -> Arc<Slot> {
+    pub(super) fn slot_by_name(&self, name: &str) -> Arc<CopyHandle> {
         let number = self.slots().by_name.get(name).copied();
-        self.or_default(number)
+        self.slot_or_default(number)
     }
 
-    /// Like `called`, for a peer's request, which names a cluster id.
-    pub(super) fn of_cluster(&self, cluster: &str) -> Arc<Slot> {
+    /// Like `slot_by_name`, for a peer's request, which names a cluster id.
+    pub(super) fn slot_by_cluster(&self, cluster: &str) -> Arc<CopyHandle> {
         let number = self.slots().by_cluster.get(cluster).copied();
-        self.or_default(number)
+        self.slot_or_default(number)
     }
 
-    fn or_default(&self, number: Option<u64>) -> Arc<Slot> {
+    fn slot_or_default(&self, number: Option<u64>) -> Arc<CopyHandle> {
         number
-            .and_then(|number| self.numbered(number))
+            .and_then(|number| self.slot_by_number(number))
             .unwrap_or_else(|| self.default.clone())
     }
 
-    fn add(&self, slot: &Arc<Slot>) {
+    fn add(&self, slot: &Arc<CopyHandle>) {
         let mut slots = self.slots();
         slots.by_number.insert(slot.number, slot.clone());
         // If two journals have the same name, the one with the lower number was deleted.
@@ -112,15 +112,15 @@ impl Host {
     }
 
     /// Routes peers' requests for `cluster` to `slot`.
-    fn route(&self, cluster: ClusterId, slot: &Slot) {
+    fn route(&self, cluster: ClusterId, slot: &CopyHandle) {
         self.slots().by_cluster.insert(cluster.to_string(), slot.number);
     }
 
     fn remove(&self, number: u64) {
         let mut slots = self.slots();
         slots.by_number.remove(&number);
-        slots.by_name.retain(|_, of| *of != number);
-        slots.by_cluster.retain(|_, of| *of != number);
+        slots.by_name.retain(|_, slot_number| *slot_number != number);
+        slots.by_cluster.retain(|_, slot_number| *slot_number != number);
     }
 
     fn slots(&self) -> MutexGuard<'_, NamedSlots> {

@@ -1,14 +1,16 @@
 //! Serves `redoubt.v1.Journal`: the calls of writers and readers.
 
-use super::answer::{self, invalid, not_proposed, refusal, refused, tail_refused, unexpected};
+use super::answer::{
+    self, admission_refusal, invalid, proposal_refusal, refusal, tail_refusal, unexpected_outcome,
+};
 use super::base::{self, DIFFERING_MAX};
 use super::cells::Cells;
 use super::gate::Access;
-use super::replicas::ReplicaBoard;
-use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check, within};
+use super::replicas::ReplicaReports;
+use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check, check_length};
 use super::watching;
-use crate::append::{AppendEntry, Command, Session, Verdict};
-use crate::raft::Node;
+use crate::append::{AdmissionOutcome, AppendEntry, Command, Session};
+use crate::raft::JournalCopy;
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, run_id, v1};
@@ -24,17 +26,17 @@ const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 1024;
 
 pub(super) struct JournalService {
-    pub(super) node: Arc<Node>,
-    board: Arc<ReplicaBoard>,
+    pub(super) node: Arc<JournalCopy>,
+    replica_reports: Arc<ReplicaReports>,
     pub(super) cells: Arc<Cells>,
 }
 
 /// Returns this node's view of the journal, or `None` before the journal has begun.
-pub(super) fn describe(node: &Node, confirmed: bool) -> Option<v1::Description> {
+pub(super) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Description> {
     let leader = node.leader();
     let base = node.state().admission.base().cloned();
     let holds_base = base.as_ref().is_some_and(|base| node.bases().holds(base));
-    let leads = node.role() == "leader";
+    let is_leader = node.role() == "leader";
     let (node_name, node_id, cluster) = {
         let identity = node.identity();
         let cluster = identity.cluster.as_ref()?.cluster;
@@ -44,7 +46,7 @@ pub(super) fn describe(node: &Node, confirmed: bool) -> Option<v1::Description> 
     let lineage = state.admission.lineage()?;
     let writer = state.admission.writer();
     let remaining = writer
-        .filter(|_| leads)
+        .filter(|_| is_leader)
         .map(|w| state.lease.remaining(w, node.env().now()));
     Some(v1::Description {
         cluster_id: cluster.to_string(),
@@ -62,8 +64,16 @@ pub(super) fn describe(node: &Node, confirmed: bool) -> Option<v1::Description> 
 }
 
 impl JournalService {
-    pub(super) fn new(node: Arc<Node>, board: Arc<ReplicaBoard>, cells: Arc<Cells>) -> Self {
-        JournalService { node, board, cells }
+    pub(super) fn new(
+        node: Arc<JournalCopy>,
+        replica_reports: Arc<ReplicaReports>,
+        cells: Arc<Cells>,
+    ) -> Self {
+        JournalService {
+            node,
+            replica_reports,
+            cells,
+        }
     }
 
     /// Refuses a request that names another cluster or journal.
@@ -76,11 +86,13 @@ impl JournalService {
         let epoch = epoch("epoch", r.epoch).map_err(invalid)?;
         let holder = holder("holder", r.holder).map_err(invalid)?;
         let writes = self.node.confirm_writer(epoch, holder).await;
-        writes.map_err(not_proposed)?.map_err(|r| refused(&r))
+        writes
+            .map_err(proposal_refusal)?
+            .map_err(|r| admission_refusal(&r))
     }
 
     /// Proposes a command that returns no value. Returns the refusal, or `None` if the command succeeded.
-    async fn done(
+    async fn propose_or_refuse(
         &self,
         cluster: &str,
         journal: &str,
@@ -93,19 +105,19 @@ impl JournalService {
                 .node
                 .propose_if(|_| Ok::<_, v1::Refusal>(command))
                 .await
-                .map_err(not_proposed)??
+                .map_err(proposal_refusal)??
             {
-                Verdict::Done => Ok(()),
-                other => Err(unexpected(&other)),
+                AdmissionOutcome::Done => Ok(()),
+                other => Err(unexpected_outcome(&other)),
             }
         };
         result.await.err()
     }
 }
 
-fn session_of(s: Option<&v1::Session>) -> Result<Command, InvalidField> {
+fn decode_session(s: Option<&v1::Session>) -> Result<Command, InvalidField> {
     let s = s.ok_or_else(|| InvalidField::new("session", "is missing"))?;
-    within("session.server", &s.server, NAME_BYTES_MAX)?;
+    check_length("session.server", &s.server, NAME_BYTES_MAX)?;
     Ok(Command::Session(Session {
         epoch: epoch("session.epoch", s.epoch)?,
         run_id: run_id("session.run_id", &s.run_id)?,
@@ -114,14 +126,14 @@ fn session_of(s: Option<&v1::Session>) -> Result<Command, InvalidField> {
     }))
 }
 
-fn lineage_of(step: Option<&v1::LineageStep>) -> Result<Command, InvalidField> {
+fn decode_lineage(step: Option<&v1::LineageStep>) -> Result<Command, InvalidField> {
     let step = step.ok_or_else(|| InvalidField::new("step", "is missing"))?;
     Ok(Command::Lineage(lineage_step_from(step)?))
 }
 
 /// Checks the size limits of a report, since the node keeps the report in memory.
-fn report_of(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
-    within("replay", &r.replay, NAME_BYTES_MAX)?;
+fn check_report(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
+    check_length("replay", &r.replay, NAME_BYTES_MAX)?;
     if r.replicas.len() > REPLICAS_MAX {
         let why = format!("lists {}, at most {REPLICAS_MAX} are taken", r.replicas.len());
         return Err(InvalidField::new("replicas", why));
@@ -134,17 +146,17 @@ fn report_of(r: &v1::ReportReplicasRequest) -> Result<(), InvalidField> {
         return Err(InvalidField::new("warnings", "are too many or too long"));
     }
     for address in &r.differing {
-        within("differing", address, ADDRESS_BYTES_MAX)?;
+        check_length("differing", address, ADDRESS_BYTES_MAX)?;
     }
     for replica in &r.replicas {
-        within("replicas.address", &replica.address, ADDRESS_BYTES_MAX)?;
-        within("replicas.replid", &replica.replid, NAME_BYTES_MAX)?;
-        within("replicas.state", &replica.state, NAME_BYTES_MAX)?;
+        check_length("replicas.address", &replica.address, ADDRESS_BYTES_MAX)?;
+        check_length("replicas.replid", &replica.replid, NAME_BYTES_MAX)?;
+        check_length("replicas.state", &replica.state, NAME_BYTES_MAX)?;
     }
     Ok(())
 }
 
-fn entry_to(a: AppendEntry) -> v1::Entry {
+fn encode_entry(a: AppendEntry) -> v1::Entry {
     v1::Entry {
         epoch: a.epoch.get(),
         replid: a.replid.to_string(),
@@ -161,7 +173,7 @@ fn tail_response(event: TailEvent) -> Option<v1::TailResponse> {
     use v1::tail_response::Event;
     let event = match event {
         TailEvent::Entry(index, entry) => Event::Entry(v1::TailEntry {
-            entry: Some(entry_to(entry)),
+            entry: Some(encode_entry(entry)),
             first_txid: index.first_txid.get(),
             groups: index.groups,
             db: index.db.get(),
@@ -240,7 +252,7 @@ impl JournalService {
                 sent: WallTime::from_ms(r.sent_wall_ms),
             })
         });
-        let refused = self.done(&r.cluster_id, &r.journal, command).await;
+        let refused = self.propose_or_refuse(&r.cluster_id, &r.journal, command).await;
         Ok(Response::new(v1::RenewWriterResponse { refused }))
     }
 
@@ -260,9 +272,9 @@ impl JournalService {
         {
             // Record the end time before the lease is released, so that the next writer gets it with the lease.
             self.cells
-                .ends(*epoch, *holder, WallTime::from_ms(r.ended_wall_ms));
+                .record_end(*epoch, *holder, WallTime::from_ms(r.ended_wall_ms));
         }
-        let refused = self.done(&r.cluster_id, &r.journal, command).await;
+        let refused = self.propose_or_refuse(&r.cluster_id, &r.journal, command).await;
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))
     }
 
@@ -272,7 +284,7 @@ impl JournalService {
     ) -> Result<Response<v1::RecordSessionResponse>, Status> {
         let r = request.into_inner();
         let refused = self
-            .done(&r.cluster_id, &r.journal, session_of(r.session.as_ref()))
+            .propose_or_refuse(&r.cluster_id, &r.journal, decode_session(r.session.as_ref()))
             .await;
         Ok(Response::new(v1::RecordSessionResponse { refused }))
     }
@@ -283,7 +295,7 @@ impl JournalService {
     ) -> Result<Response<v1::RecordLineageResponse>, Status> {
         let r = request.into_inner();
         let refused = self
-            .done(&r.cluster_id, &r.journal, lineage_of(r.step.as_ref()))
+            .propose_or_refuse(&r.cluster_id, &r.journal, decode_lineage(r.step.as_ref()))
             .await;
         Ok(Response::new(v1::RecordLineageResponse { refused }))
     }
@@ -292,7 +304,7 @@ impl JournalService {
         &self,
         request: Request<v1::TailRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::TailResponse, Status>>>, Status> {
-        let account = Access::of(&request)?.account();
+        let account = Access::from_request(&request)?.account();
         let r = request.into_inner();
         if let Err(refused) = self.check(&r.cluster_id, &r.journal) {
             return Ok(Response::new(stream::iter([refusal_event(refused)]).boxed()));
@@ -307,7 +319,7 @@ impl JournalService {
             Ok(opened) => opened,
             Err(e) => {
                 return Ok(Response::new(
-                    stream::iter([refusal_event(tail_refused(e))]).boxed(),
+                    stream::iter([refusal_event(tail_refusal(e))]).boxed(),
                 ));
             }
         };
@@ -329,7 +341,7 @@ impl JournalService {
             let mut cursor = cursor?;
             match cursor.next().await {
                 Ok(event) => tail_response(event).map(|response| (Ok(response), Some(cursor))),
-                Err(e) => Some((refusal_event(tail_refused(e)), None)),
+                Err(e) => Some((refusal_event(tail_refusal(e)), None)),
             }
         });
         Ok(Response::new(stream::iter([Ok(start)]).chain(events).boxed()))
@@ -368,8 +380,8 @@ impl JournalService {
         request: Request<v1::ReportCellRequest>,
     ) -> Result<Response<v1::ReportCellResponse>, Status> {
         let r = request.into_inner();
-        let told = self.cell_reported(&r.cluster_id, &r.journal, r.cell);
-        Ok(Response::new(match told {
+        let result = self.record_cell_report(&r.cluster_id, &r.journal, r.cell);
+        Ok(Response::new(match result {
             Ok(hand_over) => v1::ReportCellResponse {
                 refused: None,
                 hand_over,
@@ -402,19 +414,26 @@ impl JournalService {
     ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
         let r = request.into_inner();
         let refused = self.check(&r.cluster_id, &r.journal);
-        let refused = refused.and_then(|()| report_of(&r).map_err(invalid)).err();
+        let refused = refused.and_then(|()| check_report(&r).map_err(invalid)).err();
         let (mut differing, mut upstreams) = (Vec::new(), Vec::new());
         if refused.is_none() {
-            let mut turns = self.node.turns();
+            let mut schedule = self.node.compaction_schedule();
             for replica in &r.differing {
                 // Ignore a replay that no longer feeds this replica.
-                if !self.board.is_fed_by_another(self.node.env(), &r.replay, replica) {
-                    turns.heard_differing(replica);
+                if !self
+                    .replica_reports
+                    .is_fed_by_another(self.node.env(), &r.replay, replica)
+                {
+                    schedule.heard_differing(replica);
                 }
             }
             let reported = r.replicas.iter().map(|replica| &replica.address);
-            differing.extend(reported.filter(|a| turns.differing().any(|d| d == *a)).cloned());
-            self.board.put(self.node.env(), r);
+            differing.extend(
+                reported
+                    .filter(|a| schedule.differing().any(|d| d == *a))
+                    .cloned(),
+            );
+            self.replica_reports.put(self.node.env(), r);
             upstreams = super::replicas::upstreams(self.cells.all(self.node.env().now()));
         }
         Ok(Response::new(v1::ReportReplicasResponse {
@@ -428,7 +447,7 @@ impl JournalService {
         &self,
         request: Request<v1::GetBaseRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::GetBaseResponse, Status>>>, Status> {
-        let account = Access::of(&request)?.account();
+        let account = Access::from_request(&request)?.account();
         Ok(Response::new(base::get(
             self.node.clone(),
             account,
@@ -444,13 +463,13 @@ impl JournalService {
         Ok(Response::new(v1::CommitBaseResponse { refused }))
     }
 
-    pub(super) async fn offer_fold(
+    pub(super) async fn offer_compaction(
         &self,
         request: Request<v1::OfferFoldRequest>,
     ) -> Result<Response<v1::OfferFoldResponse>, Status> {
         use v1::offer_fold_response::Outcome;
-        let outcome = match base::offer(&self.node, &self.board, request.into_inner()).await {
-            Ok(yours) => Outcome::Yours(yours),
+        let outcome = match base::offer(&self.node, &self.replica_reports, request.into_inner()).await {
+            Ok(is_chosen) => Outcome::Yours(is_chosen),
             Err(refused) => Outcome::Refused(refused),
         };
         Ok(Response::new(v1::OfferFoldResponse {

@@ -1,35 +1,39 @@
 //! Lists the journals as one node sees them.
 
 use super::answer;
-use super::host::{CopyState, Host, Slot};
-use crate::raft::Node;
+use super::host::{CopyHandle, CopyState, Host};
+use crate::raft::JournalCopy;
 use redoubt_proto::v1;
 use redoubt_types::JournalName;
 
 /// Lists the catalog of `default`, with this node's copies.
-pub(super) fn of_this_node(host: &Host, default: &Node) -> v1::ListJournalsResponse {
+pub(super) fn list_journals(host: &Host, default: &JournalCopy) -> v1::ListJournalsResponse {
     let catalog = default.state().catalog.clone();
-    let listed = |name: &JournalName, number, slot: Option<&Slot>| {
+    let describe_journal = |name: &JournalName, number, slot: Option<&CopyHandle>| {
         let state = slot.map_or(CopyState::Opening, |slot| slot.state.borrow().clone());
         v1::ListedJournal {
             name: name.to_string(),
             number,
             quota: catalog.quota(number).map(redoubt_proto::quota),
-            trouble: state.trouble().to_owned(),
+            trouble: state.unavailable_reason().to_owned(),
             copy: match state {
-                CopyState::Open(open) => Some(copy(&open.node)),
+                CopyState::Open(open) => Some(describe_copy(&open.node)),
                 _ => None,
             },
             ..Default::default()
         }
     };
-    let mut journals = vec![listed(
+    let mut journals = vec![describe_journal(
         &host.default.name,
         host.default.number,
         Some(&host.default),
     )];
     for (number, entry) in catalog.journals() {
-        journals.push(listed(&entry.name, *number, host.numbered(*number).as_deref()));
+        journals.push(describe_journal(
+            &entry.name,
+            *number,
+            host.slot_by_number(*number).as_deref(),
+        ));
     }
     let node = v1::Member {
         node_id: default.identity().node.get(),
@@ -43,18 +47,18 @@ pub(super) fn of_this_node(host: &Host, default: &Node) -> v1::ListJournalsRespo
     }
 }
 
-fn copy(node: &Node) -> v1::JournalCopy {
-    let group = node.consensus.group();
+fn describe_copy(node: &JournalCopy) -> v1::JournalCopy {
+    let raft_status = node.consensus.group();
     let state = node.state();
     let writer = state.admission.writer();
     let remaining = writer
-        .filter(|_| group.role == "leader")
+        .filter(|_| raft_status.role == "leader")
         .map(|writer| state.lease.remaining(writer, node.env().now()));
     v1::JournalCopy {
         tail: state.admission.position().tail.get(),
         writer: Some(answer::writer(writer, state.admission.session(), remaining)),
         disk_bytes: node.usage().disk_bytes(),
         condition: node.condition().name().to_owned(),
-        ..group
+        ..raft_status
     }
 }

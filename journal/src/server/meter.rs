@@ -5,7 +5,7 @@
 //! that carries appends or Raft messages.
 
 use super::quota::Peer;
-use crate::budget::{Call, Exhausted, Hold};
+use crate::budget::{BufferCharge, CallCharge, Exhausted};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use redoubt_security::Role;
@@ -16,16 +16,16 @@ use tonic::body::Body;
 pub(super) struct Meter {
     peer: Arc<Peer>,
     is_download: bool,
-    call: Call,
+    call: CallCharge,
 }
 
 /// A part of a response. HTTP/2 drops it once it is sent.
-struct Unsent {
+struct UnsentPart {
     bytes: Bytes,
-    _hold: Hold,
+    _hold: BufferCharge,
 }
 
-impl AsRef<[u8]> for Unsent {
+impl AsRef<[u8]> for UnsentPart {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -33,8 +33,12 @@ impl AsRef<[u8]> for Unsent {
 
 impl Meter {
     /// Charges a call of the method at `path`. Returns `None` for a call that is not charged.
-    pub(super) fn start(peer: &Arc<Peer>, path: &str, needed: Role) -> Result<Option<Meter>, Exhausted> {
-        if needed != Role::Reader {
+    pub(super) fn start(
+        peer: &Arc<Peer>,
+        path: &str,
+        required_role: Role,
+    ) -> Result<Option<Meter>, Exhausted> {
+        if required_role != Role::Reader {
             peer.note_privileged_call();
         }
         let is_download = matches!(path, "/redoubt.v1.Journal/Tail" | "/redoubt.v1.Journal/GetBase");
@@ -49,7 +53,7 @@ impl Meter {
     }
 
     /// Charges each part of a request until the service has read the whole request.
-    pub(super) fn request(&self, body: Body) -> Body {
+    pub(super) fn charge_request(&self, body: Body) -> Body {
         let (account, mut holds) = (self.peer.account.clone(), Vec::new());
         Body::new(body.map_frame(move |frame| {
             holds.extend(frame.data_ref().map(|bytes| account.hold(bytes.len())));
@@ -58,17 +62,17 @@ impl Meter {
     }
 
     /// Charges each part of a response until it is sent, and the call until the response ends.
-    pub(super) fn response(mut self, body: Body) -> Body {
-        Body::new(body.map_frame(move |frame| frame.map_data(|bytes| self.unsent(bytes))))
+    pub(super) fn charge_response(mut self, body: Body) -> Body {
+        Body::new(body.map_frame(move |frame| frame.map_data(|bytes| self.charge_part(bytes))))
     }
 
-    fn unsent(&mut self, bytes: Bytes) -> Bytes {
+    fn charge_part(&mut self, bytes: Bytes) -> Bytes {
         if self.peer.is_privileged() && !self.is_download {
             return bytes;
         }
         // The response encoder keeps its largest buffer, so charge that buffer to the call.
-        self.call.keeps_buffer(bytes.len());
+        self.call.cover_buffer(bytes.len());
         let _hold = self.peer.account.hold(bytes.len());
-        Bytes::from_owner(Unsent { bytes, _hold })
+        Bytes::from_owner(UnsentPart { bytes, _hold })
     }
 }

@@ -3,9 +3,9 @@
 //! A repair closes a copy and opens it again. The page stays available, and shows whichever copy is current.
 
 use super::gate::is_open_to_all;
-use super::host::{CopyState, Host, Slot};
-use super::replicas::ReplicaBoard;
-use crate::raft::Node;
+use super::host::{CopyHandle, CopyState, Host};
+use super::replicas::ReplicaReports;
+use crate::raft::JournalCopy;
 use crate::storage::DiskTally;
 use redoubt_metrics::{Page, Value};
 use redoubt_proto::ADOPTING;
@@ -25,11 +25,11 @@ const ROLES: [&str; 7] = [
     "stopped",
 ];
 const CONDITIONS: [&str; 4] = ["well", "slow", "low", "full"];
-const FOLDS: [&str; 4] = ["idle", "wanted", "folding", "failed"];
+const COMPACTION_STATES: [&str; 4] = ["idle", "wanted", "folding", "failed"];
 
 /// Returns the samples of all journals.
 pub(super) async fn page(host: Arc<Host>) -> Page {
-    let mut page = journal(&host.default).await;
+    let mut page = journal_page(&host.default).await;
     let named = host.named();
     page.gauge(
         "named_journals",
@@ -42,12 +42,12 @@ pub(super) async fn page(host: Arc<Host>) -> Page {
         host.budget.used() as u64,
     );
     for slot in named {
-        page.merge(journal(&slot).await.of_journal(&slot.name));
+        page.merge(journal_page(&slot).await.of_journal(&slot.name));
     }
     page
 }
 
-async fn journal(slot: &Slot) -> Page {
+async fn journal_page(slot: &CopyHandle) -> Page {
     let mut page = Page::of("redoubt_journal");
     let role = match &*slot.state.borrow() {
         CopyState::Open(copy) => copy.node.role(),
@@ -62,7 +62,7 @@ async fn journal(slot: &Slot) -> Page {
         role,
     );
     page.gauge("is_leader", "Whether the node leads", role == "leader");
-    let Ok(copy) = slot.open() else { return page };
+    let Ok(copy) = slot.open_copy() else { return page };
     let node = &copy.node;
     page.gauge(
         "is_open_to_all",
@@ -70,14 +70,14 @@ async fn journal(slot: &Slot) -> Page {
         is_open_to_all(node.config()),
     );
     let tail = node.state().admission.position().tail;
-    stream(&mut page, node, role == "leader");
+    add_stream_metrics(&mut page, node, role == "leader");
     base(&mut page, node, tail);
     if role == "leader" {
-        folds(&mut page, node, &copy.board);
+        add_compaction_metrics(&mut page, node, &copy.replica_reports);
     }
-    disk(&mut page, node, copy.earlier);
-    replicas(&mut page, node, &copy.board, tail);
-    quota(&mut page, node);
+    add_disk_metrics(&mut page, node, copy.earlier_counters);
+    add_replica_metrics(&mut page, node, &copy.replica_reports, tail);
+    add_quota_metrics(&mut page, node);
     // One journal's slow disk must not hold up the page, so named journals report their last measurement.
     let editlogs = match slot.name.is_default() {
         true => node.editlogs_bytes().await.ok(),
@@ -89,7 +89,7 @@ async fn journal(slot: &Slot) -> Page {
     page
 }
 
-fn quota(page: &mut Page, node: &Node) {
+fn add_quota_metrics(page: &mut Page, node: &JournalCopy) {
     let usage = *node.usage();
     page.gauge_if(
         "disk_quota_bytes",
@@ -108,7 +108,7 @@ fn quota(page: &mut Page, node: &Node) {
     );
 }
 
-fn stream(page: &mut Page, node: &Node, leads: bool) {
+fn add_stream_metrics(page: &mut Page, node: &JournalCopy, is_leader: bool) {
     let state = node.state();
     let position = state.admission.position();
     page.gauge(
@@ -140,11 +140,11 @@ fn stream(page: &mut Page, node: &Node, leads: bool) {
     page.gauge_if(
         "lease_held",
         "Whether a writer holds the lease (leader only)",
-        leads.then(is_held),
+        is_leader.then(is_held),
     );
 }
 
-fn base(page: &mut Page, node: &Node, tail: Offset) {
+fn base(page: &mut Page, node: &JournalCopy, tail: Offset) {
     let base = node.state().admission.base().cloned();
     let at = base.as_ref().map_or(Offset::ZERO, Base::at);
     page.gauge(
@@ -168,16 +168,16 @@ fn base(page: &mut Page, node: &Node, tail: Offset) {
     page.gauge("holds_base", "Whether this node holds the base", holds);
 }
 
-fn folds(page: &mut Page, node: &Node, board: &ReplicaBoard) {
-    let turns = node.turns();
+fn add_compaction_metrics(page: &mut Page, node: &JournalCopy, replica_reports: &ReplicaReports) {
+    let schedule = node.compaction_schedule();
     page.state(
         "compaction_state",
         "State of compaction: the current one is 1 (leader only)",
         "state",
-        &FOLDS,
-        turns.state(),
+        &COMPACTION_STATES,
+        schedule.state(),
     );
-    let failures = u64::from(turns.failures());
+    let failures = u64::from(schedule.failures());
     page.gauge(
         "compaction_failures",
         "Compactions that failed in a row (leader only)",
@@ -188,11 +188,11 @@ fn folds(page: &mut Page, node: &Node, board: &ReplicaBoard) {
     page.gauge(
         "differing_replicas",
         "Live replicas that differ from the journal (leader only)",
-        board.differing(node.env(), &turns).len() as u64,
+        replica_reports.differing(node.env(), &schedule).len() as u64,
     );
 }
 
-fn disk(page: &mut Page, node: &Node, earlier: DiskTally) {
+fn add_disk_metrics(page: &mut Page, node: &JournalCopy, earlier_counters: DiskTally) {
     page.state(
         "disk_condition",
         "How this node's disk is: that one is 1",
@@ -200,27 +200,27 @@ fn disk(page: &mut Page, node: &Node, earlier: DiskTally) {
         &CONDITIONS,
         node.condition().name(),
     );
-    let tally = earlier + node.tally();
+    let counters = earlier_counters + node.disk_counters();
     page.counter(
         "rot_met",
         "Times that a file could not be read as it was written",
-        tally.rot_met,
+        counters.rot_met,
     );
     page.counter(
         "ranges_repaired",
         "Ranges of the log that were fetched from other nodes",
-        tally.ranges_repaired,
+        counters.ranges_repaired,
     );
     page.counter(
         "copies_mended",
         "Copies of the vote or the identity that were made again",
-        tally.copies_mended,
+        counters.copies_mended,
     );
-    page.counter("scrubs", "Times that all files were read again", tally.passes);
+    page.counter("scrubs", "Times that all files were read again", counters.passes);
 }
 
-fn replicas(page: &mut Page, node: &Node, board: &ReplicaBoard, tail: Offset) {
-    let reports = board.fresh(node.env());
+fn add_replica_metrics(page: &mut Page, node: &JournalCopy, replica_reports: &ReplicaReports, tail: Offset) {
+    let reports = replica_reports.recent_reports(node.env());
     let adopting = reports.iter().flat_map(|status| &status.report);
     page.gauge(
         "adopting",

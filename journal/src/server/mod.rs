@@ -30,11 +30,11 @@ use crate::raft::{CopyConfig, NodeConfig, NodeError};
 use crate::storage::Options;
 use futures_util::future::maybe_done;
 use gate::is_open_to_all;
-use host::roster::Roster;
+use host::roster::CopyTasks;
 use host::{CopyState, Host, align, beats, life, survey};
 use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, ServiceState, Task};
-use redoubt_metrics::Place;
+use redoubt_metrics::MetricsPort;
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ use std::time::Duration;
 const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
 
 /// How long a node waits for its named journals before it reports that it is ready.
-const OPEN_WITHIN: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a node until `stop` resolves or the node can't continue. Dropping the future stops the node as a crash would.
 ///
@@ -70,14 +70,14 @@ pub fn run_with(
     named_editlog_bytes: Option<u32>,
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), NodeError>> {
-    let usual = config.storage;
-    let editlog = named_editlog_bytes.unwrap_or(usual.segment_bytes.min(NAMED_EDITLOG_BYTES));
+    let default_options = config.storage;
+    let editlog = named_editlog_bytes.unwrap_or(default_options.segment_bytes.min(NAMED_EDITLOG_BYTES));
     let named = Options {
         segment_bytes: editlog,
-        reserve_bytes: usual.reserve_bytes.min(2 * u64::from(editlog)),
+        reserve_bytes: default_options.reserve_bytes.min(2 * u64::from(editlog)),
         // A trim removes only whole files, so a journal needs small files to stay within its quota.
-        merge_bytes: usual.merge_bytes.min(editlog.into()),
-        ..usual
+        merge_bytes: default_options.merge_bytes.min(editlog.into()),
+        ..default_options
     };
     Box::pin(run_until(env, config, named, stop))
 }
@@ -101,10 +101,10 @@ async fn run_until(
     let host = Host::new(env.clone(), config.clone(), named);
     let _metrics = match &config.metrics {
         None => None,
-        Some(place) => Some(tell_metrics(&host, place.clone()).await?),
+        Some(place) => Some(serve_metrics(&host, place.clone()).await?),
     };
-    env.tell_service_manager(ServiceState::Doing("opens its log"));
-    let mut roster = Roster::new(host.clone());
+    env.notify_service_manager(ServiceState::Doing("opens its log"));
+    let mut roster = CopyTasks::new(host.clone());
     let copy = CopyConfig {
         env,
         config,
@@ -113,7 +113,7 @@ async fn run_until(
     };
     let stop = async {
         stop.await;
-        host.env.tell_service_manager(ServiceState::Stopping);
+        host.env.notify_service_manager(ServiceState::Stopping);
         beats::hand_over_all(&host).await;
     };
     let mut default = pin!(maybe_done(life::run(&host, &host.default, copy)));
@@ -129,73 +129,73 @@ async fn run_until(
 }
 
 /// Runs all tasks of the process except the copy of `default`.
-async fn serve(host: &Arc<Host>, roster: &mut Roster) -> Result<(), NodeError> {
+async fn serve(host: &Arc<Host>, roster: &mut CopyTasks) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
     // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
-    host.default.first_attempt().await;
+    host.default.wait_for_first_open().await;
     roster.find_copies();
     if host.named().is_empty() {
         // Don't listen yet. Peers would wait on a connection that is not served, instead of trying another node.
         while matches!(
             *states.borrow_and_update(),
-            CopyState::Opening | CopyState::WaitingForRoom
+            CopyState::Opening | CopyState::WaitingForSpace
         ) {
-            announce(host);
+            report_state(host);
             drop(states.changed().await);
         }
     }
     let listener = port::listen(host).await?;
     own_certificate::check(host);
-    let announcing = async {
+    let reporting = async {
         // A rolling restart stops the next node once this node reports that it is ready. So wait for the named journals first.
         let opened = async {
             for slot in host.named() {
-                slot.first_attempt().await;
+                slot.wait_for_first_open().await;
             }
         };
-        let _in_time = host.env.timeout(OPEN_WITHIN, opened).await;
+        let _in_time = host.env.timeout(OPEN_TIMEOUT, opened).await;
         loop {
             states.mark_unchanged();
-            announce(host);
+            report_state(host);
             drop(states.changed().await);
         }
     };
-    let (beating, leading) = (host.clone(), host.clone());
-    let _beats = host.env.spawn(async move { beats::run(&beating).await });
+    let (heartbeat_host, members_host) = (host.clone(), host.clone());
+    let _heartbeats = host.env.spawn(async move { beats::run(&heartbeat_host).await });
     let _members = host
         .env
-        .spawn(async move { tokio::join!(survey::run(&leading), align::run(&leading)) });
+        .spawn(async move { tokio::join!(survey::run(&members_host), align::run(&members_host)) });
     let never: Infallible = tokio::select! {
         biased; // only one of them ends
-        never = announcing => never,
-        never = roster.follow() => never,
+        never = reporting => never,
+        never = roster.follow_catalog() => never,
         served = port::serve(host, listener) => return served.map_err(|e| NodeError::Server(e.to_string())),
     };
     match never {}
 }
 
 /// Reports the state of `default` to the log and the service manager.
-fn announce(host: &Host) {
+fn report_state(host: &Host) {
     let NodeConfig { name, address, .. } = &host.config;
-    let doing = match &*host.default.state.borrow() {
+    let status_text = match &*host.default.state.borrow() {
         CopyState::Open(copy) => {
             let id = copy.node.identity().node;
             tracing::info!(name, %id, address, "listening");
-            host.env.tell_service_manager(ServiceState::Ready);
+            host.env.notify_service_manager(ServiceState::Ready);
             &format!("listens at {address}")
         }
         CopyState::Repairing(_) => "repairs its log with what other nodes have",
-        CopyState::WaitingForRoom => "waits for room on the disk",
+        CopyState::WaitingForSpace => "waits for room on the disk",
         CopyState::Opening | CopyState::Failed(_) => "opens its log",
     };
-    host.env.tell_service_manager(ServiceState::Doing(doing));
+    host.env.notify_service_manager(ServiceState::Doing(status_text));
 }
 
-async fn tell_metrics(host: &Arc<Host>, place: Place) -> Result<Task<()>, NodeError> {
-    let (address, shown) = (place.address.clone(), host.clone());
+async fn serve_metrics(host: &Arc<Host>, place: MetricsPort) -> Result<Task<()>, NodeError> {
+    let (address, page_host) = (place.address.clone(), host.clone());
     let readiness = readiness::Readiness::new(host.clone());
-    let page = move || metrics::page(shown.clone());
-    let ready = move |path, query| readiness.clone().answer(path, query);
+    let page = move || metrics::page(page_host.clone());
+    let ready = move |path, query| readiness.clone().respond(path, query);
     let serving = redoubt_metrics::serve_with(&host.env, place, page, ready).await;
     serving.map_err(|source| NodeError::Listen { address, source })
 }
@@ -205,9 +205,9 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(e) = cause {
-        let said = e.to_string();
-        if !text.contains(&said) {
-            text = format!("{text}: {said}");
+        let cause_text = e.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
         }
         cause = e.source();
     }

@@ -26,9 +26,9 @@ pub(super) fn check(host: &Host) {
 
 /// The address at which the other members reach this node.
 fn member_address(host: &Host) -> Option<String> {
-    let node = &host.default.open().ok()?.node;
-    let me = node.identity().node;
-    let (_, peer) = node.members().into_iter().find(|(id, _)| *id == me)?;
+    let node = &host.default.open_copy().ok()?.node;
+    let own_id = node.identity().node;
+    let (_, peer) = node.members().into_iter().find(|(id, _)| *id == own_id)?;
     Some(peer.address)
 }
 

@@ -2,7 +2,7 @@
 //! greeting of that protocol.
 
 use super::channel::{Framed, Incoming};
-use super::gate::{Door, Gate};
+use super::gate::{Acceptor, AuthorizeLayer};
 use super::host::Host;
 use super::route::Router;
 use super::standard;
@@ -40,7 +40,7 @@ const CALLS_MAX: u32 = 8192;
 /// The pause before another attempt to accept, after repeated failures.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) async fn listen(host: &Host) -> Result<Door, NodeError> {
+pub(super) async fn listen(host: &Host) -> Result<Acceptor, NodeError> {
     let (env, config) = (&host.env, &host.config);
     let address = config.address.clone();
     let tls = config.tls.of_node(env).map_err(NodeError::Tls)?;
@@ -52,19 +52,19 @@ pub(super) async fn listen(host: &Host) -> Result<Door, NodeError> {
     }
     let listener = env.net().listen(&address).await;
     let listener = listener.map_err(|source| NodeError::Listen { address, source })?;
-    Ok(Door::new(env, config, host.budget.clone(), listener, tls))
+    Ok(Acceptor::new(env, config, host.budget.clone(), listener, tls))
 }
 
-/// Yields the accepted connections. All of them break when the sender of `life` is dropped.
+/// Yields the accepted connections. All of them break when the sender of `port_open` is dropped.
 fn incoming(
     env: &Env,
-    listener: Door,
-    life: watch::Receiver<()>,
+    listener: Acceptor,
+    port_open: watch::Receiver<()>,
     to_frames: mpsc::Sender<Framed>,
 ) -> impl Stream<Item = io::Result<Incoming>> + use<> {
     stream::unfold(
-        (env.clone(), listener, life, to_frames),
-        |(env, mut listener, life, to_frames)| async move {
+        (env.clone(), listener, port_open, to_frames),
+        |(env, mut listener, port_open, to_frames)| async move {
             let mut failures: u32 = 0;
             let conn = loop {
                 match listener.accept().await {
@@ -82,14 +82,14 @@ fn incoming(
                     }
                 }
             };
-            let conn = Incoming::new(&env, conn, life.clone(), to_frames.clone());
-            Some((Ok(conn), (env, listener, life, to_frames)))
+            let conn = Incoming::new(&env, conn, port_open.clone(), to_frames.clone());
+            Some((Ok(conn), (env, listener, port_open, to_frames)))
         },
     )
 }
 
 /// Serves a leader's entries under the same rules as gRPC's `AppendEntries`.
-async fn serve_frames(framed: Framed, gate: Gate, router: Router) {
+async fn serve_frames(framed: Framed, gate: AuthorizeLayer, router: Router) {
     let Framed {
         mut conn,
         first_bytes,
@@ -100,19 +100,19 @@ async fn serve_frames(framed: Framed, gate: Gate, router: Router) {
         // If the leader is refused here, it retries over gRPC and gets the reason in that response.
         gate.admit(&peer, "/redoubt.v1.Raft/AppendEntries")
             .map_err(io::Error::other)?;
-        let answer = |requests| {
+        let respond = |requests| {
             async move { router.replicate(requests).await }
                 .try_flatten_stream()
                 .boxed()
         };
-        frames::serve(&env, conn, answer).await
+        frames::serve(&env, conn, respond).await
     };
     if let Err(error) = served.await {
         tracing::debug!(peer = peer.address, %error, "a connection for frames failed");
     }
 }
 
-fn server(gate: Gate) -> Server<Stack<Gate, Identity>> {
+fn server(gate: AuthorizeLayer) -> Server<Stack<AuthorizeLayer, Identity>> {
     Server::builder()
         .http2_keepalive_interval(Some(SILENCE_MAX))
         .http2_keepalive_timeout(Some(PING_DEADLINE))
@@ -129,13 +129,13 @@ fn server(gate: Gate) -> Server<Stack<Gate, Identity>> {
 /// Serves all journals. Dropping the future breaks all connections.
 pub(super) async fn serve(
     host: &Arc<Host>,
-    listener: Door,
+    listener: Acceptor,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let (_alive, life) = watch::channel(());
+    let (_alive, port_open) = watch::channel(());
     let router = Router(host.clone());
-    let (health, _telling) = standard::health(host);
+    let (health, _health_task) = standard::health(host);
     let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (gate, (to_frames, framed)) = (Gate::new(&host.env), mpsc::channel(LOBBY_MAX));
+    let (gate, (to_frames, framed)) = (AuthorizeLayer::new(&host.env), mpsc::channel(LOBBY_MAX));
     // No limit is needed here: the limits on waiting and admitted connections already bound the number of these tasks.
     let frames = ReceiverStream::new(framed).for_each_concurrent(None, |framed| {
         host.env
@@ -152,7 +152,7 @@ pub(super) async fn serve(
         .add_service(CatalogServer::new(router.clone()))
         .add_service(AuditServer::new(router.clone()))
         .add_service(GroupsServer::new(router.clone()))
-        .serve_with_incoming(incoming(&host.env, listener, life, to_frames));
+        .serve_with_incoming(incoming(&host.env, listener, port_open, to_frames));
     tokio::select! {
         biased; // the other ends only after it
         served = grpc => Ok(served?),

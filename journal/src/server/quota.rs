@@ -13,13 +13,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The lower bound of a connection limit that is derived from the limit on open files.
-const FITTED_MIN: usize = 128;
+const LIMIT_MIN: usize = 128;
 
 /// The limits on a node's nonessential connections: those of readers, and those that wait to be admitted.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
     readers: usize,
-    lobby: usize,
+    waiting_max: usize,
     reader_memory_bytes: usize,
 }
 
@@ -36,8 +36,8 @@ impl ConnectionLimits {
             .and_then(|files| usize::try_from(files).ok())
             .unwrap_or(usize::MAX);
         ConnectionLimits {
-            readers: readers.unwrap_or((files / 3).clamp(FITTED_MIN, ROLE_CONNECTIONS_MAX)),
-            lobby: (files / 8).clamp(FITTED_MIN, LOBBY_MAX),
+            readers: readers.unwrap_or((files / 3).clamp(LIMIT_MIN, ROLE_CONNECTIONS_MAX)),
+            waiting_max: (files / 8).clamp(LIMIT_MIN, LOBBY_MAX),
             reader_memory_bytes: Self::READER_MEMORY_BYTES as usize,
         }
     }
@@ -55,8 +55,8 @@ impl ConnectionLimits {
         self.reader_memory_bytes
     }
 
-    pub(super) fn lobby(self) -> usize {
-        self.lobby
+    pub(super) fn waiting_max(self) -> usize {
+        self.waiting_max
     }
 }
 
@@ -85,7 +85,7 @@ impl Quotas {
         }
     }
 
-    fn of(&self, role: Role) -> &Limiter {
+    fn limiter_for(&self, role: Role) -> &Limiter {
         match role {
             Role::Reader => &self.readers,
             Role::Writer => &self.writers,
@@ -103,11 +103,11 @@ pub(super) struct Peer {
     pub(super) account: Arc<Account>,
     is_privileged: AtomicBool,
     quotas: Arc<Quotas>,
-    standing: Mutex<Standing>,
+    state: Mutex<ConnectionState>,
 }
 
-enum Standing {
-    InLobby { _ticket: Ticket },
+enum ConnectionState {
+    Waiting { _ticket: Ticket },
     Admitted { _slot: Slot },
 }
 
@@ -125,7 +125,7 @@ impl Peer {
             account,
             is_privileged: AtomicBool::new(false),
             quotas,
-            standing: Mutex::new(Standing::InLobby { _ticket: ticket }),
+            state: Mutex::new(ConnectionState::Waiting { _ticket: ticket }),
         }
     }
 
@@ -138,20 +138,20 @@ impl Peer {
         self.is_privileged.store(true, Ordering::Relaxed);
     }
 
-    /// Admits the connection, if it is not admitted yet, for a call of `method` that needs the role `needed`.
-    pub(super) fn admit(&self, method: &str, needed: Role) -> Result<(), (Role, Refusal)> {
-        let mut standing = self.standing.lock().unwrap_or_else(PoisonError::into_inner);
-        if matches!(*standing, Standing::Admitted { .. }) {
+    /// Admits the connection, if it is not admitted yet, for a call of `method` that needs the role `required_role`.
+    pub(super) fn admit(&self, method: &str, required_role: Role) -> Result<(), (Role, Refusal)> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*state, ConnectionState::Admitted { .. }) {
             return Ok(());
         }
-        let certified = self.caller.as_ref().and_then(|caller| caller.all_roles().max());
-        let role = certified.unwrap_or(needed);
-        match self.quotas.of(role).admit(&self.address) {
-            Ok(slot) => *standing = Standing::Admitted { _slot: slot },
+        let certificate_role = self.caller.as_ref().and_then(|caller| caller.all_roles().max());
+        let role = certificate_role.unwrap_or(required_role);
+        match self.quotas.limiter_for(role).admit(&self.address) {
+            Ok(slot) => *state = ConnectionState::Admitted { _slot: slot },
             // Writers, nodes and admins begin with these calls, and without TLS they look like readers at that point. So serve these calls
             // even when the readers' quota is full. The connection keeps waiting for a slot.
             Err(_)
-                if certified.is_none()
+                if certificate_role.is_none()
                     && matches!(
                         method,
                         "Identify" | "Describe" | "Status" | "WatchWriter" | "ListJournals"

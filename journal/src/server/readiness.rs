@@ -5,9 +5,9 @@
 
 mod outage;
 
-use super::host::{Host, OpenCopy, Slot};
+use super::host::{CopyHandle, Host, OpenCopy};
 use futures_util::future::try_join_all;
-use redoubt_metrics::Answer;
+use redoubt_metrics::JsonResponse;
 use redoubt_types::limits::RPC_DEADLINE;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -32,35 +32,35 @@ impl Readiness {
     }
 
     /// Answers a request for `/ready`. Returns `None` for any other path.
-    pub(super) async fn answer(self: Arc<Self>, path: String, query: String) -> Option<Answer> {
+    pub(super) async fn respond(self: Arc<Self>, path: String, query: String) -> Option<JsonResponse> {
         if path != "/ready" {
             return None;
         }
-        let admits_outage = query.split('&').any(|word| word == "or-others-down");
+        let accepts_outage = query.split('&').any(|word| word == "or-others-down");
         let (status, reason) = match self.check().await {
             Ok(()) => (
                 200,
                 "this node votes, hears a leader and has caught up".to_owned(),
             ),
-            Err(_) if admits_outage && self.are_others_down().await => (
+            Err(_) if accepts_outage && self.are_others_down().await => (
                 200,
                 "too many other nodes are down, so their restart stops no writes".to_owned(),
             ),
             Err(reason) => (503, reason),
         };
         let json = json!({ "node": self.host.config.name, "reason": reason }).to_string();
-        Some(Answer { status, json })
+        Some(JsonResponse { status, json })
     }
 
     async fn are_others_down(&self) -> bool {
-        match self.host.default.open() {
+        match self.host.default.open_copy() {
             Ok(default) => outage::are_others_down(&default.node).await,
             Err(_) => false,
         }
     }
 
     async fn check(&self) -> Result<(), String> {
-        let default = open(&self.host.default)?;
+        let default = open_copy(&self.host.default)?;
         default.node.reads.check_caught_up().await?;
         if !default.node.consensus.hears_leader() {
             return Err("the leader does not reach this node".to_owned());
@@ -89,13 +89,16 @@ impl Readiness {
     }
 
     async fn check_named(&self, number: u64) -> Result<(), String> {
-        let slot = self.host.numbered(number).ok_or("this node has no copy yet")?;
-        let copy = open(&slot)?;
-        let this = Arc::downgrade(&copy);
+        let slot = self
+            .host
+            .slot_by_number(number)
+            .ok_or("this node has no copy yet")?;
+        let copy = open_copy(&slot)?;
+        let weak_copy = Arc::downgrade(&copy);
         if self
             .passed()
             .get(&number)
-            .is_some_and(|passed| passed.ptr_eq(&this))
+            .is_some_and(|passed| passed.ptr_eq(&weak_copy))
         {
             return Ok(());
         }
@@ -103,7 +106,7 @@ impl Readiness {
             return Err("this node's copy is no member yet".to_owned());
         }
         copy.node.reads.check_caught_up().await?;
-        self.passed().insert(number, this);
+        self.passed().insert(number, weak_copy);
         Ok(())
     }
 
@@ -112,6 +115,6 @@ impl Readiness {
     }
 }
 
-fn open(slot: &Slot) -> Result<Arc<OpenCopy>, String> {
-    slot.open().map_err(|closed| closed.message().to_owned())
+fn open_copy(slot: &CopyHandle) -> Result<Arc<OpenCopy>, String> {
+    slot.open_copy().map_err(|closed| closed.message().to_owned())
 }

@@ -1,6 +1,6 @@
 //! Keeps the replays' latest reports on their replicas, in memory only.
 
-use crate::base::Turns;
+use crate::base::CompactionSchedule;
 use redoubt_env::Env;
 use redoubt_env::net::{host_of, is_loopback};
 use redoubt_proto::v1;
@@ -27,7 +27,7 @@ pub(super) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
 
 /// One replay's report.
 struct Report {
-    at: BootTime,
+    received_at: BootTime,
     replicas: Vec<v1::ReplicaReport>,
     /// The replicas that differ from the journal.
     differing: Vec<String>,
@@ -37,46 +37,49 @@ struct Report {
 
 /// The latest report of each replay, by name.
 #[derive(Default)]
-pub(super) struct ReplicaBoard(Mutex<BTreeMap<String, Report>>);
+pub(super) struct ReplicaReports(Mutex<BTreeMap<String, Report>>);
 
-impl ReplicaBoard {
+impl ReplicaReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Report>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn put(&self, env: &Env, request: v1::ReportReplicasRequest) {
-        let mut board = self.lock();
+        let mut reports_by_replay = self.lock();
         let at = env.now();
-        board.insert(
+        reports_by_replay.insert(
             request.replay,
             Report {
-                at,
+                received_at: at,
                 replicas: request.replicas,
                 differing: request.differing,
                 warnings: request.warnings,
             },
         );
-        if board.len() > REPLAYS_MAX
-            && let Some(oldest) = board
+        if reports_by_replay.len() > REPLAYS_MAX
+            && let Some(oldest) = reports_by_replay
                 .iter()
-                .min_by_key(|(_, report)| report.at)
+                .min_by_key(|(_, report)| report.received_at)
                 .map(|(name, _)| name.clone())
         {
-            board.remove(&oldest);
+            reports_by_replay.remove(&oldest);
         }
     }
 
     /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too. The replay that feeds it
     /// waits for it, but another replay of an earlier release would fail at once.
-    pub(super) fn has_one_on_loopback(&self, env: &Env) -> bool {
-        let mut reports = self.fresh(env).into_iter().filter_map(|status| status.report);
+    pub(super) fn has_loopback_replica(&self, env: &Env) -> bool {
+        let mut reports = self
+            .recent_reports(env)
+            .into_iter()
+            .filter_map(|status| status.report);
         reports.any(|replica| is_loopback(host_of(&replica.address)))
     }
 
-    pub(super) fn fresh(&self, env: &Env) -> Vec<v1::ReplicaStatus> {
+    pub(super) fn recent_reports(&self, env: &Env) -> Vec<v1::ReplicaStatus> {
         let now = env.now();
-        let of = |(replay, report): (&String, &Report)| {
-            let (replay, age_ms) = (replay.clone(), now.since(report.at).as_millis() as u64);
+        let statuses_of = |(replay, report): (&String, &Report)| {
+            let (replay, age_ms) = (replay.clone(), now.since(report.received_at).as_millis() as u64);
             let status = move |r: &v1::ReplicaReport| v1::ReplicaStatus {
                 replay: replay.clone(),
                 report: Some(r.clone()),
@@ -84,19 +87,19 @@ impl ReplicaBoard {
             };
             report.replicas.iter().map(status).collect::<Vec<_>>()
         };
-        let board = self.lock();
-        let fresh = board
+        let reports_by_replay = self.lock();
+        let fresh = reports_by_replay
             .iter()
-            .filter(|(_, report)| now.since(report.at) <= REPORT_AGE_MAX);
-        fresh.flat_map(of).collect()
+            .filter(|(_, report)| now.since(report.received_at) <= REPORT_AGE_MAX);
+        fresh.flat_map(statuses_of).collect()
     }
 
     /// Returns the unsafe settings that replays reported recently, each with its replay's name.
     pub(super) fn warnings(&self, env: &Env) -> Vec<String> {
-        let (board, now) = (self.lock(), env.now());
-        let fresh = board
+        let (reports_by_replay, now) = (self.lock(), env.now());
+        let fresh = reports_by_replay
             .iter()
-            .filter(|(_, report)| now.since(report.at) <= REPORT_AGE_MAX);
+            .filter(|(_, report)| now.since(report.received_at) <= REPORT_AGE_MAX);
         fresh
             .flat_map(|(replay, report)| {
                 report
@@ -109,19 +112,19 @@ impl ReplicaBoard {
 
     /// Whether a replay other than `replay` has recently reported that it feeds `replica`.
     pub(super) fn is_fed_by_another(&self, env: &Env, replay: &str, replica: &str) -> bool {
-        let fed = self.fresh(env).into_iter();
+        let fed = self.recent_reports(env).into_iter();
         let mut others = fed.filter(|status| status.replay != replay);
         others.any(|status| status.report.is_some_and(|report| report.address == replica))
     }
 
-    /// Returns the live replicas that differ from the journal, according to their own replays or to `turns`.
-    pub(super) fn differing(&self, env: &Env, turns: &Turns) -> Vec<String> {
-        let (board, now) = (self.lock(), env.now());
-        let fresh = board
+    /// Returns the live replicas that differ from the journal, according to their own replays or to `schedule`.
+    pub(super) fn differing(&self, env: &Env, schedule: &CompactionSchedule) -> Vec<String> {
+        let (reports_by_replay, now) = (self.lock(), env.now());
+        let fresh = reports_by_replay
             .values()
-            .filter(|report| now.since(report.at) <= REPORT_AGE_MAX);
+            .filter(|report| now.since(report.received_at) <= REPORT_AGE_MAX);
         let known = fresh.flat_map(|report| &report.differing);
-        let all: BTreeSet<_> = known.chain(turns.differing()).collect();
+        let all: BTreeSet<_> = known.chain(schedule.differing()).collect();
         all.into_iter().cloned().collect()
     }
 }

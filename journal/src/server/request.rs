@@ -1,7 +1,7 @@
 //! Checks that a request names this copy's journal and cluster, and that its texts are not too long.
 
-use super::answer::{not_proposed, refusal};
-use crate::raft::{Node, ProposeError};
+use super::answer::{proposal_refusal, refusal};
+use crate::raft::{JournalCopy, ProposeError};
 use redoubt_proto::v1::Reason;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::JournalName;
@@ -21,9 +21,9 @@ pub(super) fn meant(journal: &str) -> &str {
 }
 
 /// Refuses a request that names another cluster or journal.
-pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
+pub(super) fn check(node: &JournalCopy, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
     if meant(journal) != node.journal().as_str() {
-        return Err(another_journal(node, meant(journal)));
+        return Err(wrong_journal_refusal(node, meant(journal)));
     }
     let ours = node.identity().cluster.as_ref().map(|c| c.cluster.to_string());
     match ours {
@@ -31,7 +31,7 @@ pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1:
             Reason::NotReady,
             "this node is not a member of the journal yet",
         )),
-        None => Err(not_proposed(ProposeError::NotBootstrapped)),
+        None => Err(proposal_refusal(ProposeError::NotBootstrapped)),
         Some(ours) if !cluster.is_empty() && cluster != ours => {
             let message = format!("the request is for cluster {cluster:?}, this node is of {ours}");
             Err(refusal(Reason::WrongCluster, message))
@@ -42,7 +42,7 @@ pub(super) fn check(node: &Node, cluster: &str, journal: &str) -> Result<(), v1:
 
 /// Builds the refusal for a request that names `journal` but reached another journal. A cell stops when its journal is reported as unknown.
 /// A node that may only be lagging must therefore give another reason.
-fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
+fn wrong_journal_refusal(node: &JournalCopy, journal: &str) -> v1::Refusal {
     let (ours, catalog) = (node.journal().as_str(), node.state().catalog.clone());
     let is_listed = catalog
         .journals()
@@ -52,7 +52,7 @@ fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
         _ if !node.journal().is_default() => {
             format!("this stream is for the journal {ours:?}, not {journal:?}")
         }
-        "not bootstrapped" => return not_proposed(ProposeError::NotBootstrapped),
+        "not bootstrapped" => return proposal_refusal(ProposeError::NotBootstrapped),
         role if role == "learner" || is_listed => {
             return refusal(
                 Reason::NotReady,
@@ -66,7 +66,7 @@ fn another_journal(node: &Node, journal: &str) -> v1::Refusal {
 }
 
 /// Refuses a text that is longer than `bytes_max`.
-pub(super) fn within(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
+pub(super) fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
     if text.len() > bytes_max {
         return Err(InvalidField::new(
             field,

@@ -16,8 +16,8 @@ use futures_util::stream::BoxStream;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
+type RpcResult<T> = Result<Response<T>, Status>;
+type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Implements every service of `redoubt.v1`.
 #[derive(Clone)]
@@ -25,15 +25,15 @@ pub(super) struct Router(pub(super) Arc<Host>);
 
 impl Router {
     /// The copy for a request that concerns one journal.
-    fn copy<T>(&self, request: &Request<T>, journal: fn(&T) -> &String) -> Result<Arc<OpenCopy>, Status> {
+    fn copy_for<T>(&self, request: &Request<T>, journal: fn(&T) -> &String) -> Result<Arc<OpenCopy>, Status> {
         let journal = journal(request.get_ref());
-        Access::of(request)?.to_journal(journal)?;
-        self.0.called(journal).open()
+        Access::from_request(request)?.require_journal(journal)?;
+        self.0.slot_by_name(journal).open_copy()
     }
 
     /// The copy of `default`, for a request that concerns all journals.
     fn default_copy<T>(&self, request: &Request<T>) -> Result<Arc<OpenCopy>, Status> {
-        Access::of(request)?.to_all()?;
-        self.0.default.open()
+        Access::from_request(request)?.require_all_journals()?;
+        self.0.default.open_copy()
     }
 }

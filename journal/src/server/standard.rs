@@ -10,23 +10,24 @@ use tonic_health::server::health_reporter;
 use tonic_reflection::server::{Builder, Error, v1, v1alpha};
 
 /// The service name for a health check of whether this node can read and write the journal.
-const JOURNAL: &str = "redoubt.v1.Journal";
+const JOURNAL_SERVICE: &str = "redoubt.v1.Journal";
 /// The interval between health checks, and also the deadline for a quorum's confirmation.
-const EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns `grpc.health.v1.Health` and the task that updates it, which the caller must keep. The node is healthy while any journal is open.
 /// The journal service is healthy while a quorum confirms `default`.
 pub(super) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) {
     let (reporter, health) = health_reporter();
     let (env, host) = (&host.env, host.clone());
-    let telling = env.spawn(async move {
+    let update_task = env.spawn(async move {
         loop {
-            let confirmed = async { host.default.open().ok()?.node.confirm().await.ok() };
-            let status = match host.env.timeout(EVERY, confirmed).await {
+            let confirmed = async { host.default.open_copy().ok()?.node.confirm().await.ok() };
+            let status = match host.env.timeout(CHECK_INTERVAL, confirmed).await {
                 Ok(Some(())) => ServingStatus::Serving,
                 _ => ServingStatus::NotServing,
             };
-            let is_open = host.default.open().is_ok() || host.named().iter().any(|slot| slot.open().is_ok());
+            let is_open =
+                host.default.open_copy().is_ok() || host.named().iter().any(|slot| slot.open_copy().is_ok());
             reporter
                 .set_service_status(
                     "",
@@ -37,24 +38,24 @@ pub(super) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) 
                     },
                 )
                 .await;
-            reporter.set_service_status(JOURNAL, status).await;
-            host.env.sleep(EVERY).await;
+            reporter.set_service_status(JOURNAL_SERVICE, status).await;
+            host.env.sleep(CHECK_INTERVAL).await;
         }
     });
-    (health, telling)
+    (health, update_task)
 }
 
-fn understood() -> Builder<'static> {
+fn reflection_builder() -> Builder<'static> {
     Builder::configure().register_encoded_file_descriptor_set(redoubt_proto::DESCRIPTORS)
 }
 
 /// `grpc.reflection.v1.ServerReflection`.
 pub(super) fn reflection() -> Result<v1::ServerReflectionServer<impl v1::ServerReflection>, Error> {
-    understood().build_v1()
+    reflection_builder().build_v1()
 }
 
 /// The reflection service under the name that older tools use.
 pub(super) fn older_reflection()
 -> Result<v1alpha::ServerReflectionServer<impl v1alpha::ServerReflection>, Error> {
-    understood().build_v1alpha()
+    reflection_builder().build_v1alpha()
 }

@@ -1,7 +1,7 @@
 //! Streams the current writer, and the history of writers, to watchers.
 
-use super::answer::{self, not_proposed};
-use crate::raft::{Node, WriterSummary, event_to};
+use super::answer::{self, proposal_refusal};
+use crate::raft::{JournalCopy, WriterSummary, event_to_wire};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
@@ -11,19 +11,19 @@ use std::sync::Arc;
 use tonic::Status;
 
 /// One watcher of the writer.
-struct Watch {
-    node: Arc<Node>,
-    told: Option<WriterSummary>,
+struct WriterWatch {
+    node: Arc<JournalCopy>,
+    last_sent: Option<WriterSummary>,
     /// The time at which a quorum must confirm this node's state again.
-    due: BootTime,
-    is_over: bool,
+    confirm_at: BootTime,
+    has_ended: bool,
 }
 
-impl Watch {
+impl WriterWatch {
     /// Returns the next event, or `None` when the watch has ended.
     async fn next(&mut self) -> Option<v1::watch_writer_response::Event> {
         use v1::watch_writer_response::Event;
-        if self.is_over {
+        if self.has_ended {
             return None;
         }
         let mut changes = self.node.writer_changes();
@@ -31,22 +31,22 @@ impl Watch {
             changes.mark_unchanged();
             let now = self.node.env().now();
             // Confirm the first event too, since the watcher may send clients to that writer.
-            let is_due = now >= self.due;
+            let is_due = now >= self.confirm_at;
             if is_due && let Err(error) = self.node.confirm().await {
-                self.is_over = true;
-                return Some(Event::Refused(not_proposed(error)));
+                self.has_ended = true;
+                return Some(Event::Refused(proposal_refusal(error)));
             }
-            let seen = WriterSummary::of(&self.node.state());
-            if is_due || self.told != Some(seen) {
+            let current = WriterSummary::of(&self.node.state());
+            if is_due || self.last_sent != Some(current) {
                 if is_due {
-                    self.due = now.plus(TAIL_MARK_EVERY);
+                    self.confirm_at = now.plus(TAIL_MARK_EVERY);
                 }
-                self.told = Some(seen);
+                self.last_sent = Some(current);
                 let state = self.node.state();
                 let (writer, session) = (state.admission.writer(), state.admission.session());
                 return Some(Event::Writer(answer::writer(writer, session, None)));
             }
-            let wait = self.due.since(now);
+            let wait = self.confirm_at.since(now);
             let changed = self.node.env().timeout(wait, changes.changed()).await;
             if changed.is_ok_and(|alive| alive.is_err()) {
                 return None;
@@ -56,12 +56,12 @@ impl Watch {
 }
 
 /// Streams the current writer until the caller disconnects or this node loses its quorum.
-pub(super) fn writer(node: Arc<Node>) -> BoxStream<'static, Result<v1::WatchWriterResponse, Status>> {
-    let watch = Watch {
+pub(super) fn writer(node: Arc<JournalCopy>) -> BoxStream<'static, Result<v1::WatchWriterResponse, Status>> {
+    let watch = WriterWatch {
         node,
-        told: None,
-        due: BootTime::default(),
-        is_over: false,
+        last_sent: None,
+        confirm_at: BootTime::default(),
+        has_ended: false,
     };
     stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
@@ -70,17 +70,17 @@ pub(super) fn writer(node: Arc<Node>) -> BoxStream<'static, Result<v1::WatchWrit
     .boxed()
 }
 
-/// Streams the events whose numbers are greater than `behind`. With `follow`, it also streams future events.
+/// Streams the events whose numbers are greater than `last_number`. With `follow`, it also streams future events.
 pub(super) fn events(
-    node: Arc<Node>,
-    behind: u64,
+    node: Arc<JournalCopy>,
+    last_number: u64,
     follow: bool,
 ) -> BoxStream<'static, Result<v1::WatchEventsResponse, Status>> {
     use v1::watch_events_response::Event;
-    let start = (node, behind, VecDeque::new(), false);
+    let start = (node, last_number, VecDeque::new(), false);
     stream::unfold(
         start,
-        move |(node, mut behind, mut ready, mut is_over)| async move {
+        move |(node, mut last_number, mut ready, mut has_ended)| async move {
             let mut progress = node.progress();
             loop {
                 progress.mark_unchanged();
@@ -88,27 +88,27 @@ pub(super) fn events(
                     let event = Some(event);
                     return Some((
                         Ok(v1::WatchEventsResponse { event }),
-                        (node, behind, ready, is_over),
+                        (node, last_number, ready, has_ended),
                     ));
                 }
-                if is_over {
+                if has_ended {
                     return None;
                 }
                 // Only a one-time listing needs a confirmation. With `follow`, later events arrive as they are applied.
                 if !follow && let Err(error) = node.confirm().await {
-                    ready.push_back(Event::Refused(not_proposed(error)));
+                    ready.push_back(Event::Refused(proposal_refusal(error)));
                 }
                 {
                     let state = node.state();
                     let events = state.admission.events();
                     ready.extend(
                         events
-                            .behind(behind)
-                            .map(|event| Event::Happened(event_to(event))),
+                            .behind(last_number)
+                            .map(|event| Event::Happened(event_to_wire(event))),
                     );
-                    behind = behind.max(events.last());
+                    last_number = last_number.max(events.last());
                 }
-                is_over = !follow;
+                has_ended = !follow;
                 if follow && ready.is_empty() && progress.changed().await.is_err() {
                     return None;
                 }

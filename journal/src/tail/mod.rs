@@ -7,8 +7,8 @@
 //! This module knows no socket: it yields events.
 
 use crate::append::{AppendEntry, Command, IndexEntry, Seek};
-use crate::budget::{Account, Hold};
-use crate::raft::{Node, ProposeError};
+use crate::budget::{Account, BufferCharge};
+use crate::raft::{JournalCopy, ProposeError};
 use crate::storage::{ReadError, RecordKind};
 use redoubt_types::limits::TAIL_MARK_EVERY;
 use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};
@@ -88,19 +88,19 @@ impl TailError {
 
 /// One reader's position.
 pub struct Cursor {
-    node: Arc<Node>,
+    node: Arc<JournalCopy>,
     /// The position of the next read.
     seek: Seek,
     at: Offset,
-    replids: usize,
+    lineage_steps_sent: usize,
     /// The offset at which the stream ends, or `None` if the reader follows new entries.
     until: Option<Offset>,
     ready: VecDeque<(IndexEntry, AppendEntry)>,
     account: Option<Arc<Account>>,
     /// The memory of `ready`, as charged to the readers' budget.
-    read_ahead: Option<Hold>,
+    read_ahead: Option<BufferCharge>,
     /// The tail in the last `Mark` event, and the time when the next mark is due.
-    marked: Option<(Offset, BootTime)>,
+    last_mark: Option<(Offset, BootTime)>,
 }
 
 impl Cursor {
@@ -110,7 +110,7 @@ impl Cursor {
     /// When `from` is before the log's beginning or beyond the tail, or a needed confirmation fails. A restarted node may be behind, so it
     /// reports an offset as beyond the tail only after a quorum has confirmed that tail (H8).
     pub async fn open(
-        node: Arc<Node>,
+        node: Arc<JournalCopy>,
         from: Offset,
         follow: bool,
     ) -> Result<(Self, Lineage, Offset), TailError> {
@@ -132,12 +132,12 @@ impl Cursor {
             node,
             seek: Seek::Offset(from),
             at: from,
-            replids: lineage.len(),
+            lineage_steps_sent: lineage.len(),
             until: if follow { None } else { Some(tail) },
             ready: VecDeque::new(),
             account: None,
             read_ahead: None,
-            marked: None,
+            last_mark: None,
         };
         Ok((cursor, lineage, tail))
     }
@@ -158,7 +158,7 @@ impl Cursor {
         let mut progress = self.node.progress();
         loop {
             progress.mark_unchanged();
-            if let Some(step) = self.lineage_due() {
+            if let Some(step) = self.next_lineage_step() {
                 return Ok(TailEvent::Lineage(step));
             }
             if let Some((index, entry)) = self.ready.pop_front() {
@@ -183,12 +183,12 @@ impl Cursor {
                 )
             };
             let now = self.node.env().now();
-            if self.at >= tail && self.marked.is_none_or(|(at, due)| at != tail || now >= due) {
-                self.marked = Some((tail, now.plus(TAIL_MARK_EVERY)));
+            if self.at >= tail && self.last_mark.is_none_or(|(at, due)| at != tail || now >= due) {
+                self.last_mark = Some((tail, now.plus(TAIL_MARK_EVERY)));
                 return Ok(TailEvent::Mark(tail, chain));
             }
             // A lease renewal also wakes this loop without moving the tail, so keep the next mark's original deadline.
-            let wait = self.marked.map_or(TAIL_MARK_EVERY, |(_, due)| due.since(now));
+            let wait = self.last_mark.map_or(TAIL_MARK_EVERY, |(_, due)| due.since(now));
             let env = self.node.env().clone();
             if env
                 .timeout(wait, progress.changed())
@@ -201,9 +201,9 @@ impl Cursor {
     }
 
     /// Returns the next unsent lineage step, if all entries before it have been sent.
-    fn lineage_due(&mut self) -> Option<LineageStep> {
+    fn next_lineage_step(&mut self) -> Option<LineageStep> {
         let state = self.node.state();
-        let step = *state.admission.lineage()?.steps().nth(self.replids)?;
+        let step = *state.admission.lineage()?.steps().nth(self.lineage_steps_sent)?;
         let next = self
             .ready
             .front()
@@ -211,7 +211,7 @@ impl Cursor {
         if next < step.from {
             return None;
         }
-        self.replids += 1;
+        self.lineage_steps_sent += 1;
         Some(step)
     }
 
@@ -224,7 +224,7 @@ impl Cursor {
             let from = self.at;
             return Err(TailError::BeforeBeginning { from, beginning });
         }
-        let read = self.read_on().await;
+        let read = self.read_next_entries().await;
         // A reader may be so slow that the log is trimmed past it.
         let beginning = self.node.state().beginning();
         match read {
@@ -239,15 +239,18 @@ impl Cursor {
         }
     }
 
-    async fn read_on(&mut self) -> Result<bool, TailError> {
-        let is_tight = self.account.as_ref().is_some_and(|account| account.is_tight());
+    async fn read_next_entries(&mut self) -> Result<bool, TailError> {
+        let is_tight = self
+            .account
+            .as_ref()
+            .is_some_and(|account| account.is_half_used());
         let divisor = if is_tight { TIGHT_DIVISOR } else { 1 };
-        let wanted = self.node.index(self.seek, READ_ENTRIES / divisor).await;
-        let wanted = wanted.map_err(|source| TailError::Damaged { at: self.at, source })?;
-        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
+        let index_entries = self.node.index(self.seek, READ_ENTRIES / divisor).await;
+        let index_entries = index_entries.map_err(|source| TailError::Damaged { at: self.at, source })?;
+        let (Some(first), Some(last)) = (index_entries.first(), index_entries.last()) else {
             return Ok(false);
         };
-        let behind = self
+        let bytes_to_tail = self
             .node
             .state()
             .admission
@@ -256,41 +259,41 @@ impl Cursor {
             .get()
             .saturating_sub(first.start.get());
         let bytes_max = READ_BYTES / divisor;
-        let expected = behind.min(bytes_max as u64) as usize;
-        let reading = self
+        let expected = bytes_to_tail.min(bytes_max as u64) as usize;
+        let reservation = self
             .account
             .as_ref()
             .map(|account| account.reserve(expected))
             .transpose();
-        let reading = reading.map_err(|e| ProposeError::NotReady(e.to_string()))?;
+        let reservation = reservation.map_err(|e| ProposeError::NotReady(e.to_string()))?;
         let records = self
             .node
             .records(first.log_index, last.log_index + 1, bytes_max as u64)
             .await;
-        drop(reading);
+        drop(reservation);
         let records = records.map_err(|source| TailError::Damaged {
             at: first.start,
             source,
         })?;
         let record_bytes: usize = records.iter().map(|record| record.payload.len()).sum();
-        let mut wanted = wanted.into_iter().peekable();
+        let mut index_entries = index_entries.into_iter().peekable();
         for record in records {
-            let Some(index) = wanted.next_if(|index| index.log_index == record.id.index) else {
+            let Some(index) = index_entries.next_if(|index| index.log_index == record.id.index) else {
                 continue;
             };
-            let confused = |what: String| TailError::Confused {
+            let index_mismatch = |what: String| TailError::Confused {
                 at: index.start,
                 what,
             };
             if record.kind != RecordKind::Normal {
-                return Err(confused("a record of another kind".into()));
+                return Err(index_mismatch("a record of another kind".into()));
             }
             match Command::decode(&record.payload) {
                 Ok(Command::Append(entry)) if entry.start == index.start => {
                     self.ready.push_back((index, entry))
                 }
-                Ok(other) => return Err(confused(format!("{other:?}"))),
-                Err(e) => return Err(confused(e.to_string())),
+                Ok(other) => return Err(index_mismatch(format!("{other:?}"))),
+                Err(e) => return Err(index_mismatch(e.to_string())),
             }
             self.seek = Seek::Log(record.id.index + 1);
         }

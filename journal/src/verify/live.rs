@@ -1,7 +1,7 @@
 //! Checks the data of a running node. It rereads every file. It then reads the journal up to an agreed offset, as a reader would, and
 //! recomputes its chain.
 
-use crate::raft::Node;
+use crate::raft::JournalCopy;
 use crate::tail::{Cursor, TailEvent};
 use crate::workers::{self, TimeSlice};
 use redoubt_types::{BootTime, Chain, Offset, payload_crc};
@@ -10,12 +10,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// How long the check waits for the node to reach the agreed offset.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a trim may take to announce the log's new beginning, and how often a check polls for that.
-const TRIM_ENDS_WITHIN: Duration = Duration::from_secs(5);
-const TRIM_LOOK_EVERY: Duration = Duration::from_millis(20);
+const TRIM_TIMEOUT: Duration = Duration::from_secs(5);
+const TRIM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between progress reports.
-const SAY_EVERY: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A report from a check. `Read` comes repeatedly, and `Damage` and `Unchecked` come once for each finding. `Chain` comes last, unless the
 /// journal could not be read up to the offset.
@@ -37,86 +37,86 @@ pub enum Found {
 }
 
 /// Checks `node` up to journal offset `until`, and sends reports to `found`. Stops if that channel closes.
-pub async fn live(node: Arc<Node>, until: Offset, found: mpsc::Sender<Found>) {
+pub async fn live(node: Arc<JournalCopy>, until: Offset, found: mpsc::Sender<Found>) {
     let measured = node.clone();
     let log_bytes = workers::run(node.env(), move || measured.log_bytes().unwrap_or_default()).await;
-    let mut check = Live {
-        said_at: node.env().now(),
+    let mut check = LiveCheck {
+        reported_at: node.env().now(),
         bytes: 0,
-        of: log_bytes.unwrap_or_default() + until.get(),
+        total_bytes: log_bytes.unwrap_or_default() + until.get(),
         node,
-        found,
+        reports: found,
     };
-    if let Err(e) = check.files().await {
-        check.say(Found::Unchecked(e)).await;
+    if let Err(e) = check.check_files().await {
+        check.send_report(Found::Unchecked(e)).await;
     }
-    let counted = match check.chain(until).await {
+    let chain_result = match check.compute_chain(until).await {
         Ok(chain) => Found::Chain(chain),
         Err(found) => found,
     };
-    let (bytes, of) = (check.bytes, check.of);
-    check.say(Found::Read { bytes, of }).await;
-    check.say(counted).await;
+    let (bytes, of) = (check.bytes, check.total_bytes);
+    check.send_report(Found::Read { bytes, of }).await;
+    check.send_report(chain_result).await;
 }
 
-struct Live {
-    node: Arc<Node>,
-    found: mpsc::Sender<Found>,
+struct LiveCheck {
+    node: Arc<JournalCopy>,
+    reports: mpsc::Sender<Found>,
     bytes: u64,
-    of: u64,
-    said_at: BootTime,
+    total_bytes: u64,
+    reported_at: BootTime,
 }
 
-impl Live {
+impl LiveCheck {
     /// Sends a report. If the receiver is gone, the report is dropped and the next step ends the check.
-    async fn say(&self, found: Found) {
-        let _ = self.found.send(found).await;
+    async fn send_report(&self, found: Found) {
+        let _ = self.reports.send(found).await;
     }
 
-    async fn read(&mut self, bytes: u64) {
+    async fn add_progress(&mut self, bytes: u64) {
         self.bytes += bytes;
         let now = self.node.env().now();
-        if now.since(self.said_at) >= SAY_EVERY {
-            self.said_at = now;
-            let (bytes, of) = (self.bytes, self.of);
-            self.say(Found::Read { bytes, of }).await;
+        if now.since(self.reported_at) >= REPORT_INTERVAL {
+            self.reported_at = now;
+            let (bytes, of) = (self.bytes, self.total_bytes);
+            self.send_report(Found::Read { bytes, of }).await;
         }
     }
 
     /// Reads every file, on a worker.
-    async fn files(&mut self) -> Result<(), String> {
+    async fn check_files(&mut self) -> Result<(), String> {
         let (read, mut reads) = mpsc::channel(16);
         let node = self.node.clone();
         let check = move || node.check(&mut |bytes| read.blocking_send(bytes).is_ok());
         let done = workers::run(self.node.env(), check);
         while let Some(bytes) = reads.recv().await {
-            self.read(bytes).await;
-            if self.found.is_closed() {
+            self.add_progress(bytes).await;
+            if self.reports.is_closed() {
                 return Ok(());
             }
         }
         let checked = done.await.map_err(|e| format!("the files can't be read: {e}"))?;
         for rot in checked.rot {
             let path = rot.path.display();
-            self.say(Found::Damage(format!("{path} is damaged at byte {}", rot.offset)))
+            self.send_report(Found::Damage(format!("{path} is damaged at byte {}", rot.offset)))
                 .await;
         }
         for name in checked.mended {
-            let what =
+            let message =
                 format!("one of the two copies in {name} was damaged, and was made again from the other");
-            self.say(Found::Damage(what)).await;
+            self.send_report(Found::Damage(message)).await;
         }
         for why in checked.unchecked {
-            self.say(Found::Unchecked(why)).await;
+            self.send_report(Found::Unchecked(why)).await;
         }
         Ok(())
     }
 
     /// Reads the journal up to `until` as a tail does, and computes its chain.
-    async fn chain(&mut self, until: Offset) -> Result<Chain, Found> {
+    async fn compute_chain(&mut self, until: Offset) -> Result<Chain, Found> {
         let mut progress = self.node.progress();
         let reached = async { progress.wait_for(|p| p.tail >= until).await.is_ok() };
-        if !matches!(self.node.env().timeout(CATCH_UP_WITHIN, reached).await, Ok(true)) {
+        if !matches!(self.node.env().timeout(CATCH_UP_TIMEOUT, reached).await, Ok(true)) {
             let tail = self.node.progress().borrow().tail;
             return Err(Found::Unchecked(format!(
                 "the node is at offset {tail} only, not at {until}"
@@ -130,9 +130,9 @@ impl Live {
                     "the log was trimmed beyond offset {until} meanwhile"
                 )));
             }
-            match self.count(from, chain, until).await {
+            match self.extend_chain(from, chain, until).await {
                 Err(Found::Unchecked(_)) if self.is_trimmed_beyond(from).await => {}
-                counted => return counted,
+                chain_result => return chain_result,
             }
         }
     }
@@ -142,21 +142,26 @@ impl Live {
         let env = self.node.env();
         let trimmed = async {
             while self.node.begins_at().0 <= from {
-                env.sleep(TRIM_LOOK_EVERY).await;
+                env.sleep(TRIM_POLL_INTERVAL).await;
             }
         };
-        !self.found.is_closed() && env.timeout(TRIM_ENDS_WITHIN, trimmed).await.is_ok()
+        !self.reports.is_closed() && env.timeout(TRIM_TIMEOUT, trimmed).await.is_ok()
     }
 
     /// Extends `chain` over the journal from `at` to `until`.
-    async fn count(&mut self, mut at: Offset, mut chain: Chain, until: Offset) -> Result<Chain, Found> {
+    async fn extend_chain(
+        &mut self,
+        mut at: Offset,
+        mut chain: Chain,
+        until: Offset,
+    ) -> Result<Chain, Found> {
         let unchecked = |e: &dyn std::fmt::Display| Found::Unchecked(e.to_string());
         let damaged = |e: &dyn std::fmt::Display| Found::Damage(e.to_string());
         let opened = Cursor::open(self.node.clone(), at, true).await;
         let (mut cursor, ..) = opened.map_err(|e| unchecked(&e))?;
         let mut slice = TimeSlice::new(self.node.env());
         while at < until {
-            slice.yield_if_over().await;
+            slice.yield_if_used_up().await;
             let entry = match cursor.next().await {
                 Ok(TailEvent::Entry(_, entry)) => entry,
                 Ok(_) => continue,
@@ -170,8 +175,8 @@ impl Live {
             }
             chain = entry.chain.extend(&entry.payload);
             at = entry.end();
-            self.read(entry.payload.len() as u64).await;
-            if self.found.is_closed() {
+            self.add_progress(entry.payload.len() as u64).await;
+            if self.reports.is_closed() {
                 return Err(Found::Unchecked("nobody waits for it any more".to_owned()));
             }
         }

@@ -56,13 +56,13 @@ pub struct Progress {
 /// When the directory can't be checked ([`is_damage`] is then false), or has damage that no start can repair.
 pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> Result<Report, OpenError> {
     // Ignore an error here, because the scan reports it.
-    let of = Salvage::bytes_in(env, dir).unwrap_or_default();
+    let total_bytes = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
     let mut scanned = |more| {
         bytes += more;
         progress(Progress {
             bytes,
-            of,
+            of: total_bytes,
             replayed: 0,
         });
     };
@@ -75,10 +75,16 @@ pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> R
     let headers = headers
         .map(|n| format!("the header of editlog {n} is damaged or lost; the next start makes it again"));
     let mut damage: Vec<String> = copies.chain(headers).chain(gaps).collect();
-    let position = match replay(&salvage, |replayed| progress(Progress { bytes, of, replayed })) {
+    let position = match replay(&salvage, |replayed| {
+        progress(Progress {
+            bytes,
+            of: total_bytes,
+            replayed,
+        })
+    }) {
         Ok(position) => position.filter(|_| salvage.gaps().is_empty()),
-        Err(what) => {
-            damage.push(what);
+        Err(message) => {
+            damage.push(message);
             None
         }
     };

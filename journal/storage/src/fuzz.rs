@@ -4,12 +4,12 @@
 //! must not rely on it. A target panics or hangs if it finds a fault.
 
 use super::files::end::Witness;
-use super::files::merged::{Member, Merged};
+use super::files::merged::{Member, MergeTable};
 use super::files::summary::Summary;
 use super::files::{file, persisted};
 use super::record::format;
 use super::record::format::{
-    Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+    EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader,
 };
 use super::record::image::Cursor;
 use super::record::model::{Execution, LogId, LogRecord, Options, RecordKind};
@@ -67,30 +67,34 @@ const FILES: [&str; 7] = [
 /// Decodes `bytes` as a record and as an editlog's header.
 fn record(bytes: &[u8]) {
     let at = Position {
-        segment: 1,
-        offset: SEGMENT_HEADER_BYTES,
+        editlog: 1,
+        offset: EDITLOG_HEADER_BYTES,
     };
     if let Some((header, _)) = RecordHeader::decode(bytes, GENERATION, at) {
         let payload = bytes.get(RECORD_HEADER_BYTES as usize..).unwrap_or_default();
         let payload = payload.get(..header.payload_bytes as usize).unwrap_or_default();
-        let _ = header.owns(payload, GENERATION, at);
+        let _ = header.matches_payload(payload, GENERATION, at);
         assert!(header.span() >= u64::from(RECORD_HEADER_BYTES));
-        let (again, _) = header.encode(GENERATION, at);
-        let read = RecordHeader::decode(&again, GENERATION, at).map(|(header, _)| header);
+        let (encoded_again, _) = header.encode(GENERATION, at);
+        let read = RecordHeader::decode(&encoded_again, GENERATION, at).map(|(header, _)| header);
         assert_eq!(read, Some(header), "what is read is not what is written");
     }
-    let _ = SegmentHeader::decode(bytes);
-    let _ = SegmentHeader::decode_again(bytes);
+    let _ = EditlogHeader::decode(bytes);
+    let _ = EditlogHeader::decode_second_copy(bytes);
 }
 
 /// Decodes `bytes` as each kind of value that is stored in a block or in the metadata.
 fn values(bytes: &[u8]) {
     let header = first_header();
-    let _ = Summary::decode(bytes, header.segment, header.generation);
+    let _ = Summary::decode(bytes, header.editlog, header.generation);
     let _ = Witness::decode(bytes);
-    if let Ok(merged) = Merged::decode(bytes) {
-        let again = Merged::decode(&merged.encode());
-        assert_eq!(again.ok(), Some(merged), "what is read is not what is written");
+    if let Ok(merged) = MergeTable::decode(bytes) {
+        let encoded_again = MergeTable::decode(&merged.encode());
+        assert_eq!(
+            encoded_again.ok(),
+            Some(merged),
+            "what is read is not what is written"
+        );
     }
     let _ = persisted::decode_vote(bytes);
     let _ = persisted::decode_identity(bytes);
@@ -102,7 +106,7 @@ fn values(bytes: &[u8]) {
 /// For any contents, the storage must either open the directory or refuse it. An opened directory must be readable, and a record that is
 /// appended to it must survive reopening.
 fn directory(mut bytes: &[u8]) {
-    let files = formatted();
+    let files = formatted_directory();
     for name in FILES {
         let Some((len, rest)) = bytes.split_first_chunk::<2>() else {
             break;
@@ -168,7 +172,7 @@ fn log_record(term: u64, index: u64, payload: &'static [u8]) -> LogRecord {
 }
 
 /// Returns a newly formatted directory. Only its random ids vary, and nothing compares them during fuzzing.
-fn formatted() -> SimFiles {
+fn formatted_directory() -> SimFiles {
     let files = SimFiles::new(1);
     let env = Env::real().with_files(Arc::new(files.clone()));
     drop(open(&env));
@@ -184,7 +188,7 @@ fn formatted() -> SimFiles {
         &[slot.clone(), slot].concat(),
     );
     let first: PathBuf = file::path_of(Path::new(DIR), 1);
-    files.put(&first, &segment(&first_header(), &[]));
+    files.put(&first, &encode_editlog(&first_header(), &[]));
     files.lose(&path(super::files::end::END));
     files
 }
@@ -194,9 +198,9 @@ const NODE: redoubt_types::NodeId = match redoubt_types::NodeId::new(7) {
     None => unreachable!(),
 };
 
-fn first_header() -> SegmentHeader {
-    SegmentHeader {
-        segment: 1,
+fn first_header() -> EditlogHeader {
+    EditlogHeader {
+        editlog: 1,
         generation: GENERATION,
         node: NODE.get(),
         follows: Follows::Nothing,
@@ -212,12 +216,12 @@ fn first_header() -> SegmentHeader {
 type Record<'a> = (Kind, (u64, u64, u64), &'a [u8]);
 
 /// Encodes an editlog with these records, each linked to the previous one.
-fn segment(header: &SegmentHeader, records: &[Record<'_>]) -> Vec<u8> {
+fn encode_editlog(header: &EditlogHeader, records: &[Record<'_>]) -> Vec<u8> {
     let (mut bytes, crc) = header.encode();
     let mut end = Cursor::start(crc);
     for (kind, (term, leader, index), payload) in records {
         let at = Position {
-            segment: header.segment,
+            editlog: header.editlog,
             offset: end.offset,
         };
         let record = RecordHeader {
@@ -228,8 +232,8 @@ fn segment(header: &SegmentHeader, records: &[Record<'_>]) -> Vec<u8> {
             leader: *leader,
             index: *index,
             durable: Position {
-                segment: header.segment,
-                offset: SEGMENT_HEADER_BYTES,
+                editlog: header.editlog,
+                offset: EDITLOG_HEADER_BYTES,
             },
             committed_end: index.saturating_sub(1),
             link: end.link,
@@ -248,7 +252,7 @@ fn segment(header: &SegmentHeader, records: &[Record<'_>]) -> Vec<u8> {
 
 const LOG: Kind = Kind::Log(RecordKind::Normal);
 
-fn first_segment() -> Vec<u8> {
+fn first_editlog() -> Vec<u8> {
     let records: [Record<'_>; 7] = [
         (Kind::Log(RecordKind::Blank), (1, 0, 0), b""),
         (LOG, (1, 0, 1), b"one"),
@@ -258,19 +262,19 @@ fn first_segment() -> Vec<u8> {
         (Kind::Mark, (0, 0, 0), b""),
         (Kind::Seal, (2, GENERATION + 1, 3), b""),
     ];
-    segment(&first_header(), &records)
+    encode_editlog(&first_header(), &records)
 }
 
 fn record_seeds() -> Vec<Vec<u8>> {
-    let first = first_segment();
-    let (header, records) = first.split_at(SEGMENT_HEADER_BYTES as usize);
+    let first = first_editlog();
+    let (header, records) = first.split_at(EDITLOG_HEADER_BYTES as usize);
     vec![header.to_vec(), records.to_vec()]
 }
 
 fn value_seeds() -> Vec<Vec<u8>> {
     let witness = Witness {
         durable: Position {
-            segment: 1,
+            editlog: 1,
             offset: 5000,
         },
         header: first_header(),
@@ -289,55 +293,55 @@ fn value_seeds() -> Vec<Vec<u8>> {
 }
 
 /// Returns the header of the editlog that follows the sealed editlog in `bytes`.
-fn header_behind(before: &SegmentHeader, bytes: &[u8], next_index: u64) -> SegmentHeader {
+fn next_header(before: &EditlogHeader, bytes: &[u8], next_index: u64) -> EditlogHeader {
     let at = |offset: usize| Position {
-        segment: before.segment,
+        editlog: before.editlog,
         offset: offset as u32,
     };
     let seal = bytes.len() - RECORD_HEADER_BYTES as usize;
     let sealed = RecordHeader::decode(&bytes[seal..], before.generation, at(seal));
-    SegmentHeader {
-        segment: before.segment + 1,
+    EditlogHeader {
+        editlog: before.editlog + 1,
         generation: before.generation + 1,
         follows: Follows::Seal,
         previous_end: at(bytes.len()),
         previous_link: sealed.map_or(0, |(_, crc)| crc),
         durable: at(seal),
         next_index,
-        before: Some(before.copy(before.encode().1)),
+        before: Some(before.header_copy(before.encode().1)),
         ..first_header()
     }
 }
 
 /// Returns a merged file of these editlogs, and its table.
-fn merged(segments: &[(SegmentHeader, &[u8])]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let members = segments.iter().map(|(header, bytes)| Member {
+fn merged(editlogs: &[(EditlogHeader, &[u8])]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let members = editlogs.iter().map(|(header, bytes)| Member {
         header: *header,
         header_crc: header.encode().1,
         bytes: bytes.len() as u32,
     });
-    let merged = Merged::new(members.collect())?;
+    let merged = MergeTable::new(members.collect())?;
     let table = merged.encode();
     let mut file = table.clone();
-    for ((_, lies), (_, bytes)) in merged.lie(Path::new(DIR)).zip(segments) {
-        file.resize(lies.byte(0) as usize, 0);
+    for ((_, location), (_, bytes)) in merged.locations(Path::new(DIR)).zip(editlogs) {
+        file.resize(location.file_offset(0) as usize, 0);
         file.extend_from_slice(bytes);
     }
     Some((file, table))
 }
 
 fn directory_seeds() -> Vec<Vec<u8>> {
-    let first = first_segment();
+    let first = first_editlog();
     let seal = first.len() - RECORD_HEADER_BYTES as usize;
-    let second_header = header_behind(&first_header(), &first, 3);
+    let second_header = next_header(&first_header(), &first, 3);
     let three: Record<'_> = (LOG, (2, 0, 3), b"three");
-    let second = segment(&second_header, &[three, (Kind::Mark, (0, 0, 0), b"")]);
-    let sealed = segment(
+    let second = encode_editlog(&second_header, &[three, (Kind::Mark, (0, 0, 0), b"")]);
+    let sealed = encode_editlog(
         &second_header,
         &[three, (Kind::Seal, (3, GENERATION + 2, 4), b"")],
     );
-    let third_header = header_behind(&second_header, &sealed, 4);
-    let third = segment(&third_header, &[(LOG, (2, 0, 4), b"four")]);
+    let third_header = next_header(&second_header, &sealed, 4);
+    let third = encode_editlog(&third_header, &[(LOG, (2, 0, 4), b"four")]);
     let both = merged(&[(first_header(), &first), (second_header, &sealed)]);
     let (both, table) = both.unwrap_or_default();
     let joined = |files: &[&[u8]]| {
@@ -350,7 +354,7 @@ fn directory_seeds() -> Vec<Vec<u8>> {
     };
     let torn = &second[..second.len() - RECORD_HEADER_BYTES as usize - 20];
     let mut rotten = first.clone();
-    rotten[SEGMENT_HEADER_BYTES as usize + 80] ^= 1;
+    rotten[EDITLOG_HEADER_BYTES as usize + 80] ^= 1;
     vec![
         joined(&[&first[..seal]]),
         joined(&[&first, &second]),
@@ -372,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_seed_corpus_is_that_of_this_format_and_every_target_takes_it() {
+    fn every_target_accepts_its_current_seed_corpus() {
         target::take_seeds(&TARGETS);
     }
 

@@ -31,8 +31,8 @@ pub mod workers;
 
 pub use files::damage::Rot;
 pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata};
-pub use files::patch::{Gap, NOBODY};
-pub use files::spares::{NextBase, Room};
+pub use files::patch::{FILLER_LEADER, Gap};
+pub use files::spares::{FreeSpace, NextBase};
 pub use log::tally::DiskTally;
 pub use log::write_queue::Done;
 pub use record::error::{Failure, OpenError, ReadError};
@@ -40,7 +40,7 @@ pub use record::model::{
     ClusterMembershipSeed, Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, RecordKind,
     Recovered, SeedMember, Vote,
 };
-pub use recovery::open::{BASES, SEGMENT_BYTES_MAX};
+pub use recovery::open::{BASES, EDITLOG_BYTES_MAX};
 pub use shared_disk::SharedDisk;
 pub use storage::Storage;
 pub use upkeep::merge::Merging;

@@ -54,12 +54,12 @@ impl SharedDisk {
     /// Returns the metadata of journal `number`. It is a part of the shared store, which opens at its first use.
     pub fn metadata(&self, number: u64) -> Arc<dyn Metadata> {
         let disk = self.clone();
-        Arc::new(View { disk, number })
+        Arc::new(JournalMetadata { disk, number })
     }
 
     /// Removes the metadata of journal `number`. Blocks.
     pub fn forget(&self, number: u64) {
-        metadata::forget_between(&*self.store, &prefix(number, KEYS), &prefix(number, BEHIND_KEYS));
+        metadata::remove_between(&*self.store, &prefix(number, KEYS), &prefix(number, AFTER_KEYS));
     }
 }
 
@@ -74,7 +74,7 @@ impl std::fmt::Debug for SharedDisk {
 /// The byte between a journal's number and each of its keys.
 const KEYS: u8 = 0;
 /// A separator that sorts after all keys of a journal, however long they are.
-const BEHIND_KEYS: u8 = 1;
+const AFTER_KEYS: u8 = 1;
 const PREFIX_BYTES: usize = 9;
 
 fn prefix(number: u64, last: u8) -> [u8; PREFIX_BYTES] {
@@ -84,18 +84,18 @@ fn prefix(number: u64, last: u8) -> [u8; PREFIX_BYTES] {
 }
 
 /// One journal's part of the store.
-struct View {
+struct JournalMetadata {
     disk: SharedDisk,
     number: u64,
 }
 
-impl View {
+impl JournalMetadata {
     fn key(&self, key: &[u8]) -> Vec<u8> {
         [&prefix(self.number, KEYS), key].concat()
     }
 }
 
-impl Metadata for View {
+impl Metadata for JournalMetadata {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         self.disk.store.get(&self.key(key))
     }

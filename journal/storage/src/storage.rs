@@ -5,11 +5,11 @@ use super::files::file;
 use super::files::metadata::{KeyValue, Metadata};
 use super::files::persisted::encode_identity;
 use super::files::slots::SLOT_PAYLOAD_BYTES_MAX;
-use super::files::spares::{NextBase, Room};
+use super::files::spares::{FreeSpace, NextBase};
 use super::log::file_reads::FileReads;
 use super::log::reader::Reader;
 use super::log::tally::DiskTally;
-use super::log::write_queue::{Core, Done, Op};
+use super::log::write_queue::{Done, Op, WriteQueue};
 use super::mutex::lock;
 use super::record::error::{Failure, OpenError, ReadError};
 use super::record::model::{
@@ -40,32 +40,32 @@ pub struct Storage {
 }
 
 struct Handle {
-    core: Arc<Core>,
+    core: Arc<WriteQueue>,
     reads: FileReads,
     env: Env,
 }
 
 /// The records that a read has collected so far.
-struct Read {
+struct PartialRead {
     records: Vec<LogRecord>,
     /// The payload bytes that still fit.
-    left: u64,
+    bytes_left: u64,
 }
 
-impl Read {
+impl PartialRead {
     /// Adds `part` if it fits or is the first part. Returns whether more may follow.
     fn add(&mut self, part: Vec<LogRecord>) -> bool {
         let bytes: u64 = part.iter().map(|r| r.payload.len() as u64).sum();
-        if bytes > self.left && !self.records.is_empty() {
+        if bytes > self.bytes_left && !self.records.is_empty() {
             return false;
         }
-        self.left = self.left.saturating_sub(bytes);
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.records.extend(part);
-        self.left > 0
+        self.bytes_left > 0
     }
 
     /// Returns the records that were read, or `error` if there are none.
-    fn or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
+    fn records_or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
         if self.records.is_empty() {
             Err(error)
         } else {
@@ -108,13 +108,13 @@ impl Storage {
         let reads = if options.execution == Execution::Threads {
             // Preallocate the spare files before the first append. Otherwise a new log would start without reserved space.
             core.space
-                .complete()
+                .make_missing_spares()
                 .map_err(OpenError::io("make spare segments in", dir))?;
-            core.space.waits();
+            core.space.allow_waiting();
             let start = || {
                 let reads = FileReads::queued(env, reader)?;
                 background::start(&core, env)?;
-                core.drive(env).map(|()| reads)
+                core.start_worker(env).map(|()| reads)
             };
             start().map_err(OpenError::io("start a thread for", dir))?
         } else {
@@ -126,22 +126,22 @@ impl Storage {
     }
 
     /// Rereads all files to find corruption, and records it as if a reader had found it. A damaged copy of the vote or the identity is
-    /// repaired at once. `pace` gets the size of each read and returns whether to continue.
+    /// repaired at once. `on_progress` gets the size of each read and returns whether to continue.
     ///
     /// The call blocks. Do not use it with [`Execution::Manual`], where nothing would process the queue.
-    pub fn check(&self, pace: &mut dyn FnMut(u64) -> bool) -> Checked {
-        background::check(&self.handle.core, pace, || self.work())
+    pub fn check(&self, on_progress: &mut dyn FnMut(u64) -> bool) -> Checked {
+        background::check(&self.handle.core, on_progress, || self.process_if_immediate())
     }
 
-    /// Merges one series of adjacent small editlogs, if there is one. `pace` gets the size of each read and write, and returns whether to
+    /// Merges one series of adjacent small editlogs, if there is one. `on_progress` gets the size of each read and write, and returns whether to
     /// continue. Blocks.
-    pub fn merge(&self, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
-        background::merge(&self.handle.core, pace)
+    pub fn merge(&self, on_progress: &mut dyn FnMut(u64) -> bool) -> Merging {
+        background::merge(&self.handle.core, on_progress)
     }
 
     /// Returns the counts of damage and repairs since the storage was opened.
     pub fn tally(&self) -> DiskTally {
-        *lock(&self.handle.core.tally)
+        *lock(&self.handle.core.damage_counters)
     }
 
     /// Returns the total size of the log's files.
@@ -158,13 +158,13 @@ impl Storage {
     }
 
     /// Returns a receiver that follows how much space the log has.
-    pub fn room(&self) -> watch::Receiver<Room> {
-        self.handle.core.space.room()
+    pub fn space(&self) -> watch::Receiver<FreeSpace> {
+        self.handle.core.space.free_space()
     }
 
-    /// Whether the log still has `bytes` left for entries that will free disk space. This can be true even at [`Room::None`].
-    pub fn has_last_room(&self, bytes: u64) -> bool {
-        self.handle.core.space.has_last_room(bytes)
+    /// Whether the log still has `bytes` left for entries that will free disk space. This can be true even at [`FreeSpace::None`].
+    pub fn has_emergency_space(&self, bytes: u64) -> bool {
+        self.handle.core.space.has_emergency_space(bytes)
     }
 
     /// Whether the disk refused the log's last request for space.
@@ -173,13 +173,13 @@ impl Storage {
     }
 
     /// Sets how much space the next base will need. The log leaves that much free, if the disk has it.
-    pub fn keep_room_for(&self, next_base: NextBase) {
-        self.handle.core.space.keep_for(next_base);
+    pub fn keep_space_for(&self, next_base: NextBase) {
+        self.handle.core.space.reserve_for_next_base(next_base);
     }
 
     /// Prepares for closing: calls that wait for space on a full disk now fail at once, so that they delay nothing else.
     pub fn hurry(&self) {
-        self.handle.core.space.ends();
+        self.handle.core.space.shut_down();
     }
 
     /// Returns a receiver that becomes `Some` with the first corruption found. The next start repairs it.
@@ -193,12 +193,12 @@ impl Storage {
     /// When the records do not follow the last one, which is a bug in the caller.
     pub fn append(&self, records: Vec<LogRecord>, done: Done) {
         if let Some(r) = records.iter().find(|r| r.payload.len() > PAYLOAD_BYTES_MAX) {
-            let what = format!(
+            let message = format!(
                 "record {} has {} bytes, more than {PAYLOAD_BYTES_MAX}",
                 r.id.index,
                 r.payload.len()
             );
-            return done(Err(io::Error::new(io::ErrorKind::InvalidInput, what)));
+            return done(Err(io::Error::new(io::ErrorKind::InvalidInput, message)));
         }
         self.handle.core.submit_with(|log| {
             let last_number = records.iter().map(|r| log.push(r.clone())).last().unwrap_or(0);
@@ -208,13 +208,13 @@ impl Storage {
                 done,
             }
         });
-        self.work();
+        self.process_if_immediate();
     }
 
     /// Saves the vote. `done` is called once both copies on disk hold it (H5) and all earlier operations are durable.
     pub fn save_vote(&self, vote: Vote, done: Done) {
         self.handle.core.submit(Op::Vote(vote, done));
-        self.work();
+        self.process_if_immediate();
     }
 
     /// Removes every record after `last_kept`, or all records if it is `None`. Readers stop seeing them on return. The removal is durable
@@ -225,16 +225,16 @@ impl Storage {
             log.truncate(first_removed);
             Op::Truncate { first_removed, done }
         });
-        self.work();
+        self.process_if_immediate();
     }
 
     /// Trims the log so that it begins after `trimmed`. `state` is the state machine at that record, and [`Recovered::beginning`] returns
     /// it from now on. A log that ends earlier becomes empty, and continues after `trimmed`.
     ///
     /// When `done` is called, the trim is durable and readers no longer see the records. Their files are removed later.
-    pub fn begin_behind(&self, trimmed: LogId, state: Vec<u8>, done: Done) {
-        self.handle.core.submit(Op::Begin { trimmed, state, done });
-        self.work();
+    pub fn trim_through(&self, trimmed: LogId, state: Vec<u8>, done: Done) {
+        self.handle.core.submit(Op::Trim { trimmed, state, done });
+        self.process_if_immediate();
     }
 
     /// Returns the last trimmed record.
@@ -244,7 +244,7 @@ impl Storage {
 
     /// Returns the first index of each file. The log can be trimmed to begin at any of them.
     pub fn starts(&self) -> Vec<u64> {
-        let starts = lock(&self.handle.core.shared).starts();
+        let starts = lock(&self.handle.core.shared).file_starts();
         starts.into_iter().map(|(_, first)| first).collect()
     }
 
@@ -257,42 +257,42 @@ impl Storage {
     /// the log becomes idle. A restart may therefore find an older value, but never a newer one (H8).
     pub fn save_committed(&self, committed: LogId) {
         self.handle.core.submit_committed(committed.index + 1);
-        self.work();
+        self.process_if_immediate();
     }
 
     /// Stores `value` under `key` in the metadata. It may be lost at any time, so it must be rebuildable from the log.
     pub fn keep(&self, key: Vec<u8>, value: Vec<u8>) {
-        self.handle.core.submit(Op::Keep { key, value });
-        self.work();
+        self.handle.core.submit(Op::PutMetadata { key, value });
+        self.process_if_immediate();
     }
 
     /// Removes `key` from the metadata.
     pub fn forget(&self, key: Vec<u8>) {
-        self.handle.core.submit(Op::Forget { key });
-        self.work();
+        self.handle.core.submit(Op::RemoveMetadata { key });
+        self.process_if_immediate();
     }
 
     /// Removes all metadata keys from `from` to `to`, inclusive. It is queued like a write, and does not block.
     pub fn forget_between(&self, from: Vec<u8>, to: Vec<u8>) {
-        self.handle.core.submit(Op::ForgetBetween { from, to });
-        self.work();
+        self.handle.core.submit(Op::RemoveMetadataRange { from, to });
+        self.process_if_immediate();
     }
 
     /// Returns the last metadata key from `from` to `to`, inclusive, with its value. The value may be of any age, so the caller must check
     /// it. Blocks for a disk read.
     pub fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
-        self.handle.core.kept(from, to)
+        self.handle.core.last_metadata(from, to)
     }
 
     /// Saves the identity, with the same guarantees as [`Storage::save_vote`].
     pub fn save_identity(&self, identity: Identity, done: Done) {
         let bytes = encode_identity(&identity).len();
         if bytes > SLOT_PAYLOAD_BYTES_MAX {
-            let what = format!("the identity takes {bytes} bytes, more than {SLOT_PAYLOAD_BYTES_MAX}");
-            return done(Err(io::Error::new(io::ErrorKind::InvalidInput, what)));
+            let message = format!("the identity takes {bytes} bytes, more than {SLOT_PAYLOAD_BYTES_MAX}");
+            return done(Err(io::Error::new(io::ErrorKind::InvalidInput, message)));
         }
         self.handle.core.submit(Op::Identity(Box::new(identity), done));
-        self.work();
+        self.process_if_immediate();
     }
 
     /// Closes the storage cleanly. When `done` is called, all submitted operations are durable and the directory is unlocked. The log then
@@ -300,7 +300,7 @@ impl Storage {
     pub fn close(&self, done: Done) {
         self.hurry();
         self.handle.core.submit(Op::Close(done));
-        self.work();
+        self.process_if_immediate();
     }
 
     /// Returns the records from `start` up to `end` (exclusive): at most `max_bytes` of payload, but at least one record if any exists. The
@@ -309,9 +309,9 @@ impl Storage {
     /// # Errors
     /// When the first record can't be read.
     pub async fn read(&self, start: u64, end: u64, max_bytes: u64) -> Result<Vec<LogRecord>, ReadError> {
-        let mut read = Read {
+        let mut read = PartialRead {
             records: Vec::new(),
-            left: max_bytes,
+            bytes_left: max_bytes,
         };
         // The range may continue from the files into the cache, and the cache may evict records while the files are read.
         loop {
@@ -324,21 +324,21 @@ impl Storage {
                 }
                 let is_trimmed = log.ids.before.is_some_and(|before| next <= before.index);
                 if is_trimmed || log.ids.get(next).is_none() {
-                    return read.or(ReadError::NotFound { index: next });
+                    return read.records_or(ReadError::NotFound { index: next });
                 }
-                if let Some(cached) = log.cache.get(next, end, read.left) {
+                if let Some(cached) = log.cache.get(next, end, read.bytes_left) {
                     read.add(cached);
                     return Ok(read.records);
                 }
                 // Read the files only up to the cache, because cached records may not be in a file yet.
                 log.cache.first_index().map_or(end, |from| end.min(from))
             };
-            let part = match self.read_files(next, files_end, read.left).await {
+            let part = match self.read_files(next, files_end, read.bytes_left).await {
                 Ok(part) => part,
-                Err(e) => return read.or(e),
+                Err(e) => return read.records_or(e),
             };
-            let reached = part.last().is_some_and(|r| r.id.index + 1 == files_end);
-            if !read.add(part) || !reached {
+            let is_complete = part.last().is_some_and(|r| r.id.index + 1 == files_end);
+            if !read.add(part) || !is_complete {
                 return Ok(read.records);
             }
         }
@@ -350,7 +350,7 @@ impl Storage {
         if let Err(ReadError::Damaged { index }) = &read
             && let Some(rot) = core.rot_at(*index)
         {
-            core.found(&rot);
+            core.record_rot(&rot);
         }
         read
     }
@@ -373,8 +373,8 @@ impl Storage {
     /// Returns the first record's index. If the whole log was trimmed, returns the index that the next record will get.
     pub fn first_index(&self) -> Option<u64> {
         let shared = lock(&self.handle.core.shared);
-        let to_come = || shared.ids.before.map(|before| before.index + 1);
-        shared.ids.first_index().or_else(to_come)
+        let next_index = || shared.ids.before.map(|before| before.index + 1);
+        shared.ids.first_index().or_else(next_index)
     }
 
     /// Returns the id of the record at `index`, without reading the disk.
@@ -389,43 +389,43 @@ impl Storage {
 
     /// Processes one batch of submitted operations, for [`Execution::Manual`]. Returns their number, or 0 if the queue was empty.
     pub fn turn(&self) -> usize {
-        self.handle.core.turn()
+        self.handle.core.process_batch()
     }
 
     /// Writes and syncs the records of an idle log's durable end: a mark in the log, and the file `end`. Use it with
     /// [`Execution::Immediate`] and [`Execution::Manual`], which have no timers.
     pub fn idle(&self) {
-        self.handle.core.idle();
-        self.handle.core.testify(Duration::ZERO);
+        self.handle.core.write_mark();
+        self.handle.core.update_end_file(Duration::ZERO);
     }
 
     /// Does one step of making spares, as a worker does with [`Execution::Threads`].
     #[cfg(test)]
-    pub(crate) fn provide(&self) -> io::Result<bool> {
-        self.handle.core.space.provide()
+    pub(crate) fn make_spare_step(&self) -> io::Result<bool> {
+        self.handle.core.space.allocate_step()
     }
 
     /// Opens an editlog's file, as a reader does.
     #[cfg(test)]
-    pub(crate) fn open_segment(&self, number: u32) -> Arc<dyn redoubt_env::files::File> {
+    pub(crate) fn open_editlog(&self, number: u32) -> Arc<dyn redoubt_env::files::File> {
         let (core, files) = (&self.handle.core, self.handle.env.files());
         super::log::locate::open(&**files, &core.shared, &core.dir, number).expect("a segment's file")
     }
 
     /// Lets a test inspect the state that submitters, the writer and the reader share.
     #[cfg(test)]
-    pub(crate) fn with_shared(&self, look: impl FnOnce(&super::log::state::Shared)) {
-        look(&lock(&self.handle.core.shared));
+    pub(crate) fn with_shared(&self, inspect: impl FnOnce(&super::log::state::LogState)) {
+        inspect(&lock(&self.handle.core.shared));
     }
 
     #[cfg(test)]
-    pub(crate) fn core(&self) -> &Arc<Core> {
+    pub(crate) fn core(&self) -> &Arc<WriteQueue> {
         &self.handle.core
     }
 
-    fn work(&self) {
+    fn process_if_immediate(&self) {
         if self.handle.core.options.execution == Execution::Immediate {
-            while self.handle.core.turn() > 0 {}
+            while self.handle.core.process_batch() > 0 {}
         }
     }
 }

@@ -3,7 +3,7 @@
 //! A job never waits for another job: the pool starts a thread whenever all its threads are busy. So a journal that waits for space or
 //! syncs slowly delays no other journal, and an idle journal has no thread at all.
 //!
-//! [`run`] runs a job once. A `Duty` runs repeatedly, but its runs never overlap. One timer thread wakes all recurring jobs.
+//! [`run`] runs a job once. A `RecurringJob` runs repeatedly, but its runs never overlap. One timer thread wakes all recurring jobs.
 
 mod duty;
 mod pool;
@@ -12,7 +12,7 @@ mod tests;
 mod time_slice;
 mod timer;
 
-pub use duty::Duty;
+pub use duty::RecurringJob;
 pub use time_slice::TimeSlice;
 
 use redoubt_env::Env;
@@ -30,14 +30,16 @@ where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
-    let (answer, answered) = oneshot::channel();
+    let (result_sender, result_receiver) = oneshot::channel();
     let span = Span::current();
     // The send fails if the caller has stopped waiting.
-    let job = move || span.in_scope(|| drop(answer.send(job())));
+    let job = move || span.in_scope(|| drop(result_sender.send(job())));
     let started = pool::POOL.start(env, Box::new(job));
     async move {
         started?;
-        answered.await.map_err(|_| io::Error::other("a job panicked"))
+        result_receiver
+            .await
+            .map_err(|_| io::Error::other("a job panicked"))
     }
 }
 

@@ -12,7 +12,7 @@ pub mod writer;
 
 use redoubt_env::ports::free_address;
 use redoubt_env::{Env, Task};
-use redoubt_journal::base::{FoldAfter, Retention};
+use redoubt_journal::base::{CompactionThresholds, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig, NodeError};
 use redoubt_journal::storage::Options;
 use redoubt_proto::v1;
@@ -92,7 +92,7 @@ impl RunningNode {
                 entries: 8,
                 bytes: 4096,
             },
-            fold_after: FoldAfter::default(),
+            fold_after: CompactionThresholds::default(),
             retention,
             archive: None,
             tls: Default::default(),
@@ -182,14 +182,14 @@ impl Trio {
         }
         let request = trio.bootstrap_request().await;
         for node in &trio.nodes {
-            let answer = node
+            let response = node
                 .cluster()
                 .await
                 .bootstrap(request.clone())
                 .await
                 .unwrap()
                 .into_inner();
-            assert_eq!(answer.refused, None);
+            assert_eq!(response.refused, None);
         }
         trio
     }
@@ -255,11 +255,11 @@ pub fn append(epoch: u64, replid: &str, start: u64, chain: Chain, payload: &[u8]
 pub async fn send(node: &RunningNode, requests: Vec<v1::AppendRequest>) -> Vec<v1::AppendResponse> {
     let n = requests.len();
     let stream = futures_util::stream::iter(requests);
-    let mut answers = node.journal().await.append(stream).await.unwrap().into_inner();
+    let mut responses = node.journal().await.append(stream).await.unwrap().into_inner();
     let mut all = Vec::new();
     while all.len() < n {
-        match answers.message().await.unwrap() {
-            Some(answer) => all.push(answer),
+        match responses.message().await.unwrap() {
+            Some(response) => all.push(response),
             None => break,
         }
     }
@@ -267,9 +267,9 @@ pub async fn send(node: &RunningNode, requests: Vec<v1::AppendRequest>) -> Vec<v
 }
 
 /// Returns the end of an admitted entry and whether it was a duplicate, or the reason of a refusal.
-pub fn outcome(answer: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason> {
+pub fn outcome(response: &v1::AppendResponse) -> Result<(u64, bool), v1::Reason> {
     use v1::append_response::Outcome;
-    match answer.outcome.as_ref().unwrap() {
+    match response.outcome.as_ref().unwrap() {
         Outcome::Admitted(a) => Ok((a.end, a.duplicate)),
         Outcome::Refused(r) => Err(r.reason()),
     }

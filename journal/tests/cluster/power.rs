@@ -2,7 +2,7 @@
 
 use redoubt_env::Env;
 use redoubt_env::sim_files::SimFiles;
-use redoubt_journal::base::{FoldAfter, Retention};
+use redoubt_journal::base::{CompactionThresholds, Retention};
 use redoubt_journal::raft::{CheckpointEvery, MetadataStore, NodeConfig, NodeError};
 use redoubt_journal::storage::Options;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub struct SimNode {
     pub address: String,
     pub files: SimFiles,
     pub storage: Options,
-    life: Option<(oneshot::Sender<()>, JoinHandle<Option<NodeError>>)>,
+    running: Option<(oneshot::Sender<()>, JoinHandle<Option<NodeError>>)>,
 }
 
 impl SimNode {
@@ -32,7 +32,7 @@ impl SimNode {
                 zero_ahead_bytes: 1 << 14,
                 ..Options::default()
             },
-            life: None,
+            running: None,
         }
     }
 
@@ -50,7 +50,7 @@ impl SimNode {
                 entries: 8,
                 bytes: 4096,
             },
-            fold_after: FoldAfter::default(),
+            fold_after: CompactionThresholds::default(),
             retention: Retention::default(),
             archive: None,
             tls: Default::default(),
@@ -70,19 +70,19 @@ impl SimNode {
                 tokio::select! {
                     biased; // nothing is ended in order here
                     _ = crashed => None,
-                    ended = node => ended.err(),
+                    wait_for_exit = node => wait_for_exit.err(),
                 }
             });
             runtime.shutdown_background();
             error
         });
-        self.life = Some((crash, thread));
+        self.running = Some((crash, thread));
     }
 
     /// Cuts the power and ends the node. `seed` decides which unsynced data survives.
     pub fn power_cut(&mut self, seed: u64) {
         self.files.power_cut(seed);
-        if let Some((crash, thread)) = self.life.take() {
+        if let Some((crash, thread)) = self.running.take() {
             drop(crash);
             if let Some(error) = thread.join().expect("a node's thread panicked") {
                 eprintln!("{} ended by itself: {error}", self.name);
@@ -91,15 +91,15 @@ impl SimNode {
     }
 
     /// Waits until the node ends by itself, and returns its error. The power stays on.
-    pub async fn ended(&mut self) -> NodeError {
+    pub async fn wait_for_exit(&mut self) -> NodeError {
         while self
-            .life
+            .running
             .as_ref()
             .is_some_and(|(_, thread)| !thread.is_finished())
         {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        let (_, thread) = self.life.take().expect("it runs");
+        let (_, thread) = self.running.take().expect("it runs");
         let error = thread.join().expect("a node's thread panicked");
         error.expect("nobody told it to end")
     }

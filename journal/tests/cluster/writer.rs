@@ -16,16 +16,16 @@ pub struct Written {
     pub acked: usize,
 }
 
-fn set(n: usize) -> Vec<u8> {
+fn set_command(n: usize) -> Vec<u8> {
     let value = format!("{n:08}");
     format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len()).into_bytes()
 }
 
 /// Returns the output of `f`, or an error if it takes too long.
-pub async fn within<T>(what: &str, f: impl Future<Output = T>) -> Result<T, String> {
+pub async fn within<T>(description: &str, f: impl Future<Output = T>) -> Result<T, String> {
     tokio::time::timeout(patience(Duration::from_secs(20)), f)
         .await
-        .map_err(|_| format!("{what} took too long"))
+        .map_err(|_| format!("{description} took too long"))
 }
 
 /// Asks every node in turn until one grants the epoch.
@@ -40,8 +40,8 @@ pub async fn acquire(addresses: &[String], holder: u64) -> (String, v1::Grant) {
                 ..Default::default()
             };
             if let Ok(mut client) = JournalClient::connect(format!("http://{address}")).await
-                && let Ok(answer) = client.acquire_writer(request).await
-                && let Some(Outcome::Grant(grant)) = answer.into_inner().outcome
+                && let Ok(response) = client.acquire_writer(request).await
+                && let Some(Outcome::Grant(grant)) = response.into_inner().outcome
             {
                 return (address.clone(), grant);
             }
@@ -78,7 +78,7 @@ pub async fn bootstrap(addresses: &[String]) {
 }
 
 /// Returns the stream up to the confirmed tail, from the first node that serves it.
-pub async fn journal(addresses: &[String]) -> Vec<u8> {
+pub async fn read_journal(addresses: &[String]) -> Vec<u8> {
     loop {
         for address in addresses {
             let request = v1::TailRequest {
@@ -104,25 +104,25 @@ pub async fn journal(addresses: &[String]) -> Vec<u8> {
     }
 }
 
-/// Pipelines appends until `cut` completes, the node refuses an append, or the node is gone. Records the progress in `written`.
-pub async fn load(address: &str, epoch: u64, written: &mut Written, cut: impl Future<Output = ()>) {
+/// Pipelines appends until `stop` completes, the node refuses an append, or the node is gone. Records the progress in `written`.
+pub async fn load(address: &str, epoch: u64, written: &mut Written, stop: impl Future<Output = ()>) {
     let Ok(mut client) = JournalClient::connect(format!("http://{address}")).await else {
         return;
     };
     let (tx, rx) = tokio::sync::mpsc::channel(8);
     let requests = futures_util::stream::unfold(rx, |mut rx| async move { Some((rx.recv().await?, rx)) });
-    let Ok(answers) = client.append(requests).await else {
+    let Ok(responses) = client.append(requests).await else {
         return;
     };
-    let mut answers = answers.into_inner();
-    let mut cut = std::pin::pin!(cut);
+    let mut responses = responses.into_inner();
+    let mut stop = std::pin::pin!(stop);
     let mut chain = Chain::EMPTY.extend(&written.sent);
     loop {
         tokio::select! {
             biased; // the cut is the end, whatever else is ready
-            () = &mut cut => return,
-            answer = answers.message() => match answer {
-                Ok(Some(answer)) => match outcome(&answer) {
+            () = &mut stop => return,
+            response = responses.message() => match response {
+                Ok(Some(response)) => match outcome(&response) {
                     Ok((end, _)) => written.acked = end as usize,
                     Err(_) => return,
                 },
@@ -130,7 +130,7 @@ pub async fn load(address: &str, epoch: u64, written: &mut Written, cut: impl Fu
             },
             permit = tx.reserve() => {
                 let Ok(permit) = permit else { return };
-                let payload = set(written.sent.len());
+                let payload = set_command(written.sent.len());
                 permit.send(append(epoch, REPLID, written.sent.len() as u64, chain, &payload));
                 chain = chain.extend(&payload);
                 written.sent.extend_from_slice(&payload);

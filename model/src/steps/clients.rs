@@ -5,18 +5,18 @@
 //! were fixed when the request was sent.
 
 use super::servers::SERVER_BYTES_MAX;
-use super::{Steps, Who};
+use super::{Actor, Steps};
 use crate::config::{Bug, Fault};
-use crate::state::{Progress, Request, State};
+use crate::state::{Progress, Request, World};
 
 impl Steps<'_> {
     pub(super) fn client(&mut self, at: usize) {
         match self.state.requests[at].progress {
-            Progress::NotSent => self.ask(at),
-            Progress::AtDoor => self.wait_at_door(at),
-            Progress::PassedOn => self.arrive(at),
-            Progress::Sent | Progress::SentByEnded => self.execute(at),
-            Progress::Executed => self.answer_barrier(at),
+            Progress::NotSent => self.send_request(at),
+            Progress::AtStandby => self.wait_at_standby(at),
+            Progress::Forwarded => self.arrive(at),
+            Progress::Sent | Progress::SentByEndedSession => self.execute(at),
+            Progress::Executed => self.reply_to_barrier(at),
             Progress::Held => self.release(at),
             Progress::Released | Progress::Lost => {}
         }
@@ -26,14 +26,14 @@ impl Steps<'_> {
         at < self.config.writes as usize
     }
 
-    fn set(&mut self, at: usize, what: &'static str, request: Request) {
+    fn update_request(&mut self, at: usize, description: &'static str, request: Request) {
         let mut next = *self.state;
         next.requests[at] = request;
-        self.add(Who::Client(at), what, next);
+        self.add(Actor::Client(at), description, next);
     }
 
     /// Sends a request to any cell. Requests of one kind are interchangeable, so they are sent in order.
-    fn ask(&mut self, at: usize) {
+    fn send_request(&mut self, at: usize) {
         let is_first = at == 0 || at == self.config.writes as usize;
         if !is_first && self.state.requests[at - 1].progress == Progress::NotSent {
             return;
@@ -49,22 +49,22 @@ impl Steps<'_> {
         };
         for cell in 0..self.state.proxies.len() {
             if self.state.proxies[cell].is_open() {
-                let what = if self.is_write(at) {
+                let description = if self.is_write(at) {
                     "is a write, and sent on"
                 } else {
                     "is a read, and sent on"
                 };
-                self.set(at, what, self.sent_by(cell, request));
+                self.update_request(at, description, self.sent_by(cell, request));
             } else if self.config.forwards {
                 let waits = Request {
-                    progress: Progress::AtDoor,
-                    door: cell as u8 + 1,
+                    progress: Progress::AtStandby,
+                    standby: cell as u8 + 1,
                     ..request
                 };
-                self.set(at, "comes to a cell that does not serve", waits);
+                self.update_request(at, "comes to a cell that does not serve", waits);
             }
         }
-        self.ask_directly(at, request);
+        self.send_directly(at, request);
         if self.config.caches && !self.is_write(at) {
             self.read_cache(at, request);
         }
@@ -80,14 +80,14 @@ impl Steps<'_> {
                     sees: self.state.journal.stream.prefix(proxy.committed).effects(),
                     ..request
                 };
-                self.set(at, "is answered from a client's cache", cached);
+                self.update_request(at, "is answered from a client's cache", cached);
             }
         }
     }
 
     /// Sends a request directly to a master, which replies at once because no proxy holds the reply (H27). Requests to a replica are not
     /// modelled, because a replica guarantees its direct clients nothing and refuses their writes.
-    fn ask_directly(&mut self, at: usize, request: Request) {
+    fn send_directly(&mut self, at: usize, request: Request) {
         for (number, server) in self.state.servers.into_iter().enumerate() {
             if server.has_client && server.is_master && server.data.len() < SERVER_BYTES_MAX {
                 let mut next = *self.state;
@@ -99,7 +99,7 @@ impl Steps<'_> {
                     sees: next.servers[number].data.effects(),
                     ..request
                 };
-                self.add(Who::Client(at), "is answered by a server directly", next);
+                self.add(Actor::Client(at), "is answered by a server directly", next);
             }
         }
     }
@@ -113,32 +113,35 @@ impl Steps<'_> {
         }
     }
 
-    fn wait_at_door(&mut self, at: usize) {
+    fn wait_at_standby(&mut self, at: usize) {
         let request = self.state.requests[at];
-        let door = request.door as usize - 1;
-        if self.state.proxies[door].is_open() {
-            let here = Request { door: 0, ..request };
-            return self.set(
+        let standby = request.standby as usize - 1;
+        if self.state.proxies[standby].is_open() {
+            let here = Request {
+                standby: 0,
+                ..request
+            };
+            return self.update_request(
                 at,
                 "is sent on by its cell, which serves by now",
-                self.sent_by(door, here),
+                self.sent_by(standby, here),
             );
         }
-        self.pass_on(at, door);
+        self.forward(at, standby);
     }
 
     /// Forwards a request to the writer that this cell last heard of. That may be any cell that ever was the writer.
-    fn pass_on(&mut self, at: usize, from: usize) {
+    fn forward(&mut self, at: usize, from: usize) {
         let request = self.state.requests[at];
         for to in 0..self.state.proxies.len() {
             if to != from && self.state.journal.writers >> to & 1 == 1 {
                 let passed = Request {
-                    progress: Progress::PassedOn,
+                    progress: Progress::Forwarded,
                     proxy: to as u8,
-                    passed_by: request.passed_by | 1 << from,
+                    forwarded_by: request.forwarded_by | 1 << from,
                     ..request
                 };
-                self.set(at, "is passed on to another cell", passed);
+                self.update_request(at, "is passed on to another cell", passed);
             }
         }
     }
@@ -150,19 +153,19 @@ impl Steps<'_> {
             self.meet_stranger(at);
         }
         if self.state.proxies[cell].is_open() {
-            self.set(
+            self.update_request(
                 at,
                 "is sent on by the cell that it was passed on to",
                 self.sent_by(cell, request),
             );
         } else if self.config.has(Bug::ForwardsTwice) {
-            self.pass_on(at, cell);
+            self.forward(at, cell);
         } else {
             let back = Request {
-                progress: Progress::AtDoor,
+                progress: Progress::AtStandby,
                 ..request
             };
-            self.set(at, "comes back, since that cell does not serve", back);
+            self.update_request(at, "comes back, since that cell does not serve", back);
         }
     }
 
@@ -172,15 +175,15 @@ impl Steps<'_> {
         let Some(mut next) = self.fault(Fault::StrangerAtAddress) else {
             return;
         };
-        let (request, what) = (&mut next.requests[at], "is passed on to a stranger, and answered");
+        let (request, description) = (&mut next.requests[at], "is passed on to a stranger, and answered");
         if self.config.has(Bug::ForwardsWithoutProof) {
             request.progress = Progress::Released;
             request.sees = u8::from(self.is_write(at)) << (at + 1);
-            return self.add_fault(Who::Client(at), what, next);
+            return self.add_fault(Actor::Client(at), description, next);
         }
-        request.progress = Progress::AtDoor;
+        request.progress = Progress::AtStandby;
         self.add_fault(
-            Who::Client(at),
+            Actor::Client(at),
             "comes back, since a stranger can't confirm the holder id",
             next,
         );
@@ -189,12 +192,12 @@ impl Steps<'_> {
     fn execute(&mut self, at: usize) {
         let (request, is_write) = (self.state.requests[at], self.is_write(at));
         let server = *self.state.server_of(request.proxy as usize);
-        let is_ended = request.progress == Progress::SentByEnded;
-        let can = match is_write {
+        let is_ended = request.progress == Progress::SentByEndedSession;
+        let can_execute = match is_write {
             true => server.is_master && !server.is_paused && server.data.len() < SERVER_BYTES_MAX,
             false => !is_ended,
         };
-        if server.run != request.run || server.is_loading || !can {
+        if server.run != request.run || server.is_loading || !can_execute {
             return;
         }
         let mut next = *self.state;
@@ -209,11 +212,11 @@ impl Steps<'_> {
             false if is_write && self.config.has(Bug::DoesNotHold) => Progress::Released,
             false => Progress::Executed,
         };
-        self.add(Who::Client(at), "is executed", next);
+        self.add(Actor::Client(at), "is executed", next);
     }
 
     /// Answers the barrier. The request's reply has arrived, and a single reply of the server gives its role, replid and offset.
-    fn answer_barrier(&mut self, at: usize) {
+    fn reply_to_barrier(&mut self, at: usize) {
         let cell = self.state.requests[at].proxy as usize;
         let (proxy, server) = (self.state.proxies[cell], *self.state.server_of(cell));
         let is_known = server.run == proxy.run || self.config.has(Bug::BarrierOfAnyProcess);
@@ -223,22 +226,22 @@ impl Steps<'_> {
         if server.replid != proxy.replid && !self.config.has(Bug::BarrierWithoutReplid) {
             return self.server_changed(cell, "finds another history at its server", *self.state);
         }
-        let mut next: State = *self.state;
+        let mut next: World = *self.state;
         next.requests[at].progress = Progress::Held;
-        next.requests[at].point = server.offset;
-        self.add(Who::Client(at), "has its barrier answered", next);
+        next.requests[at].barrier_offset = server.offset;
+        self.add(Actor::Client(at), "has its barrier answered", next);
     }
 
     fn release(&mut self, at: usize) {
         let request = self.state.requests[at];
         let proxy = self.state.proxies[request.proxy as usize];
         let is_confirmed = request.is_confirmed || self.config.has(Bug::ReleasesWithoutLease);
-        if proxy.committed >= request.point && is_confirmed && proxy.is_capturing {
+        if proxy.committed >= request.barrier_offset && is_confirmed && proxy.is_capturing {
             let released = Request {
                 progress: Progress::Released,
                 ..request
             };
-            self.set(at, "is answered: the reply leaves", released);
+            self.update_request(at, "is answered: the reply leaves", released);
         }
     }
 }

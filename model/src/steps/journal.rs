@@ -1,9 +1,9 @@
 //! The steps of a message: the leader proposes it, the journal commits and applies it, and the response returns.
 
-use super::{Steps, Who};
+use super::{Actor, Steps};
 use crate::config::{Bug, Fault};
 use crate::message::{Body, Message};
-use crate::state::{Phase, State};
+use crate::state::{Phase, World};
 
 impl Steps<'_> {
     pub(super) fn journal(&mut self) {
@@ -13,18 +13,18 @@ impl Steps<'_> {
             if at > 0 && self.state.network[at - 1] == message {
                 continue;
             }
-            let who = Who::JournalFor(message.proxy);
+            let actor = Actor::JournalFor(message.proxy);
             if let Some(mut next) = self.fault(Fault::MessageLost) {
                 next.network.remove(at);
-                self.add_fault(who, "loses a message", next);
+                self.add_fault(actor, "loses a message", next);
             }
             let mut next = *self.state;
             next.network.remove(at);
-            if message.body.is_answer() {
-                self.answer(&message, next);
+            if message.body.is_response() {
+                self.deliver_response(&message, next);
             } else if self.may_propose(&message) {
                 next.log.push(message);
-                self.add(who, message.body.when_proposed(), next);
+                self.add(actor, message.body.when_proposed(), next);
             }
         }
         self.commit();
@@ -42,7 +42,7 @@ impl Steps<'_> {
                 false => self.config.lease,
             };
             next.journal.leader_waits = kept > 0;
-            self.add_fault(Who::Journal, "has a new leader", next);
+            self.add_fault(Actor::Journal, "has a new leader", next);
         }
     }
 
@@ -77,7 +77,7 @@ impl Steps<'_> {
             let mut next = *self.state;
             next.log.remove(0);
             self.add(
-                Who::Journal,
+                Actor::Journal,
                 "drops the first of two entries that were checked",
                 next,
             );
@@ -87,34 +87,34 @@ impl Steps<'_> {
         }
         let mut next = *self.state;
         let entry = next.log.remove(0);
-        let (answer, renewed) = next.journal.apply(&entry, self.config);
+        let (response, renewed) = next.journal.apply(&entry, self.config);
         for later in next.log.iter_mut().filter(|_| renewed) {
             if let Body::Acquire { is_outdated } = &mut later.body {
                 *is_outdated = true;
             }
         }
-        next.network.push(answer);
-        let is_refused = matches!(answer.body, Body::Refused | Body::Mismatch { .. });
+        next.network.push(response);
+        let is_refused = matches!(response.body, Body::Refused | Body::Mismatch { .. });
         self.add(
-            Who::JournalFor(entry.proxy),
+            Actor::JournalFor(entry.proxy),
             entry.body.when_applied(is_refused),
             next,
         );
     }
 
     /// Delivers a response to its proxy.
-    fn answer(&mut self, answer: &Message, mut next: State) {
-        let at = answer.proxy as usize;
+    fn deliver_response(&mut self, response: &Message, mut next: World) {
+        let at = response.proxy as usize;
         let phase = next.proxies[at].phase;
-        let is_refused = answer.body == Body::Refused;
-        let what = match (phase, answer.body) {
+        let is_refused = response.body == Body::Refused;
+        let description = match (phase, response.body) {
             (Phase::Acquiring, Body::Granted { stream, run, replid }) => {
                 let proxy = &mut next.proxies[at];
-                (proxy.phase, proxy.epoch, proxy.base) = (Phase::Granted, answer.epoch, stream);
+                (proxy.phase, proxy.epoch, proxy.base) = (Phase::Granted, response.epoch, stream);
                 if !self.config.has(Bug::ResumesByOldRecord) {
                     (proxy.seen_run, proxy.seen_replid) = (run, replid);
                 }
-                self.keep_lease(at, answer, &mut next);
+                self.extend_lease(at, response, &mut next);
                 "has the next epoch"
             }
             (Phase::Acquiring, _) => {
@@ -129,7 +129,7 @@ impl Steps<'_> {
                 let proxy = &mut next.proxies[at];
                 proxy.committed = proxy.committed.max(end);
                 proxy.sent = proxy.sent.max(end);
-                self.keep_lease(at, answer, &mut next);
+                self.extend_lease(at, response, &mut next);
                 "hears that its bytes are committed"
             }
             (_, Body::Mismatch { stream }) => {
@@ -141,7 +141,7 @@ impl Steps<'_> {
                 "hears where the journal is"
             }
             (_, Body::Renewed) => {
-                self.keep_lease(at, answer, &mut next);
+                self.extend_lease(at, response, &mut next);
                 "hears that its lease goes on"
             }
             (Phase::RecordingSession, _) => {
@@ -160,13 +160,13 @@ impl Steps<'_> {
             // This is the second response to a record that was sent twice.
             _ => "hears nothing new",
         };
-        self.add(Who::Cell(at), what, next);
+        self.add(Actor::Cell(at), description, next);
     }
 
     /// Handles a successful response. Extends the lease if the request was recent enough, and confirms the replies that were held when the
     /// request was sent.
-    fn keep_lease(&self, at: usize, answer: &Message, next: &mut State) {
-        let renewed = match (answer.lease, self.config.has(Bug::LeaseFromAnswer)) {
+    fn extend_lease(&self, at: usize, response: &Message, next: &mut World) {
+        let renewed = match (response.lease, self.config.has(Bug::LeaseFromAnswer)) {
             (_, true) => self.config.lease,
             (left, false) => left,
         };
@@ -175,7 +175,7 @@ impl Steps<'_> {
         let covers = if self.config.has(Bug::AnyRoundCounts) {
             u8::MAX
         } else {
-            answer.covers
+            response.covers
         };
         next.confirm(at, covers, self.config);
     }

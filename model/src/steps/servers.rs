@@ -1,8 +1,8 @@
 //! The steps of servers, and of the replays that feed the replicas.
 
-use super::{Steps, Who};
+use super::{Actor, Steps};
 use crate::config::Fault;
-use crate::state::{Server, State};
+use crate::state::{Server, World};
 use crate::stream::{FOREIGN, NOISE, Stream};
 
 /// The most bytes that a server writes. It is below the capacity of a stream.
@@ -58,7 +58,7 @@ impl Steps<'_> {
             self.replica_faults(at);
         }
         self.restart(at);
-        self.outsiders(at);
+        self.outsider_faults(at);
     }
 
     /// Adds a replica's next step. The replica's replay answers a PSYNC with the newest replid and sends the stream. It closes the link at
@@ -71,7 +71,7 @@ impl Steps<'_> {
         let last = journal.last_replid();
         let mut next = *self.state;
         let fed = &mut next.servers[at];
-        let what = if server.is_loading {
+        let description = if server.is_loading {
             *fed = Server {
                 run: server.run,
                 cuts: server.cuts,
@@ -112,17 +112,17 @@ impl Steps<'_> {
         } else {
             return;
         };
-        self.add(Who::Server(at), what, next);
+        self.add(Actor::Server(at), description, next);
     }
 
     fn replica_faults(&mut self, at: usize) {
         if let Some(mut next) = self.fault(Fault::ReplayHangs) {
             next.servers[at].is_unfed = true;
-            self.add_fault(Who::Server(at), "is fed no more, since its replay hangs", next);
+            self.add_fault(Actor::Server(at), "is fed no more, since its replay hangs", next);
         }
         if let Some(mut next) = self.fault(Fault::DirectClient) {
             next.servers[at].has_client = true;
-            self.add_fault(Who::Server(at), "gets a client of its own", next);
+            self.add_fault(Actor::Server(at), "gets a client of its own", next);
         }
     }
 
@@ -132,13 +132,13 @@ impl Steps<'_> {
             && self.state.servers[at].data.len() < SERVER_BYTES_MAX
         {
             next.servers[at].write(NOISE);
-            self.add_fault(Who::Server(at), "writes what no client sent", next);
+            self.add_fault(Actor::Server(at), "writes what no client sent", next);
         }
         if let Some(mut next) = self.fault(Fault::BacklogOverrun)
             && !self.state.servers[at].has_gap
         {
             next.servers[at].has_gap = true;
-            self.add_fault(Who::Server(at), "loses what its backlog held", next);
+            self.add_fault(Actor::Server(at), "loses what its backlog held", next);
         }
     }
 
@@ -155,16 +155,16 @@ impl Steps<'_> {
                 return;
             };
             next.servers[at] = server.restarted(kept);
-            let what = match kept {
+            let description = match kept {
                 0 => "is killed, and starts again with nothing",
                 _ => "is killed, and starts again with an older state",
             };
-            self.add_fault(Who::Server(at), what, next);
+            self.add_fault(Actor::Server(at), description, next);
         }
     }
 
     /// Adds the faults in which an outsider sends `REPLICAOF` to the server (H9).
-    fn outsiders(&mut self, at: usize) {
+    fn outsider_faults(&mut self, at: usize) {
         for foreign in 0..3 {
             let Some(mut next) = self.fault(Fault::Elsewhere) else {
                 break;
@@ -181,20 +181,24 @@ impl Steps<'_> {
                 data,
                 ..Server::default()
             };
-            let what = "is told REPLICAOF elsewhere, then NO ONE, by somebody else";
-            self.add_fault(Who::Server(at), what, next);
+            let description = "is told REPLICAOF elsewhere, then NO ONE, by somebody else";
+            self.add_fault(Actor::Server(at), description, next);
         }
         if let Some(mut next) = self.fault(Fault::Promoted)
             && !self.state.servers[at].is_master
         {
             let replid = new_replid(&mut next);
             next.servers[at].promote(replid);
-            self.add_fault(Who::Server(at), "is told REPLICAOF NO ONE by somebody else", next);
+            self.add_fault(
+                Actor::Server(at),
+                "is told REPLICAOF NO ONE by somebody else",
+                next,
+            );
         }
     }
 }
 
-pub(super) fn new_replid(next: &mut State) -> u8 {
+pub(super) fn new_replid(next: &mut World) -> u8 {
     next.replids += 1;
     next.replids
 }

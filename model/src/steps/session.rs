@@ -1,9 +1,9 @@
 //! The steps of a session: capture, append, renewal of the lease, and the session's end.
 
-use super::{Steps, Who};
+use super::{Actor, Steps};
 use crate::config::{Bug, Fault};
-use crate::message::{Body, Message, NOBODY};
-use crate::state::{Phase, Progress, Proxy, Request, State};
+use crate::message::{Body, Message, NO_PROXY};
+use crate::state::{Phase, Progress, Proxy, Request, World};
 
 impl Steps<'_> {
     pub(super) fn session(&mut self, at: usize) {
@@ -24,26 +24,26 @@ impl Steps<'_> {
             Phase::Leaving | Phase::Closing if !self.config.is_calm => true,
             Phase::Leaving | Phase::Closing => {
                 let is_paused = self.state.server_of(at).is_paused;
-                !self.owes(at) && (is_paused || !self.config.pauses)
+                !self.has_pending_work(at) && (is_paused || !self.config.pauses)
             }
             _ => false,
         };
         if may_end {
-            self.give_back(at, "ends its session, and gives its lease back", *self.state);
+            self.release_lease(at, "ends its session, and gives its lease back", *self.state);
         }
     }
 
     /// Pauses the server's writes once all clients have their replies. The proxy still captures the earlier writes.
     fn pause(&mut self, at: usize) {
-        if self.config.pauses && !self.state.server_of(at).is_paused && !self.owes(at) {
+        if self.config.pauses && !self.state.server_of(at).is_paused && !self.has_pending_work(at) {
             let mut next = *self.state;
             next.servers[at % 2].is_paused = true;
-            self.add(Who::Cell(at), "has its server write nothing by itself", next);
+            self.add(Actor::Cell(at), "has its server write nothing by itself", next);
         }
     }
 
     /// Whether a client still waits for its reply, or bytes are not committed yet.
-    fn owes(&self, at: usize) -> bool {
+    fn has_pending_work(&self, at: usize) -> bool {
         let (proxy, server) = (&self.state.proxies[at], self.state.server_of(at));
         if server.is_paused && server.offset > proxy.captured.len() {
             return true;
@@ -65,14 +65,14 @@ impl Steps<'_> {
         };
         let is_due = self.state.proxies[at].lease == 0 || self.state.requests.iter().any(waits);
         let is_renewal = |body: &Body| matches!(body, Body::Renew | Body::Renewed | Body::Refused);
-        if is_due && self.state.under_way(at, is_renewal) == 0 && self.state.network.len() < 3 {
+        if is_due && self.state.count_in_flight(at, is_renewal) == 0 && self.state.network.len() < 3 {
             self.send(at, "renews its lease", *self.state, Body::Renew);
         }
     }
 
     fn capture(&mut self, at: usize) {
         let (proxy, server) = (self.state.proxies[at], *self.state.server_of(at));
-        let who = Who::Cell(at);
+        let actor = Actor::Cell(at);
         if server.run != proxy.run && !self.config.has(Bug::BarrierOfAnyProcess) {
             self.server_changed(at, "finds another server process", *self.state);
         }
@@ -80,29 +80,29 @@ impl Steps<'_> {
         let mut next = *self.state;
         if proxy.is_capturing && is_cut {
             next.proxies[at].is_capturing = false;
-            self.add(who, "finds its capture cut", next);
+            self.add(actor, "finds its capture cut", next);
         } else if proxy.is_capturing {
             if let Some(mut next) = self.fault(Fault::LinkCut) {
                 next.proxies[at].is_capturing = false;
-                self.add_fault(who, "loses its capture link", next);
+                self.add_fault(actor, "loses its capture link", next);
             }
             if server.offset > proxy.captured.len() && server.data.len() == server.offset {
                 next.proxies[at]
                     .captured
                     .push(server.data.get(proxy.captured.len()));
-                self.add(who, "captures", next);
+                self.add(actor, "captures", next);
             }
         } else if server.run == proxy.run {
             let reaches = server.offset >= proxy.captured.len() && !server.has_gap && !server.is_loading;
             if reaches && server.replid == proxy.replid {
                 (next.proxies[at].is_capturing, next.proxies[at].cuts) = (true, server.cuts);
-                return self.add(who, "captures again where it stopped", next);
+                return self.add(actor, "captures again where it stopped", next);
             }
             next.end_session(at, self.config);
             if server.is_master && server.has_gap && !self.config.has(Bug::TriesCaptureForEver) {
                 (next.proxies[at].phase, next.proxies[at].run) = (Phase::Demoting, server.run);
             }
-            self.add(who, "can't capture any more", next);
+            self.add(actor, "can't capture any more", next);
         }
     }
 
@@ -112,9 +112,9 @@ impl Steps<'_> {
             use Body::*;
             matches!(body, Append { .. } | Appended { .. } | Mismatch { .. } | Refused)
         };
-        let under_way = self.state.under_way(at, is_append);
+        let in_flight = self.state.count_in_flight(at, is_append);
         let mut next = *self.state;
-        if proxy.sent < proxy.captured.len() && under_way < 2 {
+        if proxy.sent < proxy.captured.len() && in_flight < 2 {
             next.proxies[at].sent = proxy.captured.len();
             let bytes = Body::Append {
                 replid: proxy.replid,
@@ -126,13 +126,13 @@ impl Steps<'_> {
         if proxy.committed == proxy.sent {
             return;
         }
-        if under_way == 0 {
+        if in_flight == 0 {
             let mut next = *self.state;
             next.proxies[at].sent = proxy.committed;
-            self.add(Who::Cell(at), "gets no answer to an append", next);
+            self.add(Actor::Cell(at), "gets no answer to an append", next);
         } else if let Some(mut next) = self.fault(Fault::SentTwice) {
             next.proxies[at].sent = proxy.committed;
-            self.add_fault(Who::Cell(at), "waits no longer for an append's answer", next);
+            self.add_fault(Actor::Cell(at), "waits no longer for an append's answer", next);
         }
     }
 
@@ -147,21 +147,21 @@ impl Steps<'_> {
         };
         if self.config.has(Bug::ServesAfterRelease) {
             push_release(&mut next, epoch);
-            return self.add_fault(Who::Cell(at), "gives its lease back, and serves on", next);
+            return self.add_fault(Actor::Cell(at), "gives its lease back, and serves on", next);
         }
         if self.config.has(Bug::ReleasesBeforeLastReply) {
             push_release(&mut next, epoch);
         }
         next.proxies[at].phase = Phase::Leaving;
-        self.add_fault(Who::Cell(at), "is asked to hand over", next);
+        self.add_fault(Actor::Cell(at), "is asked to hand over", next);
     }
 
     /// Ends the session at once, because the server's process or replid has changed. The proxy still commits the captured bytes before it
     /// releases the lease.
-    pub(super) fn server_changed(&mut self, at: usize, what: &'static str, mut next: State) {
+    pub(super) fn server_changed(&mut self, at: usize, description: &'static str, mut next: World) {
         let proxy = next.proxies[at];
         if proxy.committed == proxy.captured.len() {
-            return self.give_back(at, what, next);
+            return self.release_lease(at, description, next);
         }
         next.lose_clients(at, self.config);
         next.proxies[at] = Proxy {
@@ -171,22 +171,22 @@ impl Steps<'_> {
             cuts: 0,
             ..proxy
         };
-        self.add(Who::Cell(at), what, next);
+        self.add(Actor::Cell(at), description, next);
     }
 
     /// Ends the session, and then releases the lease. In the opposite order, another cell could serve while the session still runs.
-    pub(super) fn give_back(&mut self, at: usize, what: &'static str, mut next: State) {
+    pub(super) fn release_lease(&mut self, at: usize, description: &'static str, mut next: World) {
         let epoch = next.proxies[at].epoch;
         next.end_session(at, self.config);
         push_release(&mut next, epoch);
-        self.add(Who::Cell(at), what, next);
+        self.add(Actor::Cell(at), description, next);
     }
 }
 
 /// Sends a release. No proxy waits for the response, because the lease lapses anyway if the release is lost.
-fn push_release(next: &mut State, epoch: u8) {
+fn push_release(next: &mut World, epoch: u8) {
     next.network.push(Message {
-        proxy: NOBODY,
+        proxy: NO_PROXY,
         epoch,
         body: Body::Release,
         ..Message::default()

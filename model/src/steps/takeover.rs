@@ -4,10 +4,10 @@
 //! change after it.
 
 use super::servers::new_replid;
-use super::{Steps, Who};
+use super::{Actor, Steps};
 use crate::config::{Bug, Config, Fault};
 use crate::message::Body;
-use crate::state::{Phase, Proxy, Server, State};
+use crate::state::{Phase, Proxy, Server, World};
 
 /// Whether a running master may continue as master. The last session record must name its process (`run`). Its replid must be the journal's
 /// last replid, or must have replaced that replid exactly at the tail.
@@ -20,22 +20,22 @@ fn may_resume(server: &Server, run: u8, replid: u8, tail: u8, config: &Config) -
 impl Steps<'_> {
     pub(super) fn takeover(&mut self, at: usize) {
         let proxy = self.state.proxies[at];
-        self.be_killed(at);
-        self.hear_other_cluster(at);
-        let is_on_its_way = proxy.phase < Phase::Serving;
-        if is_on_its_way && proxy.epoch > 0 && proxy.epoch != self.state.journal.epoch {
+        self.kill_proxy(at);
+        self.meet_other_cluster(at);
+        let is_taking_over = proxy.phase < Phase::Serving;
+        if is_taking_over && proxy.epoch > 0 && proxy.epoch != self.state.journal.epoch {
             self.end(at, "learns that another cell has an epoch", *self.state);
         }
         match proxy.phase {
             // The nodes refuse every request that names another cluster.
-            Phase::Idle if self.state.misbound >> at & 1 == 1 => {}
+            Phase::Idle if self.state.wrong_cluster >> at & 1 == 1 => {}
             Phase::Idle => self.begin(at),
-            Phase::Acquiring if self.state.under_way(at, |_| true) == 0 => {
+            Phase::Acquiring if self.state.count_in_flight(at, |_| true) == 0 => {
                 self.end(at, "gives its claim up", *self.state);
             }
             Phase::Granted => self.choose(at),
             Phase::Feeding => self.feed(at),
-            Phase::RecordingSession if self.state.under_way(at, is_session) == 0 => {
+            Phase::RecordingSession if self.state.count_in_flight(at, is_session) == 0 => {
                 self.send(
                     at,
                     "records its session again",
@@ -44,8 +44,8 @@ impl Steps<'_> {
                 );
             }
             Phase::Promoting => self.promote(at),
-            Phase::Capturing | Phase::Resuming => self.capture_begins(at),
-            Phase::RecordingLineage if self.state.under_way(at, is_lineage) == 0 => {
+            Phase::Capturing | Phase::Resuming => self.begin_capture(at),
+            Phase::RecordingLineage if self.state.count_in_flight(at, is_lineage) == 0 => {
                 self.send(at, "names its history again", *self.state, lineage(&proxy));
             }
             Phase::Demoting => self.demote(at),
@@ -53,34 +53,34 @@ impl Steps<'_> {
         }
     }
 
-    fn end(&mut self, at: usize, what: &'static str, mut next: State) {
+    fn end(&mut self, at: usize, description: &'static str, mut next: World) {
         next.end_session(at, self.config);
-        self.add(Who::Cell(at), what, next);
+        self.add(Actor::Cell(at), description, next);
     }
 
-    fn be_killed(&mut self, at: usize) {
+    fn kill_proxy(&mut self, at: usize) {
         if self.state.proxies[at] == Proxy::default() {
             return;
         }
         if let Some(mut next) = self.fault(Fault::ProxyKilled) {
             next.end_process(at, self.config);
-            self.add_fault(Who::Cell(at), "its proxy is killed, and starts again", next);
+            self.add_fault(Actor::Cell(at), "its proxy is killed, and starts again", next);
         }
     }
 
     /// Adds the fault in which a restarted proxy first reaches another cluster. A process keeps its cluster id for life, so it accepts only
     /// an id that a quorum has confirmed (H26).
-    fn hear_other_cluster(&mut self, at: usize) {
+    fn meet_other_cluster(&mut self, at: usize) {
         let Some(mut next) = self.fault(Fault::NodeOfOtherCluster) else {
             return;
         };
         next.end_process(at, self.config);
-        let mut what = "starts again, and ignores a cluster id that no quorum confirms";
+        let mut description = "starts again, and ignores a cluster id that no quorum confirms";
         if self.config.has(Bug::PinsUnconfirmedCluster) {
-            next.misbound |= 1 << at;
-            what = "starts again, and pins a cluster id that no quorum confirms";
+            next.wrong_cluster |= 1 << at;
+            description = "starts again, and pins a cluster id that no quorum confirms";
         }
-        self.add_fault(Who::Cell(at), what, next);
+        self.add_fault(Actor::Cell(at), description, next);
     }
 
     fn begin(&mut self, at: usize) {
@@ -90,7 +90,7 @@ impl Steps<'_> {
         let resumes = may_resume(&server, run, replid, tail, self.config);
         if server.is_master && !resumes && !self.config.has(Bug::ResumesByOldRecord) {
             (next.proxies[at].phase, next.proxies[at].run) = (Phase::Demoting, server.run);
-            self.add(Who::Cell(at), "finds a master that may not go on", next);
+            self.add(Actor::Cell(at), "finds a master that may not go on", next);
         } else if journal.epoch < self.config.epochs {
             next.proxies[at].phase = Phase::Acquiring;
             if self.config.has(Bug::ResumesByOldRecord) {
@@ -117,20 +117,20 @@ impl Steps<'_> {
             proxy.base.len(),
             self.config,
         );
-        let what;
-        (proxy.phase, what) = match (server.is_master, resumes) {
+        let description;
+        (proxy.phase, description) = match (server.is_master, resumes) {
             (false, _) => (Phase::Feeding, "waits for its replica to be fed"),
             (true, true) => (Phase::Resuming, "goes on with its master"),
             (true, false) => (Phase::Demoting, "has a master that may not go on"),
         };
-        self.add(Who::Cell(at), what, next);
+        self.add(Actor::Cell(at), description, next);
     }
 
     fn feed(&mut self, at: usize) {
         if let Some(next) = self.fault(Fault::FeedStalls) {
             // A cell that can't use its epoch must not keep others waiting (H18).
-            let what = "waits no longer for its replica, and gives its epoch back";
-            self.give_back(at, what, next);
+            let description = "waits no longer for its replica, and gives its epoch back";
+            self.release_lease(at, description, next);
             self.mark_as_fault();
         }
         let (proxy, server) = (self.state.proxies[at], *self.state.server_of(at));
@@ -141,14 +141,14 @@ impl Steps<'_> {
         let is_linked = server.link == self.state.journal.last_replid();
         if !is_fed || !(is_linked || self.config.has(Bug::PromotesWithoutLink)) {
             if server.is_unfed && !self.config.has(Bug::KeepsLeaseWithoutProgress) {
-                self.give_back(at, "makes no progress, and gives its epoch back", *self.state);
+                self.release_lease(at, "makes no progress, and gives its epoch back", *self.state);
             }
             return;
         }
         let mut next = *self.state;
         if self.config.has(Bug::RecordsAfterPromotion) {
             next.proxies[at].phase = Phase::Promoting;
-            return self.add(Who::Cell(at), "finds its replica fed", next);
+            return self.add(Actor::Cell(at), "finds its replica fed", next);
         }
         next.proxies[at].phase = Phase::RecordingSession;
         let record = Body::RecordSession { run: server.run };
@@ -175,19 +175,19 @@ impl Steps<'_> {
             return self.send(at, "promotes its server, then records its session", next, record);
         }
         next.proxies[at].phase = Phase::Capturing;
-        self.add(Who::Cell(at), "promotes its server", next);
+        self.add(Actor::Cell(at), "promotes its server", next);
     }
 
     /// Begins capture with `PSYNC X N+1`, and accepts only `+CONTINUE`.
-    fn capture_begins(&mut self, at: usize) {
+    fn begin_capture(&mut self, at: usize) {
         let (proxy, server) = (self.state.proxies[at], *self.state.server_of(at));
         let (tail, resumes) = (proxy.base.len(), proxy.phase == Phase::Resuming);
-        let under = if resumes {
+        let replid = if resumes {
             proxy.seen_replid
         } else {
             proxy.capture_replid
         };
-        let knows = server.replid == under || (server.second_replid == under && tail <= server.second_end);
+        let knows = server.replid == replid || (server.second_replid == replid && tail <= server.second_end);
         let is_same = server.run == proxy.run && server.is_master;
         let mut next = *self.state;
         if !is_same || server.is_loading || server.has_gap || server.offset < tail || !knows {
@@ -195,7 +195,7 @@ impl Steps<'_> {
             if resumes && is_same && !self.config.has(Bug::TriesCaptureForEver) {
                 (next.proxies[at].phase, next.proxies[at].run) = (Phase::Demoting, server.run);
             }
-            return self.add(Who::Cell(at), "can't capture from its server", next);
+            return self.add(Actor::Cell(at), "can't capture from its server", next);
         }
         next.proxies[at] = Proxy {
             phase: Phase::RecordingLineage,
@@ -213,7 +213,11 @@ impl Steps<'_> {
             next.proxies[at].phase = Phase::Serving;
         }
         if is_named {
-            return self.add(Who::Cell(at), "captures from its server again, and serves", next);
+            return self.add(
+                Actor::Cell(at),
+                "captures from its server again, and serves",
+                next,
+            );
         }
         let record = lineage(&next.proxies[at]);
         self.send(
@@ -231,15 +235,15 @@ impl Steps<'_> {
         let by_second = by_second.filter(|_| !self.config.has(Bug::KnownByNewestReplid));
         let is_known = journal.end_of(server.replid).or(by_second).is_some();
         let mut next = *self.state;
-        let mut what = "leaves its server as it is";
+        let mut description = "leaves its server as it is";
         if server.run == proxy.run && server.is_master && is_known {
             let server = &mut next.servers[at % 2];
             (server.is_master, server.link, server.has_gap) = (false, 0, false);
             server.is_paused = false;
             server.cuts += 1;
-            what = "makes its server a replica of its replay";
+            description = "makes its server a replica of its replay";
         }
-        self.end(at, what, next);
+        self.end(at, description, next);
     }
 }
 

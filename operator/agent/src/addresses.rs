@@ -7,7 +7,7 @@ pub(crate) use flags::AddressFlags;
 use crate::directory::exclude_agent;
 use redoubt_env::Env;
 use redoubt_types::JournalName;
-use redoubt_vip::{Authority, Keeper, Mark, Metrics, Question, Settings, VirtualIp};
+use redoubt_vip::{Authority, Keeper, Mark, MasterQuery, Metrics, Settings, VirtualIp};
 use redoubt_workload::{Deployed, Kind, Workload, master_key};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// The virtual IPs of this host.
 pub(crate) struct Addresses {
     keeper: Keeper,
-    of_flags: Vec<VirtualIp>,
+    from_flags: Vec<VirtualIp>,
     leaves_addresses: bool,
 }
 
@@ -48,7 +48,7 @@ impl Addresses {
             leave_on_stop: flags.leave_addresses,
         };
         Ok(Addresses {
-            of_flags: flags.virtual_ips().map_err(io::Error::other)?,
+            from_flags: flags.virtual_ips().map_err(io::Error::other)?,
             keeper: Keeper::start(env, settings)?,
             leaves_addresses: flags.leave_addresses,
         })
@@ -64,7 +64,7 @@ impl Addresses {
     }
 
     fn set(&self, workloads: &[Workload]) {
-        let mut wanted = self.of_flags.clone();
+        let mut wanted = self.from_flags.clone();
         wanted.extend(workloads.iter().filter_map(virtual_ips).flatten());
         self.keeper.set(wanted);
     }
@@ -109,12 +109,12 @@ fn mark(dir: &Path) -> io::Result<Mark> {
 
 fn virtual_ips(workload: &Workload) -> Option<impl Iterator<Item = VirtualIp>> {
     let name = &workload.name;
-    let (server, question) = match &workload.kind {
-        Kind::Cell(cell) => (&cell.server, Question::Writer(JournalName::parse(name).ok()?)),
-        Kind::Plain(server) => (server, Question::Store(master_key(name))),
+    let (server, query) = match &workload.kind {
+        Kind::Cell(cell) => (&cell.server, MasterQuery::Writer(JournalName::parse(name).ok()?)),
+        Kind::Plain(server) => (server, MasterQuery::Store(master_key(name))),
         Kind::Node(_) | Kind::Etcd(_) => return None,
     };
-    let authority = authority(&server.endpoints, question);
+    let authority = authority(&server.endpoints, query);
     Some(server.addresses.iter().map(move |address| VirtualIp {
         instance: name.clone(),
         ip: address.ip,
@@ -123,8 +123,11 @@ fn virtual_ips(workload: &Workload) -> Option<impl Iterator<Item = VirtualIp>> {
     }))
 }
 
-fn authority(voters: &[String], question: Question) -> Authority {
+fn authority(voters: &[String], query: MasterQuery) -> Authority {
     // A list may end in a comma.
     let voters = voters.iter().filter(|voter| !voter.is_empty()).cloned().collect();
-    Authority { voters, question }
+    Authority {
+        voters,
+        question: query,
+    }
 }

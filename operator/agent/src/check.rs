@@ -54,12 +54,18 @@ pub(crate) fn check(host: &Host, workload: &Workload, others: &[Workload]) -> Re
 }
 
 fn check_ports(workload: &Workload, others: &[Workload]) -> Result<(), String> {
-    let Some(own) = ports(workload) else { return Ok(()) };
-    if let Some(port) = own.clone().find(|port| !(1..=65535).contains(port)) {
+    let Some(needed_ports) = ports(workload) else {
+        return Ok(());
+    };
+    if let Some(port) = needed_ports.clone().find(|port| !(1..=65535).contains(port)) {
         return Err(format!("the workload would need the invalid port {port}"));
     }
     for other in others.iter().filter(|other| other.name != workload.name) {
-        if let Some(port) = ports(other).into_iter().flatten().find(|port| own.contains(port)) {
+        if let Some(port) = ports(other)
+            .into_iter()
+            .flatten()
+            .find(|port| needed_ports.contains(port))
+        {
             return Err(format!("port {port} belongs to {}", other.name));
         }
     }

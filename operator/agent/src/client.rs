@@ -59,8 +59,8 @@ impl Agents {
     }
 }
 
-fn check_certificate(shown: &[u8]) -> io::Result<()> {
-    match Caller::of(shown)? {
+fn check_certificate(certificate: &[u8]) -> io::Result<()> {
+    match Caller::of(certificate)? {
         agent if agent.may(Role::Writer) => Ok(()),
         other => Err(io::Error::other(format!(
             "{other}; an agent needs the role writer"
@@ -84,8 +84,8 @@ impl Site for AgentSite {
             let request = ObserveRequest {
                 agent: self.name.clone(),
             };
-            let answer = connection.observe(request).await.map_err(failure)?;
-            let deployed = serde_json::from_str(&answer.get_ref().deployed_json)
+            let response = connection.observe(request).await.map_err(failure)?;
+            let deployed = serde_json::from_str(&response.get_ref().deployed_json)
                 .map_err(|error| Failure::Transient(format!("read the agent's answer: {error}")))?;
             Ok((deployed, connection))
         };

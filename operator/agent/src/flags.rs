@@ -116,10 +116,10 @@ impl Flags {
             }
         }
         let programs = [
-            (Role::Replay, own_program("redoubt-replay")?),
+            (Role::Replay, redoubt_program("redoubt-replay")?),
             (Role::Server, program(&self.redis_server)?),
-            (Role::Proxy, own_program("redoubt-proxy")?),
-            (Role::Node, own_program("redoubt-journal")?),
+            (Role::Proxy, redoubt_program("redoubt-proxy")?),
+            (Role::Node, redoubt_program("redoubt-journal")?),
             (Role::Etcd, program(&self.etcd)?),
         ];
         Ok(Host {
@@ -134,9 +134,9 @@ impl Flags {
 }
 
 /// Returns the path of a Redoubt program that is installed beside the agent. Otherwise returns the bare name, for a look-up on the PATH.
-fn own_program(name: &str) -> Result<String, String> {
+fn redoubt_program(name: &str) -> Result<String, String> {
     match std::env::current_exe().map(|agent| agent.with_file_name(name)) {
-        Ok(beside) if beside.is_file() => absolute(&beside),
+        Ok(sibling_path) if sibling_path.is_file() => absolute(&sibling_path),
         _ => Ok(name.to_owned()),
     }
 }

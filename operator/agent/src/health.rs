@@ -20,7 +20,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// A process that is missing here is due to start.
-    processes: BTreeMap<Role, Condition>,
+    processes: BTreeMap<Role, ProcessState>,
     /// The latest restart pause of a quorum member. It doubles each time that the member exits soon after its start.
     backoff: Duration,
     pub(crate) has_data: bool,
@@ -29,14 +29,14 @@ pub(crate) struct Health {
 }
 
 #[derive(Debug)]
-enum Condition {
+enum ProcessState {
     Running { since: BootTime },
     Ended { why: String, restart_at: BootTime },
 }
 
 impl Health {
     pub(crate) fn started(&mut self, role: Role, now: BootTime) {
-        self.processes.insert(role, Condition::Running { since: now });
+        self.processes.insert(role, ProcessState::Running { since: now });
     }
 
     /// Clears the state of a process that the agent has stopped or is about to start.
@@ -48,24 +48,25 @@ impl Health {
     /// quorum member.
     pub(crate) fn ended(&mut self, role: Role, why: String, now: BootTime, pause: Duration) {
         self.backoff = match self.processes.get(&role) {
-            Some(Condition::Running { since }) if now.since(*since) >= STABLE_AFTER => MEMBER_PAUSE,
+            Some(ProcessState::Running { since }) if now.since(*since) >= STABLE_AFTER => MEMBER_PAUSE,
             _ => (self.backoff * 2).clamp(MEMBER_PAUSE, PAUSE_MAX),
         };
         let restart_at = now.plus(if role.is_member() { self.backoff } else { pause });
-        self.processes.insert(role, Condition::Ended { why, restart_at });
+        self.processes
+            .insert(role, ProcessState::Ended { why, restart_at });
     }
 
     /// Makes all ended processes due to start now.
     pub(crate) fn revive(&mut self) {
         self.processes
-            .retain(|_, condition| matches!(condition, Condition::Running { .. }));
+            .retain(|_, condition| matches!(condition, ProcessState::Running { .. }));
     }
 
     pub(crate) fn is_due(&self, role: Role, now: BootTime) -> bool {
         match self.processes.get(&role) {
             None => true,
-            Some(Condition::Running { .. }) => false,
-            Some(Condition::Ended { restart_at, .. }) => *restart_at <= now,
+            Some(ProcessState::Running { .. }) => false,
+            Some(ProcessState::Ended { restart_at, .. }) => *restart_at <= now,
         }
     }
 
@@ -97,12 +98,12 @@ impl Health {
         let (mut last_running, mut first_missing, mut ended) = (None, None, Vec::new());
         for role in record.roles() {
             match self.processes.get(role) {
-                Some(Condition::Running { .. }) => last_running = Some(role),
-                Some(Condition::Ended { why, .. }) => ended.push(why.as_str()),
+                Some(ProcessState::Running { .. }) => last_running = Some(role),
+                Some(ProcessState::Ended { why, .. }) => ended.push(why.as_str()),
                 None => first_missing = first_missing.or(Some(role)),
             }
         }
-        let doing = match (record.goal, last_running, first_missing) {
+        let activity = match (record.goal, last_running, first_missing) {
             (Goal::Run, _, _) if !ended.is_empty() => return Status::Ended(ended.join("; ")),
             (Goal::Run, _, None) => return Status::Running,
             (Goal::Run, _, Some(role)) => format!("starting {role}"),
@@ -111,8 +112,8 @@ impl Health {
             (Goal::Remove, None, _) => "removing the data".to_owned(),
         };
         Status::Pending(match &self.obstacle {
-            Some(obstacle) => format!("{doing}: {obstacle}"),
-            None => doing,
+            Some(obstacle) => format!("{activity}: {obstacle}"),
+            None => activity,
         })
     }
 }
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn design_1_members_restart_soon_and_back_off_and_other_processes_wait() {
+    fn members_restart_with_backoff_and_other_processes_wait() {
         // (process, how long it ran, the pause that follows), in milliseconds.
         let rows = [
             (Role::Node, 1, 500),

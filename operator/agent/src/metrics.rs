@@ -16,21 +16,21 @@ pub(crate) struct Counters {
 pub(crate) fn page(workloads: &Workloads, is_open_to_all: bool) -> Page {
     let mut page = Page::of("redoubt_agent");
     let deployed = workloads.observe();
-    let each = |holds: fn(&Container) -> bool| {
-        deployed.iter().map(move |one| {
-            let labels = vec![("workload", one.workload.name.clone())];
-            (labels, one.containers.iter().all(holds).into())
+    let per_workload = |holds: fn(&Container) -> bool| {
+        deployed.iter().map(move |entry| {
+            let labels = vec![("workload", entry.workload.name.clone())];
+            (labels, entry.containers.iter().all(holds).into())
         })
     };
     page.gauges(
         "workload_running",
         "Whether all processes of the workload exist",
-        each(|container| container.status == Status::Running),
+        per_workload(|container| container.status == Status::Running),
     );
     page.gauges(
         "workload_outdated",
         "Whether the workload needs a restart to match its description",
-        each(|container| container.outdated),
+        per_workload(|container| container.outdated),
     );
     page.gauge(
         "is_open_to_all",

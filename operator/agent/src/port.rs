@@ -9,7 +9,7 @@ use api::Api;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
 use redoubt_env::net::{Conn, Prepare, Prepared, host_of};
-use redoubt_security::limits::{LOBBY_MAX, Limiter, Lobby, PortOptions, Slot};
+use redoubt_security::limits::{LOBBY_MAX, Limiter, PortOptions, Slot, UnauthenticatedConnections};
 use redoubt_security::{Caller, ClusterTls, PacedLog, Role};
 use std::io;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ pub(crate) struct Admitted {
 
 struct Admission {
     tls: Option<TlsServer>,
-    lobby: Lobby,
+    unauthenticated: UnauthenticatedConnections,
     /// Admins are counted separately, so that readers can't lock out the operator.
     admins: Limiter,
     others: Limiter,
@@ -70,7 +70,7 @@ pub(crate) async fn listen(
     let limiter = || Limiter::new(env, ports.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4));
     let admission = Arc::new(Admission {
         tls,
-        lobby: Lobby::new(env, LOBBY_MAX),
+        unauthenticated: UnauthenticatedConnections::new(env, LOBBY_MAX),
         admins: limiter(),
         others: limiter(),
         log: PacedLog::new(env),
@@ -126,9 +126,9 @@ impl Admission {
         let (conn, caller) = match &self.tls {
             None => (conn, None),
             Some(tls) => {
-                let (_ticket, mut eviction) = self.lobby.enter(address);
-                let (conn, shown) = eviction.race(tls.accept_known(conn)).await??;
-                (conn, Some(Caller::of(&shown.unwrap_or_default())?))
+                let (_ticket, mut eviction) = self.unauthenticated.enter(address);
+                let (conn, certificate) = eviction.race(tls.accept_known(conn)).await??;
+                (conn, Some(Caller::of(&certificate.unwrap_or_default())?))
             }
         };
         let limiter = match &caller {

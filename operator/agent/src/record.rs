@@ -36,7 +36,7 @@ pub(crate) enum Goal {
 
 impl Record {
     /// Returns the workload's description, unless the workload is removed or being removed.
-    pub(crate) fn current(&self) -> Option<&Workload> {
+    pub(crate) fn current_workload(&self) -> Option<&Workload> {
         self.workload.as_ref().filter(|_| self.goal != Goal::Remove)
     }
 
@@ -68,7 +68,7 @@ impl Record {
                     return Err(Failure::Refused(format!("the kind of {name} can't change")));
                 }
             }
-            Action::Revive { .. } | Action::Restart { .. } if self.current().is_none() => {
+            Action::Revive { .. } | Action::Restart { .. } if self.current_workload().is_none() => {
                 return Err(Failure::Refused(format!("{host} has no workload {name}")));
             }
             Action::Restart { container, .. } if container != host => {
@@ -91,9 +91,11 @@ impl Record {
             let is_allowed = match action {
                 // Applying the same description again only repeats the creation, and changes nothing.
                 Action::Apply(new) => {
-                    is_node(new) && (self.token <= Some(Token::NONE) || self.current() == Some(new))
+                    is_node(new) && (self.token <= Some(Token::NONE) || self.current_workload() == Some(new))
                 }
-                Action::Revive { .. } | Action::Restart { .. } => self.current().is_some_and(is_node),
+                Action::Revive { .. } | Action::Restart { .. } => {
+                    self.current_workload().is_some_and(is_node)
+                }
                 Action::Route { .. } | Action::Remove { .. } => false,
             };
             let (verb, name) = action.verb_and_workload();
@@ -111,7 +113,7 @@ impl Record {
     }
 
     /// Prepares the start of a container that has no process left. That also fulfils a pending restart.
-    pub(crate) fn start_whole(&mut self, wanted: Rendering, incarnation: String) {
+    pub(crate) fn prepare_full_start(&mut self, wanted: Rendering, incarnation: String) {
         self.started = Some(wanted);
         self.incarnation = incarnation;
         if self.goal == Goal::Restart {
@@ -122,7 +124,7 @@ impl Record {
     /// Prepares the start of `roles` while the container's other processes still run. The restarted processes get the current description,
     /// since the old description may be why they ended. But if the ports or the secret have changed, the restarted processes keep the old
     /// description, because they could not work with the running processes otherwise.
-    pub(crate) fn start_part(&mut self, wanted: Rendering, roles: &[Role]) {
+    pub(crate) fn prepare_partial_start(&mut self, wanted: Rendering, roles: &[Role]) {
         if let Some(started) = &mut self.started
             && (&started.address, &started.secret) == (&wanted.address, &wanted.secret)
         {

@@ -100,15 +100,15 @@ pub(crate) fn render(host: &Host, workload: &Workload) -> Rendering {
         rendering: Rendering::default(),
     };
     match &workload.kind {
-        Kind::Cell(cell) => renderer.cell(cell),
-        Kind::Plain(server) => renderer.plain(server),
+        Kind::Cell(cell) => renderer.add_cell(cell),
+        Kind::Plain(server) => renderer.add_plain_server(server),
         Kind::Node(node) => {
             renderer.rendering.address = Some(node.listen.clone());
-            let own = [("name", name), ("listen", &node.listen), ("dir", &data)];
-            renderer.program(Role::Node, &own, &node.settings);
+            let agent_settings = [("name", name), ("listen", &node.listen), ("dir", &data)];
+            renderer.add_program(Role::Node, &agent_settings, &node.settings);
         }
         Kind::Etcd(etcd) => {
-            renderer.program(Role::Etcd, &[("name", name), ("data-dir", &data)], &etcd.settings)
+            renderer.add_program(Role::Etcd, &[("name", name), ("data-dir", &data)], &etcd.settings)
         }
     }
     renderer.rendering
@@ -137,12 +137,20 @@ struct Renderer<'a> {
 }
 
 impl Renderer<'_> {
-    fn cell(&mut self, cell: &Cell) {
+    fn add_cell(&mut self, cell: &Cell) {
         let (host, local, port) = (self.host, self.loopback(), cell.server.port);
-        let at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
-        let (listen, advertise) = (at(self.client_ip(&cell.server), 0), at(host.ip, 0));
-        let (upstream, replay, metrics, peer) = (at(local, 1), at(local, 2), at(host.ip, 3), at(host.ip, 4));
-        let own = [
+        let address_at = |ip, offset| SocketAddr::new(ip, port + offset).to_string();
+        let (listen, advertise) = (
+            address_at(self.client_ip(&cell.server), 0),
+            address_at(host.ip, 0),
+        );
+        let (upstream, replay, metrics, peer) = (
+            address_at(local, 1),
+            address_at(local, 2),
+            address_at(host.ip, 3),
+            address_at(host.ip, 4),
+        );
+        let agent_settings = [
             format!("port {}", port + 1),
             format!("bind {local}"),
             format!("replicaof {local} {}", port + 2),
@@ -150,7 +158,7 @@ impl Renderer<'_> {
             format!("replica-announce-ip {local}"),
             "appendonly no".to_owned(),
         ];
-        self.server(&cell.server, &own);
+        self.add_server(&cell.server, &agent_settings);
 
         let secret = self.rendering.secret.clone();
         let endpoints = cell.server.endpoints.join(",");
@@ -160,21 +168,21 @@ impl Renderer<'_> {
             ("endpoints", &endpoints),
         ];
 
-        let mut own = shared.to_vec();
-        own.extend([
+        let mut agent_settings = shared.to_vec();
+        agent_settings.extend([
             ("listen", replay.as_str()),
             ("compact-dir", self.data),
             ("redis-server", &host.programs[&Role::Server]),
         ]);
-        own.extend(secret.as_deref().map(|file| ("replica-password-file", file)));
-        own.extend(secret.as_deref().map(|file| ("listen-password-file", file)));
+        agent_settings.extend(secret.as_deref().map(|file| ("replica-password-file", file)));
+        agent_settings.extend(secret.as_deref().map(|file| ("listen-password-file", file)));
         if !cell.replay.contains_key("redis-module") {
-            own.extend(cell.server.modules().map(|path| ("redis-module", path)));
+            agent_settings.extend(cell.server.modules().map(|path| ("redis-module", path)));
         }
-        self.program(Role::Replay, &own, &cell.replay);
+        self.add_program(Role::Replay, &agent_settings, &cell.replay);
 
-        let mut own = shared.to_vec();
-        own.extend([
+        let mut agent_settings = shared.to_vec();
+        agent_settings.extend([
             ("listen", listen.as_str()),
             ("advertise", &advertise),
             ("upstream", &upstream),
@@ -182,20 +190,20 @@ impl Renderer<'_> {
             ("metrics", &metrics),
             ("aside-dir", self.data),
         ]);
-        own.extend(secret.as_deref().map(|file| ("upstream-password-file", file)));
+        agent_settings.extend(secret.as_deref().map(|file| ("upstream-password-file", file)));
         if !host.tls.is_empty() {
-            own.push(("peer-listen", &peer));
+            agent_settings.push(("peer-listen", &peer));
         }
-        self.program(Role::Proxy, &own, &cell.proxy);
+        self.add_program(Role::Proxy, &agent_settings, &cell.proxy);
     }
 
-    fn plain(&mut self, server: &Server) {
+    fn add_plain_server(&mut self, server: &Server) {
         let bind = match self.client_ip(server) {
             // The server's IPv6 sockets take no IPv4 connections.
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => "0.0.0.0 ::".to_owned(),
             ip => ip.to_string(),
         };
-        let own = [
+        let agent_settings = [
             format!("port {}", server.port),
             format!("bind {bind}"),
             // The server starts as a replica that can't reach a master, because nothing can listen on port 0.
@@ -203,10 +211,10 @@ impl Renderer<'_> {
             format!("replica-announce-ip {}", self.host.ip),
             "appendonly yes".to_owned(),
         ];
-        self.server(server, &own);
+        self.add_server(server, &agent_settings);
     }
 
-    fn server(&mut self, server: &Server, own: &[String]) {
+    fn add_server(&mut self, server: &Server, agent_settings: &[String]) {
         let host = self.host;
         // In redis.conf the last line wins, so the description can override `defaults`, but not `agent_settings` or `fixed`.
         let defaults = ["repl-diskless-sync-delay 0".to_owned()];
@@ -219,7 +227,7 @@ impl Renderer<'_> {
                 host.programs[&Role::Server].clone(),
                 format!("{}/{SERVER_CONFIG}", self.dir),
             ],
-            config: [&defaults[..], &server.config, own, &fixed].concat(),
+            config: [&defaults[..], &server.config, agent_settings, &fixed].concat(),
         };
         self.rendering.processes.insert(Role::Server, invocation);
         self.rendering.address = Some(SocketAddr::new(host.ip, server.port).to_string());
@@ -230,19 +238,25 @@ impl Renderer<'_> {
     }
 
     /// Adds a program that takes flags. Redoubt's programs use the agent's TLS files, unless `settings` names other files.
-    fn program(&mut self, role: Role, own: &[(&str, &str)], settings: &Settings) {
+    fn add_program(&mut self, role: Role, agent_settings: &[(&str, &str)], settings: &Settings) {
         let tls = self.host.tls.iter();
         let tls = tls.filter(|(key, _)| role != Role::Etcd && !settings.contains_key(*key));
-        let further = tls
+        let extra_flags = tls
             .chain(settings)
             .map(|(key, value)| (key.as_str(), value.as_str()));
         let mut command = vec![self.host.programs[&role].clone()];
-        command.extend(own.iter().copied().chain(further).filter_map(|flag| match flag {
-            // This is the only flag without a value that a description can use.
-            ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
-            ("proxy-protocol", "false") => None,
-            (key, value) => Some(format!("--{key}={value}")),
-        }));
+        command.extend(
+            agent_settings
+                .iter()
+                .copied()
+                .chain(extra_flags)
+                .filter_map(|flag| match flag {
+                    // This is the only flag without a value that a description can use.
+                    ("proxy-protocol", "true") => Some("--proxy-protocol".to_owned()),
+                    ("proxy-protocol", "false") => None,
+                    (key, value) => Some(format!("--{key}={value}")),
+                }),
+        );
         self.rendering.processes.insert(
             role,
             Invocation {

@@ -91,13 +91,13 @@ impl Runner {
         process.signal(Signal::CONT)?;
         if self
             .env
-            .timeout(self.stop_timeout, process.ended())
+            .timeout(self.stop_timeout, process.wait_for_end())
             .await
             .is_err()
         {
             tracing::warn!("{role} did not end within {:?} and is killed", self.stop_timeout);
             process.signal(Signal::KILL)?;
-            process.ended().await;
+            process.wait_for_end().await;
         }
         process.reap();
         Ok(())
@@ -109,7 +109,7 @@ impl Runner {
         if let Some(systemd) = &self.systemd {
             status = systemd.exit_status(name, role).await;
         }
-        let how = match status.map(|status| (status.code(), status.signal())) {
+        let cause = match status.map(|status| (status.code(), status.signal())) {
             Some((Some(code), _)) => format!("exited with code {code}"),
             Some((_, Some(signal))) => format!("was killed by signal {signal}"),
             _ => "has ended".to_owned(),
@@ -120,8 +120,8 @@ impl Runner {
             .run(move |directory| logs::last_line(directory.files(), &log))
             .await
         {
-            Ok(Some(line)) => format!("{role} {how} (last log line: {line})"),
-            Ok(None) | Err(_) => format!("{role} {how}"),
+            Ok(Some(line)) => format!("{role} {cause} (last log line: {line})"),
+            Ok(None) | Err(_) => format!("{role} {cause}"),
         }
     }
 

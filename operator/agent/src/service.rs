@@ -10,7 +10,7 @@ use crate::{metrics, port, watchdog};
 use redoubt_config::{Program, Service};
 use redoubt_env::{Env, ServiceState, raise_open_files};
 use redoubt_executor::Executor;
-use redoubt_metrics::Place;
+use redoubt_metrics::MetricsPort;
 use redoubt_security::limits::PortOptions;
 use std::error::Error;
 use std::process::ExitCode;
@@ -19,11 +19,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Runs the program `redoubt-agent` with this process's arguments.
 pub fn main() -> ExitCode {
-    if let Some(exit) = launcher::run_if_asked() {
+    if let Some(exit) = launcher::run_if_launcher() {
         return exit;
     }
     let (flags, source) = match redoubt_config::arguments::<Flags>(Program::Agent) {
-        Ok(given) => given,
+        Ok(arguments) => arguments,
         Err(exit) => return exit,
     };
     let service = Service::start(source);
@@ -83,24 +83,24 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
     let listener = port::listen(&env, flags.listen, &flags.tls, &ports).await?;
     let runner = Runner::new(&env, &directory, systemd, flags.stop_timeout);
     let workloads = Arc::new(Workloads::open(&env, host, directory, runner, flags.restart_after).await?);
-    let towards_nodes = flags.tls.reloadable_towards_nodes(&env, &ports.reloads)?;
-    let addresses = Addresses::start(&towards_nodes, &flags.name, &flags.dir, &flags.addresses)?;
+    let node_env = flags.tls.reloadable_towards_nodes(&env, &ports.reloads)?;
+    let addresses = Addresses::start(&node_env, &flags.name, &flags.dir, &flags.addresses)?;
 
     let is_open_to_all = flags.is_open_to_all();
     let _metrics = match &flags.metrics {
         None => None,
         Some(address) => {
-            let place = Place {
+            let place = MetricsPort {
                 address: address.clone(),
                 token_file: flags.metrics_token_file.clone(),
                 ports: ports.clone(),
             };
             let (workloads, executor) = (Arc::clone(&workloads), executor.clone());
-            let of_addresses = addresses.metrics();
+            let address_metrics = addresses.metrics();
             let page = move || {
                 let mut page = metrics::page(&workloads, is_open_to_all);
                 executor.add_metrics(&mut page);
-                of_addresses.add_to(&mut page);
+                address_metrics.add_to(&mut page);
                 std::future::ready(page)
             };
             let serving = redoubt_metrics::serve(&env, place, page).await;
@@ -110,18 +110,18 @@ async fn run(flags: Flags, host: Host, service: Service) -> Result<(), Box<dyn E
     if is_open_to_all {
         tracing::warn!("the port has no TLS: anyone who reaches it can run code on this host");
     }
-    let count = workloads.current().borrow().len();
+    let count = workloads.watch_current().borrow().len();
     tracing::info!(name = flags.name, address = %flags.listen, workloads = count, "listening");
     let _watchdog = watchdog::start(&env)?;
-    env.tell_service_manager(ServiceState::Ready);
+    env.notify_service_manager(ServiceState::Ready);
     tokio::select! {
         biased;
         _ = terminate.recv() => tracing::info!("stopping at SIGTERM; the workloads keep running"),
         _ = interrupt.recv() => tracing::info!("stopping at SIGINT; the workloads keep running"),
-        () = addresses.follow(workloads.current()) => {}
+        () = addresses.follow(workloads.watch_current()) => {}
         served = port::serve(&env, listener, &flags.name, &workloads, addresses.reporter()) => served?,
     }
-    env.tell_service_manager(ServiceState::Stopping);
+    env.notify_service_manager(ServiceState::Stopping);
     addresses.stop().await;
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::metrics::Counters;
 use crate::record::Record;
 use crate::render::Host;
 use crate::runner::Runner;
-use entry::Entry;
+use entry::WorkloadEntry;
 use redoubt_env::{Env, Task};
 use redoubt_executor::Failure;
 use redoubt_workload::{Action, Deployed, Token, Workload, check_name};
@@ -23,12 +23,12 @@ use supervisor::Supervisor;
 use tokio::sync::watch;
 
 pub(crate) struct Workloads {
-    shared: Arc<Shared>,
-    entries: Mutex<BTreeMap<String, Supervised>>,
+    shared: Arc<SharedState>,
+    entries: Mutex<BTreeMap<String, SupervisedEntry>>,
 }
 
 /// The state that all workloads share.
-struct Shared {
+struct SharedState {
     env: Env,
     host: Host,
     directory: Directory,
@@ -38,8 +38,8 @@ struct Shared {
     current: watch::Sender<Vec<Workload>>,
 }
 
-struct Supervised {
-    entry: Arc<Entry>,
+struct SupervisedEntry {
+    entry: Arc<WorkloadEntry>,
     _supervisor: Task<()>,
 }
 
@@ -53,7 +53,7 @@ impl Workloads {
         restart_after: Duration,
     ) -> io::Result<Workloads> {
         let records = directory.run(Directory::load).await?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(SharedState {
             env: env.clone(),
             host,
             directory,
@@ -75,7 +75,7 @@ impl Workloads {
     }
 
     /// The descriptions of the workloads that are not being removed, sorted by name. A change appears once it is durable.
-    pub(crate) fn current(&self) -> watch::Receiver<Vec<Workload>> {
+    pub(crate) fn watch_current(&self) -> watch::Receiver<Vec<Workload>> {
         self.shared.current.subscribe()
     }
 
@@ -93,27 +93,28 @@ impl Workloads {
     /// Checks and stores an action. Returns once the action is durable and visible to `observe`.
     pub(crate) async fn perform(&self, token: Token, action: &Action) -> Result<(), Failure> {
         let (host, (_, name)) = (&self.shared.host, action.verb_and_workload());
-        let checked = match action {
+        let validation = match action {
             Action::Apply(workload) => check(host, workload, &self.shared.current.borrow()),
             _ => check_name(name),
         };
-        checked.map_err(Failure::Refused)?;
+        validation.map_err(Failure::Refused)?;
         let entry = self.entry(name);
-        let update = entry.update().await;
+        let update = entry.begin_update().await;
         let next = update.record.after_action(&host.name, token, action)?;
         // A new description may fix a process that keeps ending, so it also restarts ended processes at once.
-        let revives = matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
+        let should_revive =
+            matches!(action, Action::Revive { .. }) || next.workload != update.record.workload;
         update
             .commit(next)
             .await
             .map_err(|error| Failure::Transient(error.to_string()))?;
-        if revives {
+        if should_revive {
             entry.revive();
         }
         Ok(())
     }
 
-    fn entry(&self, name: &str) -> Arc<Entry> {
+    fn entry(&self, name: &str) -> Arc<WorkloadEntry> {
         let create = || Supervisor::new(&self.shared, name, Record::default()).spawn();
         Arc::clone(
             &lock(&self.entries)

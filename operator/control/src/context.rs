@@ -1,6 +1,6 @@
 //! The state that all parts of one operator process share.
 
-use crate::declaration::{self, Access, Declaration};
+use crate::declaration::{self, Declaration, SiteAccess};
 use crate::metrics::Metrics;
 use crate::program::Flags;
 use redoubt_agent::Agents;
@@ -61,7 +61,7 @@ impl Context {
     }
 
     /// Replaces the declaration, and updates the fleet's sites to match.
-    pub(crate) fn declare(&self, new: Declaration) {
+    pub(crate) fn set_declaration(&self, new: Declaration) {
         let old = self.declaration();
         for name in old.sites.keys().filter(|name| !new.sites.contains_key(*name)) {
             self.fleet.remove(name);
@@ -74,10 +74,10 @@ impl Context {
         self.declaration.send_replace(Arc::new(new));
     }
 
-    fn add_site(&self, name: &str, access: &Access) {
+    fn add_site(&self, name: &str, access: &SiteAccess) {
         let site: Arc<dyn Site> = match access {
-            Access::Agent(address) => Arc::new(self.agents.site(name, address)),
-            Access::Kubernetes(config) => {
+            SiteAccess::Agent(address) => Arc::new(self.agents.site(name, address)),
+            SiteAccess::Kubernetes(config) => {
                 Arc::new(KubernetesSite::new(&self.env, &self.executor, name, config))
             }
         };
@@ -143,14 +143,14 @@ impl Context {
         work: impl FnOnce(&dyn Files, &Path) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let (sender, result) = oneshot::channel();
-        let (files, shown) = (Arc::clone(self.env.files()), path.display().to_string());
-        let worked = async {
+        let (files, path_text) = (Arc::clone(self.env.files()), path.display().to_string());
+        let outcome = async {
             self.env
                 .spawn_thread("disk", move || drop(sender.send(work(files.as_ref(), &path))))?;
             result.await.map_err(io::Error::other)?
         };
-        worked
+        outcome
             .await
-            .map_err(|error| Failure::Refused(format!("{shown}: {error}")))
+            .map_err(|error| Failure::Refused(format!("{path_text}: {error}")))
     }
 }

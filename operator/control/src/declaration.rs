@@ -21,35 +21,35 @@ use tokio::sync::mpsc;
 const FILE_BYTES_MAX: usize = 4 << 20;
 /// The setting that holds [`Instance::mark`]. It has no effect on data, and can't change while the server runs.
 pub(crate) const MARK_SETTING: &str = "syslog-ident";
-const READ_EVERY: Duration = Duration::from_millis(250);
+const READ_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A checked declaration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Declaration {
-    pub(crate) patience: Patience,
+    pub(crate) delays: ActionDelays,
     pub(crate) sites: BTreeMap<String, DeclaredSite>,
     pub(crate) instances: BTreeMap<String, Instance>,
 }
 
 /// How long a condition must last before the operator acts on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Patience {
-    pub(crate) down: Duration,
-    pub(crate) hung: Duration,
-    pub(crate) failback: Duration,
-    pub(crate) replace: Duration,
+pub(crate) struct ActionDelays {
+    pub(crate) down_after: Duration,
+    pub(crate) hung_after: Duration,
+    pub(crate) failback_after: Duration,
+    pub(crate) replace_after: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DeclaredSite {
     pub(crate) cluster: String,
-    pub(crate) access: Access,
+    pub(crate) access: SiteAccess,
     /// Whether the host's containers must move to other hosts.
     pub(crate) drained: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+pub(crate) enum SiteAccess {
     /// The address of a host's agent.
     Agent(String),
     Kubernetes(Box<KubernetesConfig>),
@@ -106,7 +106,7 @@ impl Instance {
     }
 
     /// Some keys must not change while the instance runs. Returns the name of the first such key whose value differs from `earlier`.
-    pub(crate) fn fixed_key_changed(&self, earlier: &Instance) -> Option<&'static str> {
+    pub(crate) fn changed_immutable_key(&self, earlier: &Instance) -> Option<&'static str> {
         let keys = [
             ("journal", self.journal != earlier.journal),
             ("port", self.server.port != earlier.server.port),
@@ -138,7 +138,7 @@ pub(crate) fn watch(env: &Env, path: PathBuf) -> io::Result<mpsc::Receiver<Resul
                 sent = previous;
             }
             previous = Some(current);
-            clock.block(READ_EVERY);
+            clock.block(READ_INTERVAL);
         }
     })?;
     Ok(changes)

@@ -27,7 +27,7 @@ type Changes = Vec<(String, Option<String>)>;
 
 /// The human-readable description of a task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Heading {
+pub(crate) struct TaskHeading {
     /// The task's number.
     pub(crate) task: u64,
     /// The name of the instance or quorum that the task changes.
@@ -39,7 +39,7 @@ pub(crate) struct Heading {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct OpenTask {
-    pub(crate) heading: Heading,
+    pub(crate) heading: TaskHeading,
     /// The work to do. It is `None` for a quorum's step, which is planned again after an interruption.
     pub(crate) work: Option<Task>,
 }
@@ -47,42 +47,42 @@ pub(crate) struct OpenTask {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Event {
     #[serde(flatten)]
-    pub(crate) heading: Heading,
+    pub(crate) heading: TaskHeading,
     /// When the task ended, in RFC 3339.
     pub(crate) at: String,
     /// The operator that ended the task.
     pub(crate) operator: String,
-    pub(crate) result: Verdict,
+    pub(crate) result: TaskResult,
     pub(crate) outcome: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Verdict {
+pub(crate) enum TaskResult {
     Done,
     Failed,
     Cancelled,
 }
 
-impl Verdict {
+impl TaskResult {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Verdict::Done => "done",
-            Verdict::Failed => "failed",
-            Verdict::Cancelled => "cancelled",
+            TaskResult::Done => "done",
+            TaskResult::Failed => "failed",
+            TaskResult::Cancelled => "cancelled",
         }
     }
 }
 
 /// The store, as the operator that holds the lease uses it. If any method returns an error, the operator must stop acting.
-pub(crate) struct Ledger {
+pub(crate) struct OperatorStore {
     context: Arc<Context>,
     pub(crate) lease: Lease,
     next_task: AtomicU64,
 }
 
-impl Ledger {
-    pub(crate) fn new(context: &Arc<Context>, lease: Lease) -> Ledger {
+impl OperatorStore {
+    pub(crate) fn new(context: &Arc<Context>, lease: Lease) -> OperatorStore {
         let last = |prefix| {
             lease
                 .entries(prefix)
@@ -93,7 +93,7 @@ impl Ledger {
                 .ok()
         };
         let next_task = last(TASKS).max(last(EVENTS)).unwrap_or(0) + 1;
-        Ledger {
+        OperatorStore {
             context: Arc::clone(context),
             lease,
             next_task: next_task.into(),
@@ -115,8 +115,8 @@ impl Ledger {
         Ok(tasks)
     }
 
-    pub(crate) fn heading(&self, subject: &str, kind: &str, what: String, why: String) -> Heading {
-        Heading {
+    pub(crate) fn new_heading(&self, subject: &str, kind: &str, what: String, why: String) -> TaskHeading {
+        TaskHeading {
             task: self.next_task.fetch_add(1, Ordering::Relaxed),
             subject: subject.to_owned(),
             kind: kind.to_owned(),
@@ -125,7 +125,7 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn token(&self, heading: &Heading) -> Token {
+    pub(crate) fn token(&self, heading: &TaskHeading) -> Token {
         Token {
             epoch: self.lease.epoch(),
             task: heading.task,
@@ -133,25 +133,25 @@ impl Ledger {
     }
 
     /// Commits a new task and `changes` in one transaction.
-    pub(crate) async fn begin(&self, open: &OpenTask, mut changes: Changes) -> Result<(), String> {
-        let Heading {
+    pub(crate) async fn begin_task(&self, open: &OpenTask, mut changes: Changes) -> Result<(), String> {
+        let TaskHeading {
             task,
             subject,
             what,
             why,
             ..
         } = &open.heading;
-        changes.push((numbered(TASKS, *task), Some(encode(open)?)));
+        changes.push((numbered_key(TASKS, *task), Some(encode(open)?)));
         self.commit(changes).await?;
         tracing::info!(task, "{subject}: {what} ({why})");
         Ok(())
     }
 
     /// Replaces a task by its event, and commits `changes` in the same transaction.
-    pub(crate) async fn finish(
+    pub(crate) async fn finish_task(
         &self,
-        heading: Heading,
-        (result, outcome): (Verdict, String),
+        heading: TaskHeading,
+        (result, outcome): (TaskResult, String),
         mut changes: Changes,
     ) -> Result<(), String> {
         let task = heading.task;
@@ -171,12 +171,12 @@ impl Ledger {
         };
         let expired = self.lease.entries(EVENTS).into_keys().rev().skip(EVENTS_MAX - 1);
         changes.extend(expired.map(|key| (key, None)));
-        changes.push((numbered(TASKS, task), None));
-        changes.push((numbered(EVENTS, task), Some(encode(&event)?)));
+        changes.push((numbered_key(TASKS, task), None));
+        changes.push((numbered_key(EVENTS, task), Some(encode(&event)?)));
         self.commit(changes).await?;
-        self.context.metrics.count(result);
+        self.context.metrics.count_task(result);
         match result {
-            Verdict::Failed => tracing::warn!(task, "{line}"),
+            TaskResult::Failed => tracing::warn!(task, "{line}"),
             _ => tracing::info!(task, "{line}"),
         }
         Ok(())
@@ -201,8 +201,8 @@ pub(crate) fn put_record(name: &str, record: Option<&Record>) -> Result<Changes,
 
 /// The values under `prefix`, in the order of their keys.
 pub(crate) fn decode_all<T: DeserializeOwned>(entries: &Entries, prefix: &str) -> Result<Vec<T>, String> {
-    let under = entries.iter().filter(|(key, _)| key.starts_with(prefix));
-    under.map(|(key, value)| decode(key, value)).collect()
+    let matching = entries.iter().filter(|(key, _)| key.starts_with(prefix));
+    matching.map(|(key, value)| decode(key, value)).collect()
 }
 
 fn decode<T: DeserializeOwned>(key: &str, value: &str) -> Result<T, String> {
@@ -215,6 +215,6 @@ pub(crate) fn encode(value: &impl Serialize) -> Result<String, String> {
     serde_json::to_string(value).map_err(|error| format!("can't write JSON: {error}"))
 }
 
-fn numbered(prefix: &str, number: u64) -> String {
+fn numbered_key(prefix: &str, number: u64) -> String {
     format!("{prefix}{number:012}")
 }

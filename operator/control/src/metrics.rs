@@ -1,10 +1,10 @@
 //! Reports, in metrics and in the log, whether each instance and quorum matches its declaration.
 
 use crate::context::Context;
-use crate::ledger::Verdict;
-use crate::service::Acting;
+use crate::ledger::TaskResult;
+use crate::service::ActiveStore;
 use redoubt_env::Task;
-use redoubt_metrics::{Page, Place};
+use redoubt_metrics::{MetricsPort, Page};
 use redoubt_security::Reloads;
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use redoubt_types::BootTime;
@@ -30,10 +30,10 @@ struct Counts {
 }
 
 impl Metrics {
-    pub(crate) fn count(&self, result: Verdict) {
+    pub(crate) fn count_task(&self, result: TaskResult) {
         self.0.send_modify(|counts| {
             counts.tasks += 1;
-            counts.failed_tasks += u64::from(result == Verdict::Failed);
+            counts.failed_tasks += u64::from(result == TaskResult::Failed);
         });
     }
 
@@ -41,8 +41,8 @@ impl Metrics {
         self.0.send_modify(|counts| counts.is_refused = is_refused);
     }
 
-    pub(crate) fn standing(&self, subject: &str) -> Standing {
-        Standing {
+    pub(crate) fn status_reporter(&self, subject: &str) -> StatusReporter {
+        StatusReporter {
             metrics: self.clone(),
             subject: subject.to_owned(),
             log: WaitLog::default(),
@@ -51,22 +51,22 @@ impl Metrics {
 }
 
 /// Reports the state of one instance or quorum in a gauge and in the log. Dropping it removes the gauge.
-pub(crate) struct Standing {
+pub(crate) struct StatusReporter {
     metrics: Metrics,
     subject: String,
     log: WaitLog,
 }
 
-impl Standing {
-    pub(crate) fn update(&mut self, now: BootTime, is_settled: bool, waits: &[String]) {
+impl StatusReporter {
+    pub(crate) fn update(&mut self, now: BootTime, is_settled: bool, wait_reasons: &[String]) {
         self.metrics.0.send_modify(|counts| {
             counts.settled.insert(self.subject.clone(), is_settled);
         });
-        self.log.note(now, &self.subject, waits);
+        self.log.log_if_due(now, &self.subject, wait_reasons);
     }
 }
 
-impl Drop for Standing {
+impl Drop for StatusReporter {
     fn drop(&mut self) {
         self.metrics.0.send_modify(|counts| {
             counts.settled.remove(&self.subject);
@@ -82,30 +82,30 @@ pub(crate) struct WaitLog {
 }
 
 impl WaitLog {
-    pub(crate) fn note(&mut self, now: BootTime, subject: &str, waits: &[String]) {
-        let pause = if self.logged == waits {
+    pub(crate) fn log_if_due(&mut self, now: BootTime, subject: &str, wait_reasons: &[String]) {
+        let pause = if self.logged == wait_reasons {
             LOG_AGAIN_AFTER
         } else {
             LOG_AFTER
         };
-        if waits.is_empty() {
+        if wait_reasons.is_empty() {
             *self = WaitLog::default();
         } else if now.since(*self.since.get_or_insert(now)) >= pause {
-            tracing::warn!("{subject}: {}", waits.join("; "));
-            (self.since, self.logged) = (Some(now), waits.to_vec());
+            tracing::warn!("{subject}: {}", wait_reasons.join("; "));
+            (self.since, self.logged) = (Some(now), wait_reasons.to_vec());
         }
     }
 }
 
 pub(crate) async fn serve(
     context: &Arc<Context>,
-    acting: &Acting,
+    active_store: &ActiveStore,
     reloads: Reloads,
 ) -> io::Result<Option<Task<()>>> {
     let Some(address) = context.flags.metrics.clone() else {
         return Ok(None);
     };
-    let place = Place {
+    let place = MetricsPort {
         address,
         token_file: context.flags.metrics_token_file.clone(),
         ports: PortOptions {
@@ -113,8 +113,8 @@ pub(crate) async fn serve(
             reloads,
         },
     };
-    let (shared, acting) = (Arc::clone(context), acting.clone());
-    let page = move || std::future::ready(page(&shared, acting.borrow().is_some()));
+    let (shared, active_store) = (Arc::clone(context), active_store.clone());
+    let page = move || std::future::ready(page(&shared, active_store.borrow().is_some()));
     redoubt_metrics::serve(&context.env, place, page).await.map(Some)
 }
 
@@ -130,7 +130,7 @@ fn page(context: &Context, is_acting: bool) -> Page {
     let settled = counts
         .settled
         .iter()
-        .map(|(subject, is)| (vec![("subject", subject.clone())], (*is).into()));
+        .map(|(subject, is_settled)| (vec![("subject", subject.clone())], (*is_settled).into()));
     page.gauges("settled", "Whether an instance or quorum is as declared", settled);
     page.counter("tasks", "Tasks that this operator has ended", counts.tasks);
     page.counter("failed_tasks", "Tasks that have failed", counts.failed_tasks);

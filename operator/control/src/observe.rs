@@ -3,7 +3,7 @@
 mod journal;
 mod observer;
 
-pub(crate) use journal::serving;
+pub(crate) use journal::serving_cell;
 pub(crate) use observer::Observer;
 
 use crate::record::{JournalEnd, Record};
@@ -13,25 +13,25 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Observed {
+pub(crate) struct ObservedInstance {
     /// Every declared site.
-    pub(crate) sites: BTreeMap<String, SeenSite>,
+    pub(crate) sites: BTreeMap<String, ObservedSite>,
     /// The instance's containers. For a site that does not answer, these are the last known containers.
-    pub(crate) containers: Vec<Seen>,
-    pub(crate) journal: Journal,
+    pub(crate) containers: Vec<ObservedContainer>,
+    pub(crate) journal: JournalState,
     /// The journal nodes.
     pub(crate) endpoints: Vec<String>,
     /// The virtual IPs that sites hold for other instances, each with the name of its instance.
-    pub(crate) taken: BTreeMap<IpAddr, String>,
+    pub(crate) other_virtual_ips: BTreeMap<IpAddr, String>,
     /// How long this operator has watched the instance.
-    pub(crate) watched: Duration,
+    pub(crate) watched_for: Duration,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct SeenSite {
+pub(crate) struct ObservedSite {
     pub(crate) state: SiteState,
     /// How long the site has been continuously silent, or has continuously answered.
-    pub(crate) lasted: Duration,
+    pub(crate) unchanged_for: Duration,
     /// How many other instances the site runs.
     pub(crate) load: usize,
 }
@@ -41,11 +41,11 @@ pub(crate) enum SiteState {
     Silent(String),
     /// The site has no workload of this instance.
     Empty,
-    Has(Box<Deployed>),
+    Deployed(Box<Deployed>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Journal {
+pub(crate) enum JournalState {
     /// The instance has plain servers: stock servers without a proxy or a journal.
     Unused,
     Unavailable(String),
@@ -57,22 +57,22 @@ pub(crate) enum Journal {
         released_by: Option<String>,
         end: JournalEnd,
         /// The cells whose proxy has just reported to this journal.
-        reporting: BTreeSet<String>,
+        reporting_cells: BTreeSet<String>,
     },
 }
 
 /// One container.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ObservedContainer {
     pub(crate) site: String,
-    pub(crate) container: Container,
+    pub(crate) report: Container,
     /// Whether `report` is current. It is false while the site does not answer.
     pub(crate) is_reported: bool,
     pub(crate) role: Role,
     /// How long the role, the status, the incarnation and the presence of an address problem have all stayed unchanged.
-    pub(crate) lasted: Duration,
+    pub(crate) unchanged_for: Duration,
     /// The state that a plain server reported.
-    pub(crate) probe: Option<Probe>,
+    pub(crate) probe: Option<ServerState>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,10 +90,10 @@ pub(crate) enum Role {
 
 /// The state of a plain server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Probe {
+pub(crate) struct ServerState {
     pub(crate) run_id: String,
     /// The address of its master. `None` if it is a master.
-    pub(crate) follows: Option<String>,
+    pub(crate) master_address: Option<String>,
     /// Whether the server is in sync with that master, and has just received data from it.
     pub(crate) hears_master: bool,
     pub(crate) offset: u64,
@@ -104,10 +104,10 @@ pub(crate) struct Probe {
     pub(crate) is_saving: bool,
 }
 
-impl Probe {
+impl ServerState {
     /// Returns the server's role, given the address of the instance's master.
     pub(crate) fn role(&self, master: Option<&str>) -> Role {
-        match self.follows.as_deref() {
+        match self.master_address.as_deref() {
             None => Role::Master,
             _ if self.is_loading => Role::Unready("it is loading its data".to_owned()),
             other if other != master => Role::Unready("it does not follow the master".to_owned()),
@@ -117,41 +117,44 @@ impl Probe {
     }
 }
 
-impl Observed {
-    pub(crate) fn container(&self, name: &str) -> Option<&Seen> {
-        self.containers.iter().find(|seen| seen.name() == name)
+impl ObservedInstance {
+    pub(crate) fn container(&self, name: &str) -> Option<&ObservedContainer> {
+        self.containers.iter().find(|container| container.name() == name)
     }
 
     /// Returns the container that `record` names as master, if that container serves.
-    pub(crate) fn master(&self, record: &Record) -> Option<&Seen> {
+    pub(crate) fn master(&self, record: &Record) -> Option<&ObservedContainer> {
         let master = record.master.as_ref()?;
-        let seen = self.container(&master.container)?;
-        (seen.role == Role::Master && seen.run_id() == master.run_id.as_ref()).then_some(seen)
+        let container = self.container(&master.container)?;
+        (container.role == Role::Master && container.run_id() == master.run_id.as_ref()).then_some(container)
     }
 
     /// Whether the container `name` is the only observed master.
-    pub(crate) fn serves_alone(&self, name: &str) -> bool {
-        let masters = self.containers.iter().filter(|seen| seen.role == Role::Master);
-        masters.map(Seen::name).eq([name])
+    pub(crate) fn is_only_master(&self, name: &str) -> bool {
+        let masters = self
+            .containers
+            .iter()
+            .filter(|container| container.role == Role::Master);
+        masters.map(ObservedContainer::name).eq([name])
     }
 }
 
-impl SeenSite {
+impl ObservedSite {
     pub(crate) fn is_silent(&self) -> bool {
         matches!(self.state, SiteState::Silent(_))
     }
 
     pub(crate) fn deployed(&self) -> Option<&Deployed> {
         match &self.state {
-            SiteState::Has(deployed) => Some(deployed),
+            SiteState::Deployed(deployed) => Some(deployed),
             _ => None,
         }
     }
 }
 
-impl Seen {
+impl ObservedContainer {
     pub(crate) fn name(&self) -> &str {
-        &self.container.name
+        &self.report.name
     }
 
     pub(crate) fn run_id(&self) -> Option<&String> {
@@ -159,16 +162,16 @@ impl Seen {
     }
 
     /// Returns a plain server's reported state, unless it is still loading its data.
-    pub(crate) fn loaded(&self) -> Option<&Probe> {
+    pub(crate) fn loaded_state(&self) -> Option<&ServerState> {
         self.probe.as_ref().filter(|probe| !probe.is_loading)
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.is_reported && self.container.status == Status::Running
+        self.is_reported && self.report.status == Status::Running
     }
 
     pub(crate) fn has_ended(&self) -> bool {
-        self.is_reported && matches!(self.container.status, Status::Ended(_))
+        self.is_reported && matches!(self.report.status, Status::Ended(_))
     }
 
     pub(crate) fn is_replica(&self) -> bool {

@@ -5,9 +5,9 @@ mod plain;
 
 use crate::context::Context;
 use crate::declaration::Instance;
-use crate::ledger::Ledger;
+use crate::ledger::OperatorStore;
 use crate::record::{JournalEnd, LastBase};
-use crate::task::{Effect, Task};
+use crate::task::{RecordChange, Task};
 use redoubt_executor::{Failure, Weight};
 use redoubt_workload::{Action, Token};
 use std::path::{Path, PathBuf};
@@ -18,28 +18,28 @@ use std::time::Duration;
 const EXPORT_MAX: Duration = Duration::from_secs(3600);
 
 /// The context that a task needs to run.
-pub(crate) struct Job {
+pub(crate) struct TaskContext {
     pub(crate) context: Arc<Context>,
-    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) store: Arc<OperatorStore>,
     pub(crate) instance: Instance,
     pub(crate) token: Token,
 }
 
-pub(crate) struct Outcome {
+pub(crate) struct TaskOutcome {
     /// The outcome's text in the task's event.
     pub(crate) text: String,
-    pub(crate) effect: Effect,
+    pub(crate) effect: RecordChange,
 }
 
-fn done(text: impl Into<String>, effect: Effect) -> Result<Outcome, Failure> {
-    Ok(Outcome {
+fn done(text: impl Into<String>, effect: RecordChange) -> Result<TaskOutcome, Failure> {
+    Ok(TaskOutcome {
         text: text.into(),
         effect,
     })
 }
 
-impl Job {
-    pub(crate) async fn perform(self, task: Task) -> Result<Outcome, Failure> {
+impl TaskContext {
+    pub(crate) async fn perform(self, task: Task) -> Result<TaskOutcome, Failure> {
         let (workload, has_journal) = (self.instance.name.clone(), self.instance.journal);
         match task {
             Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
@@ -76,34 +76,34 @@ impl Job {
             Task::Follow { replica, master } => plain::follow(&self, &replica, &master).await,
             Task::ExportJournal => cells::export(&self).await,
             Task::ExportServer { master } => plain::export(&self, &master).await,
-            Task::Thaw { server } => plain::thaw(&self, &server).await,
-            Task::Delete { base: None } => done("it had no data to keep", Effect::Deleted),
+            Task::Thaw { server } => plain::allow_writes(&self, &server).await,
+            Task::Delete { base: None } => done("it had no data to keep", RecordChange::Deleted),
             Task::Delete { base: Some(base) } => {
                 if let Some(end) = &base.end {
                     cells::delete_journal(&self, end).await?;
                 }
-                done(format!("its last base is {}", base.place), Effect::Deleted)
+                done(format!("its last base is {}", base.place), RecordChange::Deleted)
             }
         }
     }
 
-    async fn send(&self, name: String, weight: Weight, action: Action) -> Result<Outcome, Failure> {
+    async fn send(&self, name: String, weight: Weight, action: Action) -> Result<TaskOutcome, Failure> {
         let site = self.context.fleet.site(&name);
         let site = site.ok_or_else(|| Failure::Refused(format!("{name} is no longer declared")))?;
         self.check_lease()?;
         site.perform(self.token, weight, &action).await?;
         let text = format!("{name} has accepted it");
         match action {
-            Action::Apply(_) => done(text, Effect::Deployed(name)),
-            Action::Remove { .. } => done(text, Effect::Removed(name)),
-            _ => done(text, Effect::None),
+            Action::Apply(_) => done(text, RecordChange::Deployed(name)),
+            Action::Remove { .. } => done(text, RecordChange::Removed(name)),
+            _ => done(text, RecordChange::None),
         }
     }
 
     /// Fails if this operator's lease has expired. Call it before each command, because a site accepts commands from a replaced operator
     /// until the new operator has contacted that site.
     fn check_lease(&self) -> Result<(), Failure> {
-        match self.ledger.lease.is_valid() {
+        match self.store.lease.is_valid() {
             true => Ok(()),
             false => Err(Failure::Transient("this operator's lease has run out".to_owned())),
         }
@@ -123,8 +123,8 @@ impl Job {
             .await
     }
 
-    fn exported(&self, path: &Path, end: Option<JournalEnd>) -> Result<Outcome, Failure> {
+    fn export_outcome(&self, path: &Path, end: Option<JournalEnd>) -> Result<TaskOutcome, Failure> {
         let place = format!("{} on {}", path.display(), self.context.flags.name);
-        done(place.clone(), Effect::Exported(LastBase { place, end }))
+        done(place.clone(), RecordChange::Exported(LastBase { place, end }))
     }
 }

@@ -19,8 +19,8 @@ mod rollout;
 #[cfg(test)]
 mod tests;
 
-use crate::declaration::{Declaration, Patience};
-use crate::observe::{Journal, Observed, Seen};
+use crate::declaration::{ActionDelays, Declaration};
+use crate::observe::{JournalState, ObservedContainer, ObservedInstance};
 use crate::record::Record;
 use crate::task::Task;
 use std::collections::BTreeMap;
@@ -30,71 +30,71 @@ pub(crate) struct Plan {
     /// The tasks, each with its reason.
     pub(crate) tasks: Vec<(Task, String)>,
     /// The differences between the instance and its declaration that no task can fix yet.
-    pub(crate) waits: Vec<String>,
+    pub(crate) wait_reasons: Vec<String>,
 }
 
 impl Plan {
     pub(crate) fn is_settled(&self) -> bool {
-        self.tasks.is_empty() && self.waits.is_empty()
+        self.tasks.is_empty() && self.wait_reasons.is_empty()
     }
 
-    pub(crate) fn lists(&self, task: &Task) -> bool {
+    pub(crate) fn contains(&self, task: &Task) -> bool {
         self.tasks.iter().any(|(listed, _)| listed == task)
     }
 
     fn add(&mut self, task: Task, why: impl Into<String>) {
-        if !self.lists(&task) {
+        if !self.contains(&task) {
             self.tasks.push((task, why.into()));
         }
     }
 
-    fn wait(&mut self, why: impl Into<String>) {
-        self.waits.push(why.into());
+    fn add_wait_reason(&mut self, why: impl Into<String>) {
+        self.wait_reasons.push(why.into());
     }
 }
 
 /// All inputs of a plan.
-struct Situation<'a> {
+struct PlanInputs<'a> {
     declaration: &'a Declaration,
-    patience: Patience,
+    delays: ActionDelays,
     record: &'a Record,
-    observed: &'a Observed,
+    observed: &'a ObservedInstance,
     /// The number of containers that each site should have.
-    wanted: BTreeMap<&'a str, u32>,
+    wanted_counts: BTreeMap<&'a str, u32>,
     /// The record's master, if it serves.
-    master: Option<&'a Seen>,
+    master: Option<&'a ObservedContainer>,
 }
 
 /// Returns the plan for one instance. The caller must first pass `declaration` and `observed` to the record's `learn`.
-pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observed) -> Plan {
-    let situation = Situation {
+pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &ObservedInstance) -> Plan {
+    let inputs = PlanInputs {
         declaration,
-        patience: declaration.patience,
+        delays: declaration.delays,
         record,
         observed,
-        wanted: placement::place(declaration, record, observed),
+        wanted_counts: placement::place(declaration, record, observed),
         master: observed.master(record),
     };
     let mut plan = Plan::default();
     if record.has_former_cells(observed) {
-        plan.wait(JOURNAL_REPLACED);
-        failover::plan(&situation, &mut plan);
-        repair::plan(&situation, &mut plan);
+        plan.add_wait_reason(JOURNAL_REPLACED);
+        failover::plan(&inputs, &mut plan);
+        repair::plan(&inputs, &mut plan);
         return plan;
     }
     if record.is_deleting() {
-        deletion::plan(&situation, &mut plan);
+        deletion::plan(&inputs, &mut plan);
         return plan;
     }
     let declared = declaration.instances.get(&record.instance.name);
-    match declared.map(|declared| declared.fixed_key_changed(&record.instance)) {
-        None => plan.wait("it is missing from the declaration and keeps running: to remove it, declare it with delete = true"),
-        Some(Some(key)) => plan.wait(format!("its {key} can't change, so its earlier declaration stays in effect")),
+    match declared.map(|declared| declared.changed_immutable_key(&record.instance)) {
+        None => plan.add_wait_reason("it is missing from the declaration and keeps running: to remove it, declare it with delete = true"),
+        Some(Some(key)) => plan.add_wait_reason(format!("its {key} can't change, so its earlier declaration stays in effect")),
         Some(None) => {}
     }
     match &observed.journal {
         // The journal was deleted, but the response was lost.
-        Journal::Missing if record.base.is_some() && record.sites.is_empty() => {
+        JournalState::Missing if record.base.is_some() && record.sites.is_empty() => {
             plan.add(
                 Task::Delete {
                     base: record.base.clone(),
@@ -103,19 +103,19 @@ pub(crate) fn plan(declaration: &Declaration, record: &Record, observed: &Observ
             );
             return plan;
         }
-        Journal::Missing if record.holds_data => {
+        JournalState::Missing if record.holds_data => {
             // Plan nothing, not even a restart: the servers' memory may hold the last copy.
-            plan.wait(JOURNAL_GONE);
+            plan.add_wait_reason(JOURNAL_GONE);
             return plan;
         }
-        Journal::Missing => plan.add(Task::CreateJournal, "the instance is new"),
-        Journal::Unavailable(why) => plan.wait(format!("its journal can't be asked: {why}")),
-        Journal::Found { .. } | Journal::Unused => {}
+        JournalState::Missing => plan.add(Task::CreateJournal, "the instance is new"),
+        JournalState::Unavailable(why) => plan.add_wait_reason(format!("its journal can't be asked: {why}")),
+        JournalState::Found { .. } | JournalState::Unused => {}
     }
-    failover::plan(&situation, &mut plan);
-    repair::plan(&situation, &mut plan);
+    failover::plan(&inputs, &mut plan);
+    repair::plan(&inputs, &mut plan);
     if declared.is_some() {
-        rollout::plan(&situation, &mut plan);
+        rollout::plan(&inputs, &mut plan);
     }
     plan
 }
@@ -124,7 +124,7 @@ const JOURNAL_GONE: &str = "its journal is gone, and a new one would empty its s
 const JOURNAL_REPLACED: &str = "its journal has a new cluster id, and its servers may hold writes that the journal lacks: save their data, then end \
                                 the processes of each cell that has not joined";
 
-impl Situation<'_> {
+impl PlanInputs<'_> {
     /// Whether the site is in the cluster where the master belongs.
     fn is_home(&self, site: &str) -> bool {
         self.declaration
@@ -134,19 +134,24 @@ impl Situation<'_> {
     }
 
     /// Whether the placement keeps this container.
-    fn is_wanted(&self, seen: &Seen) -> bool {
-        let count = self.wanted.get(seen.site.as_str()).copied().unwrap_or(0);
-        let of_site = self
+    fn is_wanted(&self, container: &ObservedContainer) -> bool {
+        let count = self
+            .wanted_counts
+            .get(container.site.as_str())
+            .copied()
+            .unwrap_or(0);
+        let site_containers = self
             .observed
             .containers
             .iter()
-            .filter(|other| other.site == seen.site);
-        of_site
+            .filter(|other| other.site == container.site);
+        site_containers
             .take(count as usize)
-            .any(|other| other.name() == seen.name())
+            .any(|other| other.name() == container.name())
     }
 
-    fn is_master(&self, seen: &Seen) -> bool {
-        self.master.is_some_and(|master| master.name() == seen.name())
+    fn is_master(&self, container: &ObservedContainer) -> bool {
+        self.master
+            .is_some_and(|master| master.name() == container.name())
     }
 }

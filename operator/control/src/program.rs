@@ -19,7 +19,7 @@ use std::time::Duration;
 #[command(name = "redoubt-operator", version, mut_args(|arg| arg.global(true)))]
 pub(crate) struct Flags {
     #[command(subcommand)]
-    command: Option<Report>,
+    command: Option<ReportCommand>,
     /// This operator's name in events.
     #[arg(long, default_value = "operator-1")]
     pub(crate) name: String,
@@ -70,7 +70,7 @@ pub(crate) struct Flags {
 }
 
 #[derive(Clone, Copy, Debug, Subcommand)]
-enum Report {
+enum ReportCommand {
     /// Show what an operator would do next, and why. It changes nothing.
     Plan,
     /// List the last 1,000 tasks with their outcomes.
@@ -95,7 +95,7 @@ fn lease(text: &str) -> Result<Duration, String> {
 /// Runs the program `redoubt-operator`.
 pub fn main() -> ExitCode {
     let (flags, source) = match redoubt_config::arguments::<Flags>(Program::Operator) {
-        Ok(given) => given,
+        Ok(arguments) => arguments,
         Err(exit) => return exit,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -128,8 +128,8 @@ async fn run(mut flags: Flags, source: Source) -> Result<(), Box<dyn Error>> {
     flags.executor = ExecutorFlags::default();
     let context = Context::new(&env, flags, &Reloads::default())?;
     let text = match report {
-        Report::Plan => report::plan(&context).await?,
-        Report::Events => report::events(&context).await?,
+        ReportCommand::Plan => report::plan(&context).await?,
+        ReportCommand::Events => report::events(&context).await?,
     };
     // Ignore errors: the reader may close the pipe early, as in `events | head`.
     let _ = std::io::stdout().write_all(text.as_bytes());

@@ -2,8 +2,8 @@
 //! journal and so the journal must exist first.
 
 use crate::context::Context;
-use crate::ledger::{Ledger, OpenTask, Verdict};
-use crate::service::Acting;
+use crate::ledger::{OpenTask, OperatorStore, TaskResult};
+use crate::service::ActiveStore;
 use redoubt_executor::Failure;
 use redoubt_members::{Outcome, Plan, Quorum, Service, Step};
 use redoubt_workload::Token;
@@ -21,24 +21,29 @@ pub(crate) fn subject(service: Service) -> &'static str {
     }
 }
 
-pub(crate) async fn run(context: Arc<Context>, acting: Acting, service: Service, mut quorum: Quorum) {
+pub(crate) async fn run(
+    context: Arc<Context>,
+    active_store: ActiveStore,
+    service: Service,
+    mut quorum: Quorum,
+) {
     let subject = subject(service);
-    let mut standing = context.metrics.standing(subject);
+    let mut status = context.metrics.status_reporter(subject);
     let mut pause = TICK;
     loop {
         // Check who holds the lease before planning. Then no other operator can have acted between the plan and its step.
-        let ledger = acting.borrow().clone();
+        let store = active_store.borrow().clone();
         let plan = observe(&context, service, &mut quorum).await;
-        standing.update(
+        status.update(
             context.env.now(),
             plan == Plan::Settled,
-            obstacle(&plan).as_slice(),
+            blocking_reason(&plan).as_slice(),
         );
-        let result = match (ledger, plan) {
-            (Some(ledger), plan) => tokio::select! {
+        let result = match (store, plan) {
+            (Some(store), plan) => tokio::select! {
                 biased;
-                _ = ledger.lease.lost() => Ok(()),
-                result = act(&ledger, subject, &mut quorum, plan) => result,
+                _ = store.lease.lost() => Ok(()),
+                result = act_with_lease(&store, subject, &mut quorum, plan) => result,
             },
             (None, Plan::Take { step, why }) if !step.needs_lease() => {
                 act_without_lease(subject, &mut quorum, &step, &why).await
@@ -60,7 +65,7 @@ pub(crate) async fn observe(context: &Context, service: Service, quorum: &mut Qu
 }
 
 /// Returns the reason why the quorum does not match its members file, if no step can fix that now.
-pub(crate) fn obstacle(plan: &Plan) -> Option<String> {
+pub(crate) fn blocking_reason(plan: &Plan) -> Option<String> {
     match plan {
         Plan::Wait(why) => Some(why.clone()),
         Plan::Refuse(why) => Some(format!("the file is refused: {why}")),
@@ -68,13 +73,18 @@ pub(crate) fn obstacle(plan: &Plan) -> Option<String> {
     }
 }
 
-async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) -> Result<(), String> {
+async fn act_with_lease(
+    store: &OperatorStore,
+    subject: &str,
+    quorum: &mut Quorum,
+    plan: Plan,
+) -> Result<(), String> {
     let next = match plan {
         Plan::Take { step, why } => Some((step, why)),
         _ => None,
     };
     let mut resumed = None;
-    for OpenTask { heading, .. } in ledger.open_tasks(subject)? {
+    for OpenTask { heading, .. } in store.open_tasks(subject)? {
         if next
             .as_ref()
             .is_some_and(|(step, _)| step.to_string() == heading.what)
@@ -82,17 +92,19 @@ async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) ->
             resumed = Some(heading);
         } else {
             let outcome = "it was interrupted, and is no longer the next step".to_owned();
-            ledger
-                .finish(heading, (Verdict::Cancelled, outcome), Vec::new())
+            store
+                .finish_task(heading, (TaskResult::Cancelled, outcome), Vec::new())
                 .await?;
         }
     }
     let Some((step, why)) = next else { return Ok(()) };
-    let heading = resumed.unwrap_or_else(|| ledger.heading(subject, "members", step.to_string(), why));
+    let heading = resumed.unwrap_or_else(|| store.new_heading(subject, "members", step.to_string(), why));
     let open = OpenTask { heading, work: None };
-    ledger.begin(&open, Vec::new()).await?;
-    let result = quorum.perform(&step, ledger.token(&open.heading)).await;
-    ledger.finish(open.heading, verdict(&result), Vec::new()).await?;
+    store.begin_task(&open, Vec::new()).await?;
+    let result = quorum.perform(&step, store.token(&open.heading)).await;
+    store
+        .finish_task(open.heading, task_result(&result), Vec::new())
+        .await?;
     result.map(drop).map_err(|failure| failure.to_string())
 }
 
@@ -100,20 +112,20 @@ async fn act(ledger: &Ledger, subject: &str, quorum: &mut Quorum, plan: Plan) ->
 async fn act_without_lease(subject: &str, quorum: &mut Quorum, step: &Step, why: &str) -> Result<(), String> {
     tracing::info!("{subject}: {step} ({why})");
     let result = quorum.perform(step, Token::NONE).await;
-    match verdict(&result) {
-        (Verdict::Failed, why) => tracing::warn!("{subject}: {step}: failed: {why}"),
-        (verdict, outcome) => tracing::info!("{subject}: {step}: {}: {outcome}", verdict.name()),
+    match task_result(&result) {
+        (TaskResult::Failed, why) => tracing::warn!("{subject}: {step}: failed: {why}"),
+        (task_result, outcome) => tracing::info!("{subject}: {step}: {}: {outcome}", task_result.name()),
     }
     result.map(drop).map_err(|failure| failure.to_string())
 }
 
-fn verdict(result: &Result<Outcome, Failure>) -> (Verdict, String) {
+fn task_result(result: &Result<Outcome, Failure>) -> (TaskResult, String) {
     match result {
-        Ok(Outcome::Done(text)) => (Verdict::Done, text.clone()),
+        Ok(Outcome::Done(text)) => (TaskResult::Done, text.clone()),
         Ok(Outcome::Skipped) => (
-            Verdict::Cancelled,
+            TaskResult::Cancelled,
             "skipped: it is no longer the next step".to_owned(),
         ),
-        Err(failure) => (Verdict::Failed, failure.to_string()),
+        Err(failure) => (TaskResult::Failed, failure.to_string()),
     }
 }

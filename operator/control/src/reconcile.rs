@@ -3,12 +3,12 @@
 mod backoff;
 
 use crate::context::Context;
-use crate::ledger::{Heading, Ledger, OpenTask, Verdict, put_record};
-use crate::observe::{Observed, Observer};
-use crate::perform::{Job, Outcome};
+use crate::ledger::{OpenTask, OperatorStore, TaskHeading, TaskResult, put_record};
+use crate::observe::{ObservedInstance, Observer};
+use crate::perform::{TaskContext, TaskOutcome};
 use crate::plan::{Plan, plan};
 use crate::record::Record;
-use crate::task::{Effect, Task};
+use crate::task::{RecordChange, Task};
 use backoff::Backoff;
 use redoubt_executor::Failure;
 use redoubt_types::BootTime;
@@ -20,11 +20,11 @@ const TICK: Duration = Duration::from_millis(100);
 
 struct Reconciler {
     context: Arc<Context>,
-    ledger: Arc<Ledger>,
+    store: Arc<OperatorStore>,
     name: String,
     record: Record,
     observer: Observer,
-    running: Vec<Running>,
+    running: Vec<RunningTask>,
     backoff: Backoff,
     /// When the latest task ended. Observations from before this time are ignored.
     acted_at: BootTime,
@@ -32,14 +32,18 @@ struct Reconciler {
     saw_failure: bool,
 }
 
-struct Running {
-    heading: Heading,
+struct RunningTask {
+    heading: TaskHeading,
     task: Task,
-    outcome: redoubt_env::Task<Result<Outcome, Failure>>,
+    outcome: redoubt_env::Task<Result<TaskOutcome, Failure>>,
 }
 
 /// Reconciles an instance until it is deleted. An error means that the store can't be used.
-pub(crate) async fn run(context: Arc<Context>, ledger: Arc<Ledger>, record: Record) -> Result<(), String> {
+pub(crate) async fn run(
+    context: Arc<Context>,
+    store: Arc<OperatorStore>,
+    record: Record,
+) -> Result<(), String> {
     let mut reconciler = Reconciler {
         name: record.instance.name.clone(),
         observer: Observer::new(&context, &record.instance),
@@ -48,19 +52,23 @@ pub(crate) async fn run(context: Arc<Context>, ledger: Arc<Ledger>, record: Reco
         saw_failure: false,
         acted_at: context.env.now(),
         context,
-        ledger,
+        store,
         record,
     };
-    let mut standing = reconciler.context.metrics.standing(&reconciler.name);
-    reconciler.resume().await?;
-    while reconciler.reap().await?.is_continue() {
+    let mut status = reconciler.context.metrics.status_reporter(&reconciler.name);
+    reconciler.resume_open_tasks().await?;
+    while reconciler.record_finished_tasks().await?.is_continue() {
         let observed = reconciler
             .observer
             .observe(&reconciler.record, reconciler.acted_at)
             .await;
         let plan = reconciler.plan(&observed).await?;
-        standing.update(reconciler.context.env.now(), plan.is_settled(), &plan.waits);
-        reconciler.begin(plan).await?;
+        status.update(
+            reconciler.context.env.now(),
+            plan.is_settled(),
+            &plan.wait_reasons,
+        );
+        reconciler.begin_tasks(plan).await?;
         reconciler.context.env.sleep(TICK).await;
     }
     Ok(())
@@ -68,23 +76,26 @@ pub(crate) async fn run(context: Arc<Context>, ledger: Arc<Ledger>, record: Reco
 
 impl Reconciler {
     /// Resumes the tasks that an earlier operator left open. A task that could do harm is cancelled unless the current plan still lists it.
-    async fn resume(&mut self) -> Result<(), String> {
-        let open = self.ledger.open_tasks(&self.name)?;
+    async fn resume_open_tasks(&mut self) -> Result<(), String> {
+        let open = self.store.open_tasks(&self.name)?;
         if open.is_empty() {
             return Ok(());
         }
-        let observed = self.observer.observe_patiently(&self.record, self.acted_at).await;
+        let observed = self
+            .observer
+            .observe_after_first_polls(&self.record, self.acted_at)
+            .await;
         let plan = self.plan(&observed).await?;
         for OpenTask { heading, work } in open {
-            match work.filter(|task| plan.lists(task) || task.is_harmless(&observed)) {
+            match work.filter(|task| plan.contains(task) || task.is_harmless(&observed)) {
                 Some(task) => {
                     tracing::info!(task = heading.task, "{}: resuming: {task}", self.name);
-                    self.start(heading, task);
+                    self.spawn_task(heading, task);
                 }
                 None => {
                     let outcome = "it was interrupted, and its reason is no longer seen".to_owned();
-                    self.ledger
-                        .finish(heading, (Verdict::Cancelled, outcome), Vec::new())
+                    self.store
+                        .finish_task(heading, (TaskResult::Cancelled, outcome), Vec::new())
                         .await?;
                 }
             }
@@ -92,26 +103,26 @@ impl Reconciler {
         Ok(())
     }
 
-    async fn plan(&mut self, observed: &Observed) -> Result<Plan, String> {
+    async fn plan(&mut self, observed: &ObservedInstance) -> Result<Plan, String> {
         let declaration = self.context.declaration();
         if !declaration.sites.keys().eq(observed.sites.keys()) {
             return Ok(Plan {
                 tasks: Vec::new(),
-                waits: vec!["the sites have just changed".to_owned()],
+                wait_reasons: vec!["the sites have just changed".to_owned()],
             });
         }
         let before = self.record.clone();
-        self.record.learn(&declaration, observed);
+        self.record.update_from(&declaration, observed);
         self.saw_failure &= observed.master(&self.record).is_none();
         if self.record != before {
-            self.ledger
+            self.store
                 .commit(put_record(&self.name, Some(&self.record))?)
                 .await?;
         }
         Ok(plan(&declaration, &self.record, observed))
     }
 
-    async fn begin(&mut self, plan: Plan) -> Result<(), String> {
+    async fn begin_tasks(&mut self, plan: Plan) -> Result<(), String> {
         if plan.is_settled() {
             self.backoff = Backoff::default();
         }
@@ -126,37 +137,37 @@ impl Reconciler {
             (self.saw_failure, self.acted_at) = (true, self.context.env.now());
             return Ok(());
         }
-        let hung_after = self.context.declaration().patience.hung;
+        let hung_after = self.context.declaration().delays.hung_after;
         for (task, why) in plan.tasks {
             let must_wait = self.running.iter().any(|running| task.waits_for(&running.task));
             if must_wait || !self.backoff.allows(&task, hung_after, self.context.env.now()) {
                 continue;
             }
-            self.record.begin(&task);
+            self.record.begin_task(&task);
             let heading = self
-                .ledger
-                .heading(&self.name, task.kind(), task.to_string(), why);
+                .store
+                .new_heading(&self.name, task.kind(), task.to_string(), why);
             let open = OpenTask {
                 heading,
                 work: Some(task.clone()),
             };
-            self.ledger
-                .begin(&open, put_record(&self.name, Some(&self.record))?)
+            self.store
+                .begin_task(&open, put_record(&self.name, Some(&self.record))?)
                 .await?;
-            self.start(open.heading, task);
+            self.spawn_task(open.heading, task);
         }
         Ok(())
     }
 
-    fn start(&mut self, heading: Heading, task: Task) {
-        let job = Job {
+    fn spawn_task(&mut self, heading: TaskHeading, task: Task) {
+        let job = TaskContext {
             context: Arc::clone(&self.context),
-            ledger: Arc::clone(&self.ledger),
+            store: Arc::clone(&self.store),
             instance: self.record.instance.clone(),
-            token: self.ledger.token(&heading),
+            token: self.store.token(&heading),
         };
         let outcome = self.context.env.spawn(job.perform(task.clone()));
-        self.running.push(Running {
+        self.running.push(RunningTask {
             heading,
             task,
             outcome,
@@ -164,36 +175,36 @@ impl Reconciler {
     }
 
     /// Records the tasks that have ended. Returns `Break` once the instance is deleted.
-    async fn reap(&mut self) -> Result<ControlFlow<()>, String> {
-        while let Some(at) = self
+    async fn record_finished_tasks(&mut self) -> Result<ControlFlow<()>, String> {
+        while let Some(index) = self
             .running
             .iter()
             .position(|running| running.outcome.is_finished())
         {
-            let Running {
+            let RunningTask {
                 heading,
                 task,
                 outcome,
-            } = self.running.remove(at);
+            } = self.running.remove(index);
             let (result, effect) = match outcome.await {
-                Some(Ok(Outcome { text, effect })) => ((Verdict::Done, text), effect),
-                Some(Err(failure)) => ((Verdict::Failed, failure.to_string()), Effect::None),
+                Some(Ok(TaskOutcome { text, effect })) => ((TaskResult::Done, text), effect),
+                Some(Err(failure)) => ((TaskResult::Failed, failure.to_string()), RecordChange::None),
                 None => (
-                    (Verdict::Failed, "the task has panicked".to_owned()),
-                    Effect::None,
+                    (TaskResult::Failed, "the task has panicked".to_owned()),
+                    RecordChange::None,
                 ),
             };
             self.acted_at = self.context.env.now();
-            self.backoff.note(&task, self.acted_at);
-            if effect == Effect::Deleted {
-                self.ledger
-                    .finish(heading, result, put_record(&self.name, None)?)
+            self.backoff.record_end(&task, self.acted_at);
+            if effect == RecordChange::Deleted {
+                self.store
+                    .finish_task(heading, result, put_record(&self.name, None)?)
                     .await?;
                 return Ok(ControlFlow::Break(()));
             }
-            self.record.finish(effect);
-            self.ledger
-                .finish(heading, result, put_record(&self.name, Some(&self.record))?)
+            self.record.finish_task(effect);
+            self.store
+                .finish_task(heading, result, put_record(&self.name, Some(&self.record))?)
                 .await?;
         }
         Ok(ControlFlow::Continue(()))

@@ -1,8 +1,8 @@
 //! The facts about an instance that the operator stores, because it can't observe them after a failure. This module is pure.
 
 use crate::declaration::{Declaration, Instance};
-use crate::observe::{Journal, Observed, Role, Seen};
-use crate::task::{Effect, Target, Task};
+use crate::observe::{JournalState, ObservedContainer, ObservedInstance, Role};
+use crate::task::{RecordChange, Target, Task};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,18 +65,18 @@ impl Record {
     }
 
     /// Updates the record from the declaration and an observation.
-    pub(crate) fn learn(&mut self, declaration: &Declaration, observed: &Observed) {
+    pub(crate) fn update_from(&mut self, declaration: &Declaration, observed: &ObservedInstance) {
         let declared = declaration.instances.get(&self.instance.name);
-        if let Some(declared) = declared.filter(|new| new.fixed_key_changed(&self.instance).is_none()) {
+        if let Some(declared) = declared.filter(|new| new.changed_immutable_key(&self.instance).is_none()) {
             self.instance = declared.clone();
         }
         self.instance.delete = declared.is_some_and(|declared| declared.delete);
         self.sites.retain(|site| declaration.sites.contains_key(site));
-        self.learn_sites(observed);
-        if let Journal::Found {
+        self.update_sites(observed);
+        if let JournalState::Found {
             writer,
             end,
-            reporting,
+            reporting_cells: reporting,
             ..
         } = &observed.journal
         {
@@ -93,20 +93,23 @@ impl Record {
                 self.master = writer
                     .as_deref()
                     .and_then(|name| observed.container(name))
-                    .map(Target::of);
+                    .map(Target::from_observed);
             }
         }
         if !self.instance.journal && observed.master(self).is_some() {
             self.in_sync.retain(|name, _| observed.container(name).is_some());
-            for seen in &observed.containers {
-                match (&seen.role, &seen.probe) {
+            for container in &observed.containers {
+                match (&container.role, &container.probe) {
                     (Role::Replica { .. }, Some(probe)) => {
-                        self.in_sync.insert(seen.name().to_owned(), probe.run_id.clone());
+                        self.in_sync
+                            .insert(container.name().to_owned(), probe.run_id.clone());
                     }
                     // Wait before removing a replica from `in_sync`. When a master dies, the operator may see the replicas lose their link
                     // before it sees that the master is dead.
-                    _ if seen.lasted > declaration.patience.down.max(redoubt_workload::ANSWER_LIFE) => {
-                        self.in_sync.remove(seen.name());
+                    _ if container.unchanged_for
+                        > declaration.delays.down_after.max(redoubt_workload::ANSWER_LIFE) =>
+                    {
+                        self.in_sync.remove(container.name());
                     }
                     _ => {}
                 }
@@ -115,20 +118,21 @@ impl Record {
     }
 
     /// Whether every cell that this instance may have follows the observed journal.
-    fn have_all_joined(&self, observed: &Observed, reporting: &BTreeSet<String>) -> bool {
-        let has_joined =
-            |seen: &Seen| reporting.contains(seen.name()) && !matches!(seen.role, Role::Silent(_));
-        let answers = |site: &String| observed.sites.get(site).is_some_and(|site| !site.is_silent());
-        observed.containers.iter().all(has_joined) && self.sites.iter().all(answers)
+    fn have_all_joined(&self, observed: &ObservedInstance, reporting: &BTreeSet<String>) -> bool {
+        let has_joined = |container: &ObservedContainer| {
+            reporting.contains(container.name()) && !matches!(container.role, Role::Silent(_))
+        };
+        let is_responding = |site: &String| observed.sites.get(site).is_some_and(|site| !site.is_silent());
+        observed.containers.iter().all(has_joined) && self.sites.iter().all(is_responding)
     }
 
     /// Whether the journal was recovered or created again, and a cell may still belong to the former journal. That cell's server may hold
     /// the last copy of acknowledged writes (H26).
-    pub(crate) fn has_former_cells(&self, observed: &Observed) -> bool {
-        matches!(&observed.journal, Journal::Found { end, .. } if self.cluster.as_ref() != Some(&end.cluster))
+    pub(crate) fn has_former_cells(&self, observed: &ObservedInstance) -> bool {
+        matches!(&observed.journal, JournalState::Found { end, .. } if self.cluster.as_ref() != Some(&end.cluster))
     }
 
-    fn learn_sites(&mut self, observed: &Observed) {
+    fn update_sites(&mut self, observed: &ObservedInstance) {
         for (name, site) in &observed.sites {
             // The site has containers that no task of this record created. They may hold any data.
             if site.deployed().is_some_and(|deployed| !deployed.removing) && self.sites.insert(name.clone()) {
@@ -137,10 +141,14 @@ impl Record {
                     self.strangers.insert(name.clone());
                 }
             }
-            let mut containers = observed.containers.iter().filter(|seen| seen.site == *name);
+            let mut containers = observed
+                .containers
+                .iter()
+                .filter(|container| container.site == *name);
             if !site.is_silent()
-                && containers
-                    .all(|seen| seen.is_replica() || seen.loaded().is_some_and(|probe| probe.keys == 0))
+                && containers.all(|container| {
+                    container.is_replica() || container.loaded_state().is_some_and(|probe| probe.keys == 0)
+                })
             {
                 self.strangers.remove(name);
             }
@@ -152,7 +160,7 @@ impl Record {
     }
 
     /// Records the possible effects of a task before it runs.
-    pub(crate) fn begin(&mut self, task: &Task) {
+    pub(crate) fn begin_task(&mut self, task: &Task) {
         match task {
             Task::Deploy { site, .. } => drop(self.sites.insert(site.clone())),
             Task::Shrink { site, .. } | Task::Remove { site } => drop(self.condemned.insert(site.clone())),
@@ -163,17 +171,17 @@ impl Record {
     }
 
     /// Records the effect of a finished task.
-    pub(crate) fn finish(&mut self, effect: Effect) {
+    pub(crate) fn finish_task(&mut self, effect: RecordChange) {
         match effect {
-            Effect::Promoted(master) => {
+            RecordChange::Promoted(master) => {
                 self.in_sync.remove(&master.container);
                 self.master = Some(master);
             }
-            Effect::Deployed(site) => drop(self.condemned.remove(&site)),
-            Effect::Removed(site) => drop(self.sites.remove(&site)),
-            Effect::Exported(base) => self.base = Some(base).filter(|_| self.instance.delete),
-            Effect::Thawed(container) => drop(self.frozen.remove(&container)),
-            Effect::None | Effect::Deleted => {}
+            RecordChange::Deployed(site) => drop(self.condemned.remove(&site)),
+            RecordChange::Removed(site) => drop(self.sites.remove(&site)),
+            RecordChange::Exported(base) => self.base = Some(base).filter(|_| self.instance.delete),
+            RecordChange::WritesAllowed(container) => drop(self.frozen.remove(&container)),
+            RecordChange::None | RecordChange::Deleted => {}
         }
     }
 

@@ -23,7 +23,7 @@ struct Report {
     settled: bool,
     tasks: Vec<NextTask>,
     notes: Vec<Note>,
-    instances: Vec<Serving>,
+    instances: Vec<InstanceMaster>,
 }
 
 #[derive(Serialize)]
@@ -40,7 +40,7 @@ struct Note {
 }
 
 #[derive(Serialize)]
-struct Serving {
+struct InstanceMaster {
     name: String,
     master: Option<String>,
     address: Option<String>,
@@ -54,21 +54,21 @@ pub(crate) async fn plan(context: &Arc<Context>) -> Result<String, String> {
     context.fleet.first_polls().await;
     for (service, mut members) in context.quorums() {
         let plan = quorum::observe(context, service, &mut members).await;
-        if let Some(why) = quorum::obstacle(&plan) {
-            report.wait(quorum::subject(service), why);
+        if let Some(why) = quorum::blocking_reason(&plan) {
+            report.add_wait_reason(quorum::subject(service), why);
         } else if let Plan::Take { step, why } = plan {
-            report.task(quorum::subject(service), step.to_string(), why);
+            report.add_task(quorum::subject(service), step.to_string(), why);
         }
     }
     match read_store(context).await {
         Ok(entries) => plan_instances(context, &entries, &mut report).await?,
-        Err(why) => report.wait(
+        Err(why) => report.add_wait_reason(
             "operator",
             format!("instances are planned once the journal answers: {why}"),
         ),
     }
     match context.flags.output {
-        Output::Json => Ok(line(encode(&report)?)),
+        Output::Json => Ok(printable_line(encode(&report)?)),
         Output::Text => Ok(report.text()),
     }
 }
@@ -79,7 +79,7 @@ async fn plan_instances(
     report: &mut Report,
 ) -> Result<(), String> {
     for OpenTask { heading, .. } in decode_all(entries, TASKS)? {
-        report.wait(
+        report.add_wait_reason(
             &heading.subject,
             format!("task {} is under way: {}", heading.task, heading.what),
         );
@@ -94,7 +94,7 @@ async fn plan_instances(
         match recorded.contains(name) {
             true => {}
             false if instance.delete => {
-                report.note(name, "it is deleted, and can be taken out of the declaration")
+                report.add_note(name, "it is deleted, and can be taken out of the declaration")
             }
             false => records.push(Record::new(instance.clone())),
         }
@@ -102,27 +102,27 @@ async fn plan_instances(
     let observations = records.into_iter().map(|record| async move {
         let any_time = redoubt_types::BootTime::new(Duration::ZERO);
         let observed = Observer::new(context, &record.instance)
-            .observe_patiently(&record, any_time)
+            .observe_after_first_polls(&record, any_time)
             .await;
         (record, observed)
     });
     for (mut record, observed) in join_all(observations).await {
-        record.learn(&declaration, &observed);
+        record.update_from(&declaration, &observed);
         let (name, plan) = (
             &record.instance.name,
             crate::plan::plan(&declaration, &record, &observed),
         );
         for (task, why) in plan.tasks {
-            report.task(name, task.to_string(), why);
+            report.add_task(name, task.to_string(), why);
         }
-        for why in plan.waits {
-            report.wait(name, why);
+        for why in plan.wait_reasons {
+            report.add_wait_reason(name, why);
         }
         if !record.instance.journal {
-            report.note(name, PLAIN_RISK);
+            report.add_note(name, PLAIN_RISK);
         }
-        let master = observed.master(&record).map(|seen| &seen.container);
-        report.instances.push(Serving {
+        let master = observed.master(&record).map(|container| &container.report);
+        report.instances.push(InstanceMaster {
             name: name.clone(),
             master: master.map(|master| master.name.clone()),
             address: master.and_then(|master| master.address.clone()),
@@ -132,7 +132,7 @@ async fn plan_instances(
 }
 
 impl Report {
-    fn task(&mut self, subject: &str, what: String, why: String) {
+    fn add_task(&mut self, subject: &str, what: String, why: String) {
         self.settled = false;
         self.tasks.push(NextTask {
             subject: subject.to_owned(),
@@ -141,12 +141,12 @@ impl Report {
         });
     }
 
-    fn wait(&mut self, subject: &str, why: String) {
+    fn add_wait_reason(&mut self, subject: &str, why: String) {
         self.settled = false;
-        self.note(subject, &why);
+        self.add_note(subject, &why);
     }
 
-    fn note(&mut self, subject: &str, text: &str) {
+    fn add_note(&mut self, subject: &str, text: &str) {
         self.notes.push(Note {
             subject: subject.to_owned(),
             text: text.to_owned(),
@@ -154,12 +154,12 @@ impl Report {
     }
 
     fn text(&self) -> String {
-        let masters = self.instances.iter().filter_map(|one| {
+        let masters = self.instances.iter().filter_map(|instance| {
             Some(format!(
                 "{}: the master is {} at {}",
-                one.name,
-                one.master.as_ref()?,
-                one.address.as_ref()?
+                instance.name,
+                instance.master.as_ref()?,
+                instance.address.as_ref()?
             ))
         });
         let tasks = self
@@ -170,12 +170,12 @@ impl Report {
             .notes
             .iter()
             .map(|note| format!("{}: {}", note.subject, note.text));
-        let verdict = self.settled.then(|| "Everything is as declared.".to_owned());
+        let summary = self.settled.then(|| "Everything is as declared.".to_owned());
         masters
             .chain(tasks)
             .chain(notes)
-            .chain(verdict)
-            .map(line)
+            .chain(summary)
+            .map(printable_line)
             .collect()
     }
 }
@@ -209,11 +209,14 @@ pub(crate) async fn events(context: &Arc<Context>) -> Result<String, String> {
             ))
         }
     };
-    events.iter().map(|event| text(event).map(line)).collect()
+    events
+        .iter()
+        .map(|event| text(event).map(printable_line))
+        .collect()
 }
 
 /// Returns `text` as one line of output. It escapes control characters, because parts of `text` come from agents and servers.
-fn line(text: String) -> String {
+fn printable_line(text: String) -> String {
     printable(&text) + "\n"
 }
 
@@ -236,7 +239,7 @@ mod tests {
     #[test]
     fn the_control_characters_of_an_agent_are_escaped() {
         let mut report = Report::default();
-        report.wait("orders", "\x1b[2J\nforged".to_owned());
+        report.add_wait_reason("orders", "\x1b[2J\nforged".to_owned());
         assert_eq!(report.text(), "orders: \\u001b[2J\\u000aforged\n");
     }
 }

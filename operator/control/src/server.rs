@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::declaration::{Instance, MARK_SETTING};
-use crate::observe::Probe;
+use crate::observe::ServerState;
 use redoubt_env::Env;
 use redoubt_env::files::{read_through, trim_boms};
 use redoubt_executor::{Command, Failure, Pool, Weight};
@@ -12,7 +12,7 @@ use redoubt_resp::reply::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const REPLY_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 16 * 1024;
 const CHUNK_BYTES: usize = 1 << 20;
 const SECRET_BYTES_MAX: usize = 4096;
@@ -20,7 +20,7 @@ const SECRET_BYTES_MAX: usize = 4096;
 const TRANSFER_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// A replica counts as connected to its master if their last contact is at most this old. A master pings each second, and a replica reports
 /// the time in whole seconds.
-const HEARD_SECONDS_MAX: u64 = 2;
+const MASTER_SILENCE_SECONDS_MAX: u64 = 2;
 
 /// The servers of one instance.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ impl Servers {
     pub(crate) async fn connect(&self, address: &str) -> Result<Connection, Failure> {
         let conn = self.context.env.net().connect(address).await.map_err(transient)?;
         let conn = redoubt_resp_client::Connection::new(conn, READ_BYTES);
-        let mut server = Connection(conn.with_reply_limit(ANSWER_BYTES_MAX));
+        let mut server = Connection(conn.with_reply_limit(REPLY_BYTES_MAX));
         if let Some(secret) = &self.secret {
             let path = self.context.flags.secrets_dir.join(secret);
             let bytes = self
@@ -64,9 +64,9 @@ impl Servers {
     }
 
     /// Asks a server for its state. The inner error is for a server that replies but is not ready, and gives the reason.
-    pub(crate) async fn probe(self, address: String) -> Result<Result<Probe, String>, Failure> {
+    pub(crate) async fn probe(self, address: String) -> Result<Result<ServerState, String>, Failure> {
         let (servers, address) = (&self, &address);
-        let ask = |idle: Option<Connection>| async move {
+        let attempt = |idle: Option<Connection>| async move {
             // A demotion closes idle connections, so a failure here is normal. Try again on a new connection.
             if let Some(mut server) = idle
                 && let Ok(info) = server.info().await
@@ -77,14 +77,17 @@ impl Servers {
             Ok((probe(&server.info().await?), server))
         };
         let command = Command::new(Weight::Low, address, "ask the server for its role").once();
-        self.context.executor.run_pooled(command, &self.pool, ask).await
+        self.context
+            .executor
+            .run_pooled(command, &self.pool, attempt)
+            .await
     }
 }
 
-fn probe(text: &[u8]) -> Result<Probe, String> {
+fn probe(text: &[u8]) -> Result<ServerState, String> {
     let info = parse_info(text);
     let replication = parse_replication(text).map_err(|error| error.to_string())?;
-    let follows = (replication.role != Role::Master).then(|| {
+    let master_address = (replication.role != Role::Master).then(|| {
         let port = replication.master_port.unwrap_or(0);
         match replication.master_host.as_deref().unwrap_or_default() {
             host if host.contains(':') => format!("[{host}]:{port}"),
@@ -101,13 +104,13 @@ fn probe(text: &[u8]) -> Result<Probe, String> {
             .parse::<u64>()
             .ok()
     });
-    Ok(Probe {
+    Ok(ServerState {
         run_id: info.get("run_id").ok_or("its INFO has no run_id")?.to_owned(),
-        follows,
+        master_address,
         hears_master: replication.link_up
             && info
                 .number("master_last_io_seconds_ago")
-                .is_some_and(|seconds| seconds <= HEARD_SECONDS_MAX),
+                .is_some_and(|seconds| seconds <= MASTER_SILENCE_SECONDS_MAX),
         offset: replication.offset.get(),
         keys: keys.sum(),
         is_saving: ["aof_rewrite_in_progress", "aof_rewrite_scheduled"]
@@ -121,10 +124,10 @@ pub(crate) struct Connection(redoubt_resp_client::Connection);
 
 impl Connection {
     pub(crate) async fn info(&mut self) -> Result<Vec<u8>, Failure> {
-        let answer = self
+        let reply = self
             .call(&["INFO", "server", "persistence", "replication", "keyspace"])
             .await?;
-        answer
+        reply
             .as_bytes()
             .map(<[u8]>::to_vec)
             .ok_or_else(|| transient("its INFO is not text"))
@@ -132,14 +135,14 @@ impl Connection {
 
     pub(crate) async fn call(&mut self, command: &[&str]) -> Result<Value, Failure> {
         self.send(&[command]).await?;
-        self.answer(command[0]).await
+        self.read_reply(command[0]).await
     }
 
-    pub(crate) async fn answer(&mut self, command: &str) -> Result<Value, Failure> {
-        let answer = self.0.reply().await.map_err(transient)?;
-        match answer.as_error() {
+    pub(crate) async fn read_reply(&mut self, command: &str) -> Result<Value, Failure> {
+        let reply = self.0.reply().await.map_err(transient)?;
+        match reply.as_error() {
             Some(error) => Err(Failure::Refused(format!("it answers {command} with {error}"))),
-            None => Ok(answer),
+            None => Ok(reply),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::context::Context;
 use crate::declaration::{self, Declaration};
-use crate::ledger::{Ledger, RECORDS};
+use crate::ledger::{OperatorStore, RECORDS};
 use crate::record::Record;
 use crate::{metrics, quorum, reconcile};
 use futures_util::future::select_all;
@@ -22,29 +22,29 @@ use tokio::sync::{mpsc, watch};
 const TICK: Duration = Duration::from_millis(250);
 
 /// Holds the store while this operator has the lease, and `None` otherwise.
-pub(crate) type Acting = watch::Sender<Option<Arc<Ledger>>>;
+pub(crate) type ActiveStore = watch::Sender<Option<Arc<OperatorStore>>>;
 
 /// Runs until SIGTERM or SIGINT. Open tasks are left to the next operator.
 pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), Box<dyn Error>> {
     let env = &context.env;
     let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let acting = Acting::default();
-    let _metrics = metrics::serve(&context, &acting, reloads).await?;
+    let active_store = ActiveStore::default();
+    let _metrics = metrics::serve(&context, &active_store, reloads).await?;
     let changes = declaration::watch(env, context.flags.declaration.clone())?;
     let mut loops = vec![
         env.spawn(follow_declaration(Arc::clone(&context), changes)),
-        env.spawn(campaign(Arc::clone(&context), acting.clone())),
+        env.spawn(compete_for_lease(Arc::clone(&context), active_store.clone())),
     ];
     for (service, members) in context.quorums() {
         loops.push(env.spawn(quorum::run(
             Arc::clone(&context),
-            acting.clone(),
+            active_store.clone(),
             service,
             members,
         )));
     }
     tracing::info!("{} is waiting for the lease", context.flags.name);
-    env.tell_service_manager(ServiceState::Ready);
+    env.notify_service_manager(ServiceState::Ready);
     let result = tokio::select! {
         biased;
         _ = term.recv() => Ok(()),
@@ -52,9 +52,9 @@ pub(crate) async fn run(context: Arc<Context>, reloads: Reloads) -> Result<(), B
         _ = select_all(loops) => Err("a part of the operator has panicked".into()),
     };
     tracing::info!("stopping");
-    env.tell_service_manager(ServiceState::Stopping);
-    if let Some(ledger) = acting.send_replace(None) {
-        ledger.lease.release().await;
+    env.notify_service_manager(ServiceState::Stopping);
+    if let Some(store) = active_store.send_replace(None) {
+        store.lease.release().await;
     }
     result
 }
@@ -69,26 +69,26 @@ async fn follow_declaration(context: Arc<Context>, mut changes: mpsc::Receiver<R
                     instances = declaration.instances.len(),
                     "the declaration is in effect"
                 );
-                context.declare(declaration);
+                context.set_declaration(declaration);
             }
             Err(why) => tracing::error!("the earlier declaration stays in effect: {why}"),
         }
     }
 }
 
-async fn campaign(context: Arc<Context>, acting: Acting) {
+async fn compete_for_lease(context: Arc<Context>, active_store: ActiveStore) {
     loop {
-        let ledger = Arc::new(Ledger::new(&context, acquire(&context).await));
-        tracing::info!(epoch = ledger.lease.epoch(), "{} is acting", context.flags.name);
-        acting.send_replace(Some(Arc::clone(&ledger)));
+        let store = Arc::new(OperatorStore::new(&context, acquire(&context).await));
+        tracing::info!(epoch = store.lease.epoch(), "{} is acting", context.flags.name);
+        active_store.send_replace(Some(Arc::clone(&store)));
         let why = tokio::select! {
             biased;
-            error = ledger.lease.lost() => error.to_string(),
-            Err(why) = act(&context, &ledger) => why,
+            error = store.lease.lost() => error.to_string(),
+            Err(why) = run_loops(&context, &store) => why,
         };
-        acting.send_replace(None);
+        active_store.send_replace(None);
         tracing::warn!("{} has stopped acting: {why}", context.flags.name);
-        ledger.lease.release().await;
+        store.lease.release().await;
         context.env.sleep(TICK).await;
     }
 }
@@ -108,7 +108,7 @@ async fn acquire(context: &Context) -> Lease {
             biased;
             result = attempt => match result {
                 Ok(lease) => return lease,
-                Err(why) => log.note(context.env.now(), "the lease can't be had", &[why]),
+                Err(why) => log.log_if_due(context.env.now(), "the lease can't be had", &[why]),
             },
             _ = endpoints.changed() => {}
         }
@@ -117,7 +117,7 @@ async fn acquire(context: &Context) -> Lease {
 }
 
 /// Keeps one loop running for each instance and each site. Dropping the future ends the loops and their tasks.
-async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible, String> {
+async fn run_loops(context: &Arc<Context>, store: &Arc<OperatorStore>) -> Result<Infallible, String> {
     let mut instances: BTreeMap<String, Task<Result<(), String>>> = BTreeMap::new();
     let mut sites: BTreeMap<String, (Arc<dyn Site>, Task<()>)> = BTreeMap::new();
     loop {
@@ -144,25 +144,25 @@ async fn act(context: &Arc<Context>, ledger: &Arc<Ledger>) -> Result<Infallible,
         for (name, task) in ended {
             task.await.ok_or(format!("the loop of {name} has panicked"))??;
         }
-        let records = ledger.lease.entries(RECORDS);
+        let records = store.lease.entries(RECORDS);
         let recorded = records.keys().filter_map(|key| key.strip_prefix(RECORDS));
         for name in recorded.chain(declaration.instances.keys().map(String::as_str)) {
             // Skip an instance that is declared as deleted and has no record. There is nothing to delete, and a journal of that name
             // belongs to somebody else.
-            let new = || {
+            let new_record = || {
                 declaration
                     .instances
                     .get(name)
-                    .filter(|new| !new.delete)
+                    .filter(|new_record| !new_record.delete)
                     .cloned()
                     .map(Record::new)
             };
             if let Entry::Vacant(entry) = instances.entry(name.to_owned())
-                && let Some(record) = ledger.record(name)?.or_else(new)
+                && let Some(record) = store.record(name)?.or_else(new_record)
             {
                 entry.insert(context.env.spawn(reconcile::run(
                     Arc::clone(context),
-                    Arc::clone(ledger),
+                    Arc::clone(store),
                     record,
                 )));
             }

@@ -1,6 +1,6 @@
 //! The tasks of an instance. Each task is idempotent, so the next operator can repeat a task that was interrupted.
 
-use crate::observe::{Journal, Observed, Seen, SiteState};
+use crate::observe::{JournalState, ObservedContainer, ObservedInstance, SiteState};
 use crate::record::LastBase;
 use redoubt_workload::Workload;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub(crate) enum Task {
         site: String,
         container: String,
         incarnation: String,
-        cause: Cause,
+        cause: RestartCause,
     },
     /// Replaces a failed master, or chooses the first master.
     Failover {
@@ -68,7 +68,7 @@ pub(crate) enum Task {
 /// Why a container is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Cause {
+pub(crate) enum RestartCause {
     Hung,
     Outdated,
 }
@@ -84,31 +84,34 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    pub(crate) fn of(seen: &Seen) -> Target {
+    pub(crate) fn from_observed(observed_container: &ObservedContainer) -> Target {
         Target {
-            site: seen.site.clone(),
-            container: seen.name().to_owned(),
-            address: seen.container.address.clone(),
-            run_id: seen.probe.as_ref().map(|probe| probe.run_id.clone()),
+            site: observed_container.site.clone(),
+            container: observed_container.name().to_owned(),
+            address: observed_container.report.address.clone(),
+            run_id: observed_container
+                .probe
+                .as_ref()
+                .map(|probe| probe.run_id.clone()),
         }
     }
 }
 
 /// The change that a finished task makes to the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Effect {
+pub(crate) enum RecordChange {
     None,
     Promoted(Target),
     Deployed(String),
     Removed(String),
     Exported(LastBase),
-    Thawed(String),
+    WritesAllowed(String),
     Deleted,
 }
 
 /// A resource that a task needs exclusively.
 #[derive(PartialEq, Eq)]
-enum Claim<'a> {
+enum ExclusiveResource<'a> {
     Site(&'a str),
     Container(&'a str),
     Master,
@@ -140,7 +143,7 @@ impl Task {
             self,
             Task::Shrink { .. }
                 | Task::Restart {
-                    cause: Cause::Outdated,
+                    cause: RestartCause::Outdated,
                     ..
                 }
                 | Task::Handover { .. }
@@ -160,32 +163,44 @@ impl Task {
                 to.site == *site
             }
             (_, Task::Delete { .. }) => true,
-            _ => self.is_voluntary() || self.claims().iter().any(|claim| running.claims().contains(claim)),
+            _ => {
+                self.is_voluntary()
+                    || self
+                        .exclusive_resources()
+                        .iter()
+                        .any(|resource| running.exclusive_resources().contains(resource))
+            }
         }
     }
 
-    fn claims(&self) -> Vec<Claim<'_>> {
+    fn exclusive_resources(&self) -> Vec<ExclusiveResource<'_>> {
         match self {
             Task::Deploy { site, .. }
             | Task::Shrink { site, .. }
             | Task::Revive { site }
             | Task::Route { site, .. }
-            | Task::Remove { site } => vec![Claim::Site(site)],
-            Task::Restart { site, container, .. } => vec![Claim::Site(site), Claim::Container(container)],
-            Task::Follow { replica, .. } => vec![Claim::Container(&replica.container)],
+            | Task::Remove { site } => vec![ExclusiveResource::Site(site)],
+            Task::Restart { site, container, .. } => vec![
+                ExclusiveResource::Site(site),
+                ExclusiveResource::Container(container),
+            ],
+            Task::Follow { replica, .. } => vec![ExclusiveResource::Container(&replica.container)],
             Task::Failover { to, .. } | Task::Handover { to, .. } => {
-                vec![Claim::Master, Claim::Container(&to.container)]
+                vec![
+                    ExclusiveResource::Master,
+                    ExclusiveResource::Container(&to.container),
+                ]
             }
             Task::CreateJournal
             | Task::ExportJournal
             | Task::ExportServer { .. }
             | Task::Thaw { .. }
-            | Task::Delete { .. } => vec![Claim::Master],
+            | Task::Delete { .. } => vec![ExclusiveResource::Master],
         }
     }
 
     /// Whether the task is safe to run, however long ago it was planned. A task is safe if it removes nothing, or has already taken effect.
-    pub(crate) fn is_harmless(&self, observed: &Observed) -> bool {
+    pub(crate) fn is_harmless(&self, observed: &ObservedInstance) -> bool {
         let state = |site| observed.sites.get(site).map(|site| &site.state);
         match self {
             Task::CreateJournal
@@ -195,25 +210,25 @@ impl Task {
             | Task::Thaw { .. }
             | Task::Route { .. } => true,
             Task::Shrink { site, workload } => {
-                matches!(state(site), Some(SiteState::Has(deployed)) if deployed.workload == *workload)
+                matches!(state(site), Some(SiteState::Deployed(deployed)) if deployed.workload == *workload)
             }
             Task::Remove { site } => match state(site) {
-                Some(SiteState::Has(deployed)) => deployed.removing,
+                Some(SiteState::Deployed(deployed)) => deployed.removing,
                 other => other == Some(&SiteState::Empty),
             },
             Task::Restart {
                 container,
                 incarnation,
                 ..
-            } => observed
-                .container(container)
-                .is_some_and(|seen| seen.is_reported && seen.container.incarnation != *incarnation),
-            Task::Failover { to, .. } | Task::Handover { to, .. } => observed.serves_alone(&to.container),
+            } => observed.container(container).is_some_and(|observed_container| {
+                observed_container.is_reported && observed_container.report.incarnation != *incarnation
+            }),
+            Task::Failover { to, .. } | Task::Handover { to, .. } => observed.is_only_master(&to.container),
             Task::Follow { replica, master } => observed
                 .container(&replica.container)
-                .and_then(|seen| seen.probe.as_ref())
-                .is_some_and(|probe| probe.follows == master.address),
-            Task::Delete { .. } => observed.journal == Journal::Missing,
+                .and_then(|observed_container| observed_container.probe.as_ref())
+                .is_some_and(|probe| probe.master_address == master.address),
+            Task::Delete { .. } => observed.journal == JournalState::Missing,
             Task::ExportServer { .. } => false,
         }
     }

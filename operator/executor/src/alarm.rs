@@ -22,22 +22,22 @@ const DELIVERY_TRIES: u32 = 3;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const DELIVERY_PAUSE: Duration = Duration::from_secs(1);
 /// The most characters that a report quotes from one text.
-const QUOTE_MAX: usize = 500;
+const TEXT_CHARS_MAX: usize = 500;
 
 pub(crate) struct Alarms {
     env: Env,
-    outboxes: Vec<Outbox>,
+    queues: Vec<AlarmQueue>,
     lost: Arc<AtomicU64>,
 }
 
-struct Outbox {
+struct AlarmQueue {
     weight: Weight,
     queue: mpsc::Sender<String>,
-    _delivering: Task<()>,
+    _delivery_task: Task<()>,
 }
 
 #[derive(Clone)]
-enum Route {
+enum AlarmRoute {
     Webhook(reqwest::Client, Url),
     Program(PathBuf),
 }
@@ -46,44 +46,51 @@ impl Alarms {
     pub(crate) fn start(env: &Env, flags: &ExecutorFlags) -> io::Result<Self> {
         let mut alarms = Alarms {
             env: env.clone(),
-            outboxes: Vec::new(),
+            queues: Vec::new(),
             lost: Arc::default(),
         };
         if let Some(file) = &flags.alarm_webhook_file {
-            let route = Route::webhook(file)
+            let route = AlarmRoute::webhook(file)
                 .map_err(|why| io::Error::other(redact(&format!("--alarm-webhook-file: {why}"))))?;
             alarms.add(&route, &flags.alarm_webhook_weights);
         }
         if let Some(program) = &flags.alarm_command {
-            alarms.add(&Route::Program(program.clone()), &flags.alarm_command_weights);
+            alarms.add(
+                &AlarmRoute::Program(program.clone()),
+                &flags.alarm_command_weights,
+            );
         }
         Ok(alarms)
     }
 
-    fn add(&mut self, route: &Route, weights: &[Weight]) {
+    fn add(&mut self, route: &AlarmRoute, weights: &[Weight]) {
         for weight in Weight::ALL.into_iter().filter(|weight| weights.contains(weight)) {
             let (queue, mut queued) = mpsc::channel::<String>(QUEUE_MAX);
             let (env, route, lost) = (self.env.clone(), route.clone(), Arc::clone(&self.lost));
-            let _delivering = self.env.spawn(async move {
+            let _delivery_task = self.env.spawn(async move {
                 while let Some(alarm) = queued.recv().await {
                     if let Err(why) = route.deliver(&env, &alarm).await {
-                        tracing::warn!("an alarm was not delivered: {}", quote(&why));
+                        tracing::warn!("an alarm was not delivered: {}", sanitize(&why));
                         lost.fetch_add(1, Relaxed);
                     }
                 }
             });
-            self.outboxes.push(Outbox {
+            self.queues.push(AlarmQueue {
                 weight,
                 queue,
-                _delivering,
+                _delivery_task,
             });
         }
     }
 
     /// Reports that the executor has given up `command` a number of times (`failures`). The last time, it made `tries` tries.
     pub(crate) fn raise(&self, command: &Command, error: &str, tries: u32, failures: u64) {
-        let (target, what, error) = (quote(&command.target), quote(&command.what), quote(error));
-        let text = format!("{target}: could not {what}: {error}");
+        let (target, action, error) = (
+            sanitize(&command.target),
+            sanitize(&command.what),
+            sanitize(error),
+        );
+        let text = format!("{target}: could not {action}: {error}");
         let weight = command.weight.name();
         match command.weight {
             Weight::Low => tracing::info!(weight, tries, failures, "{text}"),
@@ -94,18 +101,18 @@ impl Alarms {
             "at_ms": self.env.wall().ms(),
             "weight": weight,
             "target": target,
-            "what": what,
+            "what": action,
             "error": error,
             "tries": tries,
             "failures": failures,
             "text": text,
         });
-        for outbox in self
-            .outboxes
+        for alarm_queue in self
+            .queues
             .iter()
-            .filter(|outbox| outbox.weight == command.weight)
+            .filter(|alarm_queue| alarm_queue.weight == command.weight)
         {
-            if outbox.queue.try_send(alarm.to_string()).is_err() {
+            if alarm_queue.queue.try_send(alarm.to_string()).is_err() {
                 self.lost.fetch_add(1, Relaxed);
             }
         }
@@ -117,8 +124,8 @@ impl Alarms {
     }
 }
 
-impl Route {
-    fn webhook(file: &Path) -> Result<Route, String> {
+impl AlarmRoute {
+    fn webhook(file: &Path) -> Result<AlarmRoute, String> {
         let text = std::fs::read_to_string(file).map_err(|error| format!("read the file: {error}"))?;
         let url = Url::parse(trim_boms(&text).trim())
             .ok()
@@ -133,7 +140,7 @@ impl Route {
             // Plain HTTP must work on a machine without root certificates.
             client = client.tls_certs_only([]);
         }
-        Ok(Route::Webhook(client.build().map_err(root_cause)?, url))
+        Ok(AlarmRoute::Webhook(client.build().map_err(root_cause)?, url))
     }
 
     async fn deliver(&self, env: &Env, alarm: &str) -> Result<(), String> {
@@ -148,14 +155,14 @@ impl Route {
             env.sleep(DELIVERY_PAUSE).await;
         }
         send().await.map_err(|why| match self {
-            Route::Webhook(..) => format!("webhook: {why}"),
-            Route::Program(_) => format!("command: {why}"),
+            AlarmRoute::Webhook(..) => format!("webhook: {why}"),
+            AlarmRoute::Program(_) => format!("command: {why}"),
         })
     }
 
     async fn send(&self, alarm: &str) -> Result<(), String> {
         match self {
-            Route::Webhook(client, url) => {
+            AlarmRoute::Webhook(client, url) => {
                 let request = client
                     .post(url.clone())
                     .header("content-type", "application/json");
@@ -170,7 +177,7 @@ impl Route {
                     .then_some(())
                     .ok_or_else(|| status.to_string())
             }
-            Route::Program(path) => {
+            AlarmRoute::Program(path) => {
                 let output = program::run(path, &[alarm.into()]).await;
                 output.map(drop).map_err(|failure| failure.to_string())
             }
@@ -187,8 +194,8 @@ fn root_cause(error: reqwest::Error) -> String {
 }
 
 /// Returns `text` as one short line without credentials. The text may contain arbitrary output of a target.
-pub(crate) fn quote(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     // Redact before truncating: truncation could remove the `@` by which credentials are recognized.
     let printable = |c: char| if c.is_control() { ' ' } else { c };
-    redact(text).chars().take(QUOTE_MAX).map(printable).collect()
+    redact(text).chars().take(TEXT_CHARS_MAX).map(printable).collect()
 }

@@ -45,7 +45,7 @@ pub struct Command {
     pub what: String,
     /// The command's priority.
     pub weight: Weight,
-    pub(crate) extra: Duration,
+    pub(crate) extra_time: Duration,
     pub(crate) is_poll: bool,
 }
 
@@ -56,15 +56,15 @@ impl Command {
             target: target.into(),
             what: what.into(),
             weight,
-            extra: Duration::ZERO,
+            extra_time: Duration::ZERO,
             is_poll: false,
         }
     }
 
-    /// Adds `extra` to each timeout and to the overall time limit. Use it for work that always takes long.
+    /// Adds `extra_time` to each timeout and to the overall time limit. Use it for work that always takes long.
     #[must_use]
-    pub fn lasting(self, extra: Duration) -> Self {
-        Command { extra, ..self }
+    pub fn lasting(self, extra_time: Duration) -> Self {
+        Command { extra_time, ..self }
     }
 
     /// Limits the command to one try. Use it for polls, which the caller repeats anyway. If a poll times out, its next repetition gets a

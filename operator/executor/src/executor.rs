@@ -1,11 +1,11 @@
 //! Runs a command, and retries it until it succeeds or the executor gives up.
 
-use crate::alarm::{Alarms, quote};
-use crate::history::History;
-use crate::load::Load;
-use crate::policy::Policy;
+use crate::alarm::{Alarms, sanitize};
+use crate::history::FailureHistory;
+use crate::load::MachineLoad;
+use crate::policy::RetryPolicy;
 use crate::scheduler::Scheduler;
-use crate::turns::Turns;
+use crate::turns::Permits;
 use crate::{Command, ExecutorFlags, Failure, Pool, lock, program};
 use futures_util::TryFutureExt;
 use redoubt_env::Env;
@@ -20,14 +20,14 @@ use std::time::Duration;
 
 /// Runs commands. Clones share the limits.
 #[derive(Clone)]
-pub struct Executor(Arc<Shared>);
+pub struct Executor(Arc<ExecutorState>);
 
-struct Shared {
+struct ExecutorState {
     env: Env,
-    turns: Turns,
-    policy: Policy,
-    load: Load,
-    history: Mutex<History>,
+    permits: Permits,
+    policy: RetryPolicy,
+    load: MachineLoad,
+    history: Mutex<FailureHistory>,
     alarms: Alarms,
     tries: AtomicU64,
     timeouts: AtomicU64,
@@ -41,11 +41,11 @@ impl Executor {
     /// The webhook's file is unusable, or a thread can't be started.
     pub fn new(env: &Env, flags: &ExecutorFlags) -> io::Result<Self> {
         let scheduler = Scheduler::new(flags.command_slots.into(), flags.command_connections.into());
-        Ok(Executor(Arc::new(Shared {
+        Ok(Executor(Arc::new(ExecutorState {
             env: env.clone(),
-            turns: Turns::start(env, scheduler),
-            policy: Policy::new(flags),
-            load: Load::start(env)?,
+            permits: Permits::start(env, scheduler),
+            policy: RetryPolicy::new(flags),
+            load: MachineLoad::start(env)?,
             history: Mutex::default(),
             alarms: Alarms::start(env, flags)?,
             tries: AtomicU64::new(0),
@@ -86,14 +86,14 @@ impl Executor {
         T: Send,
         C: Send + 'static,
     {
-        let Shared {
-            env, turns, policy, ..
+        let ExecutorState {
+            env, permits, policy, ..
         } = &*self.0;
         let deadline = env.now().plus(policy.time_limit(&command));
         let time_left = || deadline.since(env.now());
         let mut error = "earlier commands still hold all connections".to_owned();
         let mut tries = 0;
-        while let Ok(turn) = env.timeout(time_left(), turns.wait(&command)).await {
+        while let Ok(permit) = env.timeout(time_left(), permits.acquire(&command)).await {
             let timeout = self.timeout(&command, tries).min(time_left());
             if timeout.is_zero() {
                 break;
@@ -102,11 +102,11 @@ impl Executor {
             self.0.tries.fetch_add(1, Relaxed);
             let started = env.now();
             // The box keeps the callers' futures small.
-            let trying = Box::pin(attempt(pool.take(started, &command)));
-            error = match env.timeout(timeout, trying).await {
+            let attempt_future = Box::pin(attempt(pool.take(started, &command)));
+            error = match env.timeout(timeout, attempt_future).await {
                 Ok(Ok((value, connection))) => {
                     pool.put(env.now(), &command, connection);
-                    self.note_success(&command, started);
+                    self.record_success(&command, started);
                     return Ok(value);
                 }
                 Ok(Err(Failure::Refused(why))) => {
@@ -115,13 +115,13 @@ impl Executor {
                 }
                 Ok(Err(Failure::Transient(error))) => error,
                 Err(_) => {
-                    self.note_timeout(&command);
+                    self.record_timeout(&command);
                     format!("no answer within {timeout:.1?}")
                 }
             };
             // Close the target's idle connections. They have probably broken too, and each would waste a try.
             pool.close(&command.target);
-            drop(turn);
+            drop(permit);
             match policy.pause(&command, tries, time_left()) {
                 Some(pause) => env.sleep(pause).await,
                 None => break,
@@ -147,7 +147,7 @@ impl Executor {
     /// Adds the metrics whose names begin with `executor_`.
     pub fn add_metrics(&self, page: &mut Page) {
         let shared = &*self.0;
-        shared.turns.add_metrics(page);
+        shared.permits.add_metrics(page);
         let load = u64::from(shared.load.percent());
         page.gauge("executor_load_percent", "The load that lengthens timeouts", load);
         for (name, help, count) in [
@@ -169,22 +169,26 @@ impl Executor {
         self.0.policy.timeout(command, failures, self.0.load.percent())
     }
 
-    fn note_success(&self, command: &Command, started: BootTime) {
+    fn record_success(&self, command: &Command, started: BootTime) {
         let now = self.0.env.now();
         let is_prompt = self.0.policy.is_prompt(command, now.since(started));
-        if lock(&self.0.history).succeeded(now, command, is_prompt) {
-            tracing::info!("{}: can {} again", quote(&command.target), quote(&command.what));
+        if lock(&self.0.history).record_success(now, command, is_prompt) {
+            tracing::info!(
+                "{}: can {} again",
+                sanitize(&command.target),
+                sanitize(&command.what)
+            );
         }
     }
 
-    fn note_timeout(&self, command: &Command) {
+    fn record_timeout(&self, command: &Command) {
         self.0.timeouts.fetch_add(1, Relaxed);
-        lock(&self.0.history).timed_out(self.0.env.now(), command);
+        lock(&self.0.history).record_timeout(self.0.env.now(), command);
     }
 
     fn give_up(&self, command: &Command, error: &str, tries: u32) {
         self.0.given_up.fetch_add(1, Relaxed);
-        let report = lock(&self.0.history).gave_up(self.0.env.now(), command);
+        let report = lock(&self.0.history).record_failure(self.0.env.now(), command);
         if let Some(failures) = report {
             self.0.alarms.raise(command, error, tries, failures);
         }

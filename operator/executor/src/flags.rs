@@ -72,12 +72,12 @@ mod tests {
     }
 
     #[test]
-    fn design_4_default_equals_the_defaults_of_the_flags() {
+    fn default_equals_the_defaults_of_the_flags() {
         assert_eq!(Program::parse_from(["program"]).flags, ExecutorFlags::default());
     }
 
     #[test]
-    fn design_4_unusable_settings_are_refused() {
+    fn unusable_settings_are_refused() {
         for flag in [
             "--command-timeout=0s",
             "--command-time-limit=2h",

@@ -9,13 +9,13 @@ use std::time::Duration;
 /// The minimum time between two reports of one command, even if the command succeeds in between.
 const REPORT_PAUSE: Duration = Duration::from_secs(60);
 /// A command that has not run for this long is forgotten.
-const MEMORY: Duration = Duration::from_secs(600);
+const FORGET_AFTER: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
-pub(crate) struct History(BTreeMap<Command, Record>);
+pub(crate) struct FailureHistory(BTreeMap<Command, CommandFailures>);
 
 #[derive(Default)]
-struct Record {
+struct CommandFailures {
     last_run: BootTime,
     /// The number of timeouts since the last fast response.
     timeouts: u32,
@@ -24,18 +24,18 @@ struct Record {
     is_reported_as_failing: bool,
 }
 
-impl History {
+impl FailureHistory {
     pub(crate) fn timeouts(&self, command: &Command) -> u32 {
         self.0.get(command).map_or(0, |record| record.timeouts)
     }
 
-    pub(crate) fn timed_out(&mut self, now: BootTime, command: &Command) {
+    pub(crate) fn record_timeout(&mut self, now: BootTime, command: &Command) {
         let record = self.record(now, command);
         record.timeouts = record.timeouts.saturating_add(1);
     }
 
     /// Records a failure. If a report is due, returns the number of failures since the last report.
-    pub(crate) fn gave_up(&mut self, now: BootTime, command: &Command) -> Option<u64> {
+    pub(crate) fn record_failure(&mut self, now: BootTime, command: &Command) -> Option<u64> {
         let record = self.record(now, command);
         record.unreported += 1;
         if now < record.next_report {
@@ -47,7 +47,7 @@ impl History {
     }
 
     /// Records a success. Returns whether it is the first success since a failure was reported.
-    pub(crate) fn succeeded(&mut self, now: BootTime, command: &Command, is_prompt: bool) -> bool {
+    pub(crate) fn record_success(&mut self, now: BootTime, command: &Command, is_prompt: bool) -> bool {
         let Some(record) = self.0.get_mut(command) else {
             return false;
         };
@@ -58,9 +58,10 @@ impl History {
         take(&mut record.is_reported_as_failing)
     }
 
-    fn record(&mut self, now: BootTime, command: &Command) -> &mut Record {
+    fn record(&mut self, now: BootTime, command: &Command) -> &mut CommandFailures {
         if !self.0.contains_key(command) {
-            self.0.retain(|_, record| now.since(record.last_run) < MEMORY);
+            self.0
+                .retain(|_, record| now.since(record.last_run) < FORGET_AFTER);
         }
         let record = self.0.entry(command.clone()).or_default();
         record.last_run = now;
@@ -82,33 +83,33 @@ mod tests {
     }
 
     #[test]
-    fn design_4_a_failing_or_flapping_command_is_reported_once_a_minute() {
-        let (mut history, a) = (History::default(), poll("a"));
-        assert_eq!(history.gave_up(at(0), &a), Some(1));
-        assert_eq!(history.gave_up(at(1), &a), None);
-        assert_eq!(history.gave_up(at(1), &poll("b")), Some(1));
-        assert!(history.succeeded(at(2), &a, true));
-        assert_eq!(history.gave_up(at(3), &a), None);
-        assert!(!history.succeeded(at(4), &a, true));
-        assert_eq!(history.gave_up(at(60), &a), Some(3));
+    fn a_failing_or_flapping_command_is_reported_once_a_minute() {
+        let (mut history, a) = (FailureHistory::default(), poll("a"));
+        assert_eq!(history.record_failure(at(0), &a), Some(1));
+        assert_eq!(history.record_failure(at(1), &a), None);
+        assert_eq!(history.record_failure(at(1), &poll("b")), Some(1));
+        assert!(history.record_success(at(2), &a, true));
+        assert_eq!(history.record_failure(at(3), &a), None);
+        assert!(!history.record_success(at(4), &a, true));
+        assert_eq!(history.record_failure(at(60), &a), Some(3));
     }
 
     #[test]
-    fn design_4_only_a_prompt_answer_resets_the_timeout_of_a_poll() {
-        let (mut history, a) = (History::default(), poll("a"));
-        history.timed_out(at(2), &a);
-        history.timed_out(at(5), &a);
-        history.succeeded(at(8), &a, false);
+    fn only_a_prompt_response_resets_the_timeout_of_a_poll() {
+        let (mut history, a) = (FailureHistory::default(), poll("a"));
+        history.record_timeout(at(2), &a);
+        history.record_timeout(at(5), &a);
+        history.record_success(at(8), &a, false);
         assert_eq!((history.timeouts(&a), history.timeouts(&poll("b"))), (2, 0));
-        history.succeeded(at(9), &a, true);
+        history.record_success(at(9), &a, true);
         assert_eq!(history.timeouts(&a), 0);
     }
 
     #[test]
-    fn design_4_old_commands_are_forgotten() {
-        let mut history = History::default();
+    fn old_commands_are_forgotten() {
+        let mut history = FailureHistory::default();
         for minute in 0..100 {
-            history.gave_up(at(minute * 60), &poll(&minute.to_string()));
+            history.record_failure(at(minute * 60), &poll(&minute.to_string()));
         }
         assert_eq!(history.0.len(), 10);
     }

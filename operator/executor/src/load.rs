@@ -9,11 +9,11 @@ use std::time::Duration;
 const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The latest sample. The sampling thread ends after this value is dropped.
-pub(crate) struct Load(Arc<AtomicU8>);
+pub(crate) struct MachineLoad(Arc<AtomicU8>);
 
-impl Load {
+impl MachineLoad {
     pub(crate) fn start(env: &Env) -> io::Result<Self> {
-        let load = Load(Arc::default());
+        let load = MachineLoad(Arc::default());
         let (latest, clock) = (Arc::downgrade(&load.0), env.clone());
         env.spawn_thread("load", move || {
             while let Some(latest) = latest.upgrade() {
@@ -61,7 +61,7 @@ mod tests {
     use super::sample;
 
     #[test]
-    fn design_4_rows_of_load() {
+    fn the_load_is_the_highest_pressure_or_its_estimate() {
         let light = "some avg10=12.30 avg60=1.00 avg300=1.00 total=9\nfull avg10=2.00 avg60=0.00";
         let heavy = "some avg10=80.00 avg60=1.00 avg300=1.00 total=9";
         let two_cores = ("stat", "cpu 1\ncpu0 1\ncpu1 1\nprocs_blocked 0");

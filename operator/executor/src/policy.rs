@@ -19,15 +19,15 @@ const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The limits for a command of low weight. The limits for higher weights are derived from them.
 #[derive(Debug)]
-pub(crate) struct Policy {
+pub(crate) struct RetryPolicy {
     timeout: Duration,
     time_limit: Duration,
     tries: u32,
 }
 
-impl Policy {
+impl RetryPolicy {
     pub(crate) fn new(flags: &ExecutorFlags) -> Self {
-        Policy {
+        RetryPolicy {
             timeout: flags.command_timeout,
             time_limit: flags.command_time_limit,
             tries: flags.command_tries,
@@ -41,7 +41,7 @@ impl Policy {
             growth = growth.min(POLL_GROWTH_MAX);
         }
         let grown = Duration::try_from_secs_f64(self.timeout.as_secs_f64() * growth).unwrap_or(Duration::MAX);
-        weighted(grown.min(self.time_limit), command.weight).saturating_add(command.extra)
+        weighted(grown.min(self.time_limit), command.weight).saturating_add(command.extra_time)
     }
 
     /// The time for the whole command, with its waits and pauses.
@@ -51,7 +51,7 @@ impl Policy {
             // A poll that waits in the queue of a hung target must not time out much later than a poll that is running.
             limit = limit.min(self.timeout.mul_f64(POLL_GROWTH_MAX) + WAIT_MAX);
         }
-        weighted(limit, command.weight).saturating_add(command.extra)
+        weighted(limit, command.weight).saturating_add(command.extra_time)
     }
 
     /// The pause after `tries` failed tries, or `None` to give up.
@@ -65,8 +65,8 @@ impl Policy {
 
     /// Whether the response was fast enough to reset a poll's timeout to its first value. If every response reset the timeout, most polls
     /// of a slow target would fail.
-    pub(crate) fn is_prompt(&self, command: &Command, took: Duration) -> bool {
-        took < self.timeout(command, 0, 0) / 2
+    pub(crate) fn is_prompt(&self, command: &Command, elapsed: Duration) -> bool {
+        elapsed < self.timeout(command, 0, 0) / 2
     }
 }
 

@@ -12,9 +12,9 @@ use std::time::Duration;
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Idle connections, by target and weight. Clones share them.
-pub struct Pool<C>(Arc<Mutex<BTreeMap<String, Vec<Idle<C>>>>>);
+pub struct Pool<C>(Arc<Mutex<BTreeMap<String, Vec<IdleConnection<C>>>>>);
 
-struct Idle<C> {
+struct IdleConnection<C> {
     connection: C,
     weight: Weight,
     since: BootTime,
@@ -37,16 +37,16 @@ impl<C> Pool<C> {
     pub(crate) fn take(&self, now: BootTime, command: &Command) -> Option<C> {
         let mut targets = lock(&self.0);
         targets.retain(|_, idle| {
-            idle.retain(|one| now.since(one.since) < IDLE_MAX);
+            idle.retain(|entry| now.since(entry.since) < IDLE_MAX);
             !idle.is_empty()
         });
         let idle = targets.get_mut(&command.target)?;
-        let newest = idle.iter().rposition(|one| one.weight == command.weight)?;
+        let newest = idle.iter().rposition(|entry| entry.weight == command.weight)?;
         Some(idle.remove(newest).connection)
     }
 
     pub(crate) fn put(&self, now: BootTime, command: &Command, connection: C) {
-        let idle = Idle {
+        let idle = IdleConnection {
             connection,
             weight: command.weight,
             since: now,
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn design_4_idle_connections_expire() {
+    fn idle_connections_expire() {
         let (pool, start) = (Pool::default(), BootTime::default());
         let command = Command::new(Weight::Low, "a", "observe");
         pool.put(start, &command, "old");

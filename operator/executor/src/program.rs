@@ -14,9 +14,9 @@ use tokio::process::{Child, Command};
 const OUTPUT_MAX: u64 = 4 << 20;
 
 /// A child that leads a process group.
-struct Group(Child);
+struct ProcessGroup(Child);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         // `Child::id` returns `None` once the child is reaped, so this id can't belong to another process.
         if let Some(leader) = self.0.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
@@ -37,17 +37,21 @@ pub(crate) async fn run(program: &Path, args: &[OsString]) -> Result<String, Fai
 }
 
 async fn output(program: &Path, args: &[OsString]) -> io::Result<String> {
-    let mut group = Command::new(program)
+    let mut process_group = Command::new(program)
         .args(args)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .process_group(0)
         .spawn()
-        .map(Group)?;
+        .map(ProcessGroup)?;
     // Read before reaping: a grandchild that keeps the pipes open must still be killed at the timeout.
-    let (stdout, stderr) = try_join(read(group.0.stdout.take()), read(group.0.stderr.take())).await?;
-    let status = group.0.wait().await?;
+    let (stdout, stderr) = try_join(
+        read(process_group.0.stdout.take()),
+        read(process_group.0.stderr.take()),
+    )
+    .await?;
+    let status = process_group.0.wait().await?;
     match stderr.trim() {
         _ if status.success() => Ok(stdout),
         "" => Err(io::Error::other(status.to_string())),

@@ -32,9 +32,9 @@ const SLOT_TIME: Duration = Duration::from_millis(250);
 /// The longest time that a try waits if no other try runs in its lane.
 pub(crate) const WAIT_MAX: Duration = Duration::from_millis(500);
 /// A try that has waited this long ranks like a new try of the next higher weight.
-const AGEING: Duration = Duration::from_millis(100);
+const AGEING_STEP: Duration = Duration::from_millis(100);
 /// How long a target stays a suspect after a slow try. A quick try ends the suspicion at once.
-const SUSPICION: Duration = Duration::from_secs(30);
+const SUSPECT_TIME: Duration = Duration::from_secs(30);
 
 /// The id of a try. Tickets sort in the order in which their tries are served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,12 +50,12 @@ struct Lane {
     target: String,
 }
 
-struct Waiting {
+struct WaitingTry {
     lane: Lane,
     arrived: BootTime,
 }
 
-struct Running {
+struct RunningTry {
     lane: Lane,
     started: BootTime,
     has_slot: bool,
@@ -65,8 +65,8 @@ pub(crate) struct Scheduler {
     slots_max: usize,
     connections_max: usize,
     tickets_issued: u64,
-    waiting: BTreeMap<Ticket, Waiting>,
-    running: BTreeMap<Ticket, Running>,
+    waiting: BTreeMap<Ticket, WaitingTry>,
+    running: BTreeMap<Ticket, RunningTry>,
     /// When each suspect was last seen to be slow.
     suspects: BTreeMap<String, BootTime>,
 }
@@ -84,22 +84,22 @@ impl Scheduler {
     }
 
     /// Queues a try.
-    pub(crate) fn enter(&mut self, now: BootTime, weight: Weight, target: &str) -> Ticket {
+    pub(crate) fn enqueue(&mut self, now: BootTime, weight: Weight, target: &str) -> Ticket {
         self.tickets_issued += 1;
         let ticket = Ticket {
-            due: now.plus(AGEING * (Weight::Critical.rank() - weight.rank())),
+            due: now.plus(AGEING_STEP * (Weight::Critical.rank() - weight.rank())),
             number: self.tickets_issued,
         };
         let lane = Lane {
             weight,
             target: target.to_owned(),
         };
-        self.waiting.insert(ticket, Waiting { lane, arrived: now });
+        self.waiting.insert(ticket, WaitingTry { lane, arrived: now });
         ticket
     }
 
     /// Removes a try, whether it waits or runs.
-    pub(crate) fn leave(&mut self, now: BootTime, ticket: Ticket) {
+    pub(crate) fn remove(&mut self, now: BootTime, ticket: Ticket) {
         self.waiting.remove(&ticket);
         if let Some(ended) = self.running.remove(&ticket) {
             if now.since(ended.started) < SLOT_TIME {
@@ -121,22 +121,22 @@ impl Scheduler {
         }
 
         let mut admitted = Vec::new();
-        for (ticket, Waiting { lane, arrived }) in &self.waiting {
-            let in_lane = connections.entry(lane).or_default();
-            if *in_lane >= self.connections_max {
+        for (ticket, WaitingTry { lane, arrived }) in &self.waiting {
+            let lane_connections = connections.entry(lane).or_default();
+            if *lane_connections >= self.connections_max {
                 continue;
             }
             let is_suspect = self.suspects.contains_key(&lane.target);
             let has_slot = !is_suspect
                 && slots[lane.weight as usize] < self.slots_max.div_ceil(2)
                 && slots.iter().sum::<usize>() < self.slots_max;
-            let is_overdue = *in_lane == 0 && now.since(*arrived) >= WAIT_MAX;
+            let is_overdue = *lane_connections == 0 && now.since(*arrived) >= WAIT_MAX;
             if has_slot || is_suspect || is_overdue {
-                *in_lane += 1;
+                *lane_connections += 1;
                 slots[lane.weight as usize] += usize::from(has_slot);
                 admitted.push((
                     *ticket,
-                    Running {
+                    RunningTry {
                         lane: lane.clone(),
                         started: now,
                         has_slot,
@@ -154,7 +154,8 @@ impl Scheduler {
     }
 
     fn find_suspects(&mut self, now: BootTime) {
-        self.suspects.retain(|_, seen| now.since(*seen) < SUSPICION);
+        self.suspects
+            .retain(|_, slow_at| now.since(*slow_at) < SUSPECT_TIME);
         for running in self.running.values_mut() {
             if now.since(running.started) >= SLOT_TIME {
                 running.has_slot = false;
@@ -166,14 +167,14 @@ impl Scheduler {
     pub(crate) fn waiting(&self, weight: Weight) -> usize {
         self.waiting
             .values()
-            .filter(|one| one.lane.weight == weight)
+            .filter(|entry| entry.lane.weight == weight)
             .count()
     }
 
     pub(crate) fn running(&self, weight: Weight) -> usize {
         self.running
             .values()
-            .filter(|one| one.lane.weight == weight)
+            .filter(|entry| entry.lane.weight == weight)
             .count()
     }
 

@@ -12,9 +12,9 @@ use tokio::sync::{Notify, oneshot};
 /// How often the scheduler runs while tries are waiting.
 const TICK: Duration = Duration::from_millis(25);
 
-pub(crate) struct Turns {
+pub(crate) struct Permits {
     dispatcher: Arc<Dispatcher>,
-    _dispatching: Task<()>,
+    _dispatch_task: Task<()>,
 }
 
 struct Dispatcher {
@@ -30,12 +30,12 @@ struct Queue {
 }
 
 /// A try's entry in the scheduler. Dropping it removes the entry.
-pub(crate) struct Turn<'a> {
+pub(crate) struct Permit<'a> {
     dispatcher: &'a Dispatcher,
     ticket: Ticket,
 }
 
-impl Turns {
+impl Permits {
     pub(crate) fn start(env: &Env, scheduler: Scheduler) -> Self {
         let dispatcher = Arc::new(Dispatcher {
             env: env.clone(),
@@ -45,28 +45,28 @@ impl Turns {
             }),
             changed: Notify::new(),
         });
-        Turns {
-            _dispatching: env.spawn(Arc::clone(&dispatcher).run()),
+        Permits {
+            _dispatch_task: env.spawn(Arc::clone(&dispatcher).run()),
             dispatcher,
         }
     }
 
     /// Waits until a try of `command` may start. Cancel-safe.
-    pub(crate) async fn wait(&self, command: &Command) -> Turn<'_> {
+    pub(crate) async fn acquire(&self, command: &Command) -> Permit<'_> {
         let dispatcher = &*self.dispatcher;
-        let (waker, woken) = oneshot::channel();
-        let turn = {
+        let (waker, wake_signal) = oneshot::channel();
+        let permit = {
             let mut queue = lock(&dispatcher.queue);
             let ticket = queue
                 .scheduler
-                .enter(dispatcher.env.now(), command.weight, &command.target);
+                .enqueue(dispatcher.env.now(), command.weight, &command.target);
             queue.wakers.insert(ticket, waker);
-            Turn { dispatcher, ticket }
+            Permit { dispatcher, ticket }
         };
         dispatcher.changed.notify_one();
-        // This can't fail: the waker is dropped unused only when `turn` is dropped.
-        let _ = woken.await;
-        turn
+        // This can't fail: the waker is dropped unused only when `permit` is dropped.
+        let _ = wake_signal.await;
+        permit
     }
 
     pub(crate) fn add_metrics(&self, page: &mut Page) {
@@ -110,7 +110,7 @@ impl Dispatcher {
         let mut queue = lock(&self.queue);
         for ticket in queue.scheduler.admit(self.env.now()) {
             if let Some(waker) = queue.wakers.remove(&ticket) {
-                // If the caller was just cancelled, dropping its `Turn` removes the entry.
+                // If the caller was just cancelled, dropping its `Permit` removes the entry.
                 let _ = waker.send(());
             }
         }
@@ -118,11 +118,11 @@ impl Dispatcher {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let mut queue = lock(&self.dispatcher.queue);
         queue.wakers.remove(&self.ticket);
-        queue.scheduler.leave(self.dispatcher.env.now(), self.ticket);
+        queue.scheduler.remove(self.dispatcher.env.now(), self.ticket);
         if !queue.wakers.is_empty() {
             self.dispatcher.changed.notify_one();
         }

@@ -11,8 +11,8 @@
 //!
 //! Either the Apply sees the removal's token, or the Remove sees the resource.
 
-use crate::api::{Api, Error, ObjectKind, each, is_deleted};
-use crate::resource::{FINALIZER, Removals, Spec, check_token};
+use crate::api::{Api, Error, ObjectKind, is_deleted, list_items};
+use crate::resource::{FINALIZER, Removals, WorkloadSpec, check_token};
 use crate::{KubernetesSite, objects, pod, report};
 use redoubt_workload::{Action, Token, check_name};
 use serde_json::{Value, json};
@@ -39,16 +39,21 @@ pub(crate) async fn perform(
     if is_deleted(&resource) {
         return Err(Error::Unavailable(format!("{name} is being removed")));
     }
-    let spec = Spec::after(Spec::of(&resource, &site.name)?, &site.name, token, action)?;
+    let spec = WorkloadSpec::after_action(
+        WorkloadSpec::from_resource(&resource, &site.name)?,
+        &site.name,
+        token,
+        action,
+    )?;
     // Building the template now also refuses a workload for which the controller could not make a Pod.
     let template = pod::template(&site.config, &spec)?;
     if resource.is_null() {
         // This early check only avoids creating a needless placeholder.
-        removals(&api).await?.1.check(name, token)?;
-        let placeholder = objects::blank(ObjectKind::Workload, name);
+        read_removals(&api).await?.1.check(name, token)?;
+        let placeholder = objects::blank_object(ObjectKind::Workload, name);
         resource = api.create(ObjectKind::Workload, &placeholder).await?;
     }
-    removals(&api).await?.1.check(name, token)?;
+    read_removals(&api).await?.1.check(name, token)?;
     resource["spec"] = json!(spec);
     set_finalizer(&mut resource, true);
     api.replace(ObjectKind::Workload, &resource).await?;
@@ -94,21 +99,21 @@ async fn restart(
 }
 
 async fn remove(site: &KubernetesSite, api: &Api, token: Token, name: &str) -> Result<(), Error> {
-    let (mut map, mut removals) = removals(api).await?;
+    let (mut map, mut removals) = read_removals(api).await?;
     removals.record(name, token)?;
     map["data"][REMOVALS_KEY] = json!(removals).to_string().into();
     api.replace(ObjectKind::ConfigMap, &map).await?;
     let Some(resource) = api.get(ObjectKind::Workload, name).await? else {
         return Ok(());
     };
-    if let Some(spec) = Spec::of(&resource, &site.name)? {
+    if let Some(spec) = WorkloadSpec::from_resource(&resource, &site.name)? {
         check_token(token, spec.token)?;
     }
     api.delete(ObjectKind::Workload, &resource).await
 }
 
 /// Returns the ConfigMap and the removals that it holds.
-async fn removals(api: &Api) -> Result<(Value, Removals), Error> {
+async fn read_removals(api: &Api) -> Result<(Value, Removals), Error> {
     let Some(map) = api.get(ObjectKind::ConfigMap, REMOVALS).await? else {
         return Err(Error::Refused(format!(
             "the ConfigMap {REMOVALS} is missing: apply rbac.yaml in this namespace"
@@ -126,6 +131,6 @@ async fn removals(api: &Api) -> Result<(Value, Removals), Error> {
 /// Adds or removes the operator's finalizer, and keeps all others.
 pub(crate) fn set_finalizer(resource: &mut Value, is_set: bool) {
     let finalizers = &mut resource["metadata"]["finalizers"];
-    let others = each(finalizers).filter(|name| *name != FINALIZER).cloned();
+    let others = list_items(finalizers).filter(|name| *name != FINALIZER).cloned();
     *finalizers = others.chain(is_set.then(|| FINALIZER.into())).collect();
 }

@@ -23,9 +23,9 @@ pub(crate) enum ObjectKind {
     Workload,
     StatefulSet,
     Service,
-    Budget,
+    DisruptionBudget,
     Pod,
-    Claim,
+    VolumeClaim,
     ConfigMap,
 }
 
@@ -35,9 +35,9 @@ impl ObjectKind {
             Self::Workload => ("redoubt.io", "RedoubtWorkload"),
             Self::StatefulSet => ("apps", "StatefulSet"),
             Self::Service => ("", "Service"),
-            Self::Budget => ("policy", "PodDisruptionBudget"),
+            Self::DisruptionBudget => ("policy", "PodDisruptionBudget"),
             Self::Pod => ("", "Pod"),
-            Self::Claim => ("", "PersistentVolumeClaim"),
+            Self::VolumeClaim => ("", "PersistentVolumeClaim"),
             Self::ConfigMap => ("", "ConfigMap"),
         };
         ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind))
@@ -110,7 +110,7 @@ impl Api {
 
     pub(crate) async fn get(&self, kind: ObjectKind, name: &str) -> Result<Option<Value>, Error> {
         let request = self.path(kind).get(name, &GetParams::default())?;
-        found(self.0.request(request).await)
+        none_if_missing(self.0.request(request).await)
     }
 
     /// The current objects that match a label selector.
@@ -126,7 +126,9 @@ impl Api {
     }
 
     pub(crate) async fn create(&self, kind: ObjectKind, object: &Value) -> Result<Value, Error> {
-        let request = self.path(kind).create(&as_manager(), object.to_string().into())?;
+        let request = self
+            .path(kind)
+            .create(&post_params(), object.to_string().into())?;
         Ok(self.0.request(request).await?)
     }
 
@@ -134,8 +136,8 @@ impl Api {
     pub(crate) async fn replace(&self, kind: ObjectKind, object: &Value) -> Result<(), Error> {
         let request = self
             .path(kind)
-            .replace(name_of(object), &as_manager(), object.to_string().into())?;
-        replaced(object, self.0.request(request).await)
+            .replace(name_of(object), &post_params(), object.to_string().into())?;
+        check_replaced(object, self.0.request(request).await)
     }
 
     /// Like [`Api::replace`], but writes the object's status.
@@ -143,8 +145,8 @@ impl Api {
         let body = object.to_string().into();
         let request = self
             .path(kind)
-            .replace_subresource("status", name_of(object), &as_manager(), body)?;
-        replaced(object, self.0.request(request).await)
+            .replace_subresource("status", name_of(object), &post_params(), body)?;
+        check_replaced(object, self.0.request(request).await)
     }
 
     /// Writes `object` with server-side apply, which overwrites changes that others have made to its fields. A resource version in `object`
@@ -169,7 +171,7 @@ impl Api {
             resource_version: field("resourceVersion"),
         });
         let request = self.path(kind).delete(name_of(object), &params)?;
-        found(self.0.request(request).await).map(drop)
+        none_if_missing(self.0.request(request).await).map(drop)
     }
 
     fn path(&self, kind: ObjectKind) -> Request {
@@ -211,26 +213,26 @@ async fn client(site: KubernetesConfig) -> Result<Client, Box<dyn std::error::Er
 
 /// Runs `requests` with the `kube` crate's own log turned off. That log has an error for every failed request: ten a second while an API
 /// server is unreachable. The caller gets the same errors, and logs them once.
-pub(crate) fn quietly<F: Future>(requests: F) -> impl Future<Output = F::Output> {
+pub(crate) fn without_kube_log<F: Future>(requests: F) -> impl Future<Output = F::Output> {
     requests.with_subscriber(tracing::Dispatch::none())
 }
 
-fn as_manager() -> PostParams {
+fn post_params() -> PostParams {
     PostParams {
         field_manager: Some(MANAGER.to_owned()),
         ..PostParams::default()
     }
 }
 
-fn found(answer: kube::Result<Value>) -> Result<Option<Value>, Error> {
-    match answer {
+fn none_if_missing(response: kube::Result<Value>) -> Result<Option<Value>, Error> {
+    match response {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         other => Ok(Some(other?)),
     }
 }
 
-fn replaced(object: &Value, answer: kube::Result<Value>) -> Result<(), Error> {
-    found(answer)?
+fn check_replaced(object: &Value, response: kube::Result<Value>) -> Result<(), Error> {
+    none_if_missing(response)?
         .map(drop)
         .ok_or_else(|| Error::Conflict(format!("{} was deleted", name_of(object))))
 }
@@ -241,7 +243,7 @@ pub(crate) fn text(value: &Value) -> &str {
 }
 
 /// Iterates over a list field, which may be missing. Kubernetes omits empty lists.
-pub(crate) fn each(value: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn list_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 

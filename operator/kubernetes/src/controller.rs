@@ -4,7 +4,7 @@
 //! can't cause a wrong repair. Watches never finish, so they are the only requests that do not go through the executor.
 
 use crate::KubernetesSite;
-use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, quietly};
+use crate::api::{Api, Error, ObjectKind, SILENCE_MAX, name_of, without_kube_log};
 use crate::objects::WORKLOAD_LABEL;
 use crate::reconcile::reconcile;
 use futures_util::StreamExt;
@@ -23,9 +23,9 @@ const WATCHED: [ObjectKind; 6] = [
     ObjectKind::Workload,
     ObjectKind::StatefulSet,
     ObjectKind::Service,
-    ObjectKind::Budget,
+    ObjectKind::DisruptionBudget,
     ObjectKind::Pod,
-    ObjectKind::Claim,
+    ObjectKind::VolumeClaim,
 ];
 /// The pause between two reconciliations of a workload. The next reconciliation handles all changes from this pause together.
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
@@ -48,8 +48,9 @@ impl Backlog {
     }
 
     fn set(&self, workload: &str, has_changed: bool) {
-        self.0
-            .send_if_modified(|all| all.insert(workload.to_owned(), has_changed) != Some(has_changed));
+        self.0.send_if_modified(|workloads| {
+            workloads.insert(workload.to_owned(), has_changed) != Some(has_changed)
+        });
     }
 
     async fn wait_for_change(&self, workload: &str) {
@@ -57,13 +58,13 @@ impl Backlog {
         let _ = self
             .0
             .subscribe()
-            .wait_for(|all| all.get(workload) == Some(&true))
+            .wait_for(|workloads| workloads.get(workload) == Some(&true))
             .await;
     }
 
     fn finish(&self, workload: &str) {
         self.0
-            .send_modify(|all| all.retain(|name, has_changed| name != workload || *has_changed));
+            .send_modify(|workloads| workloads.retain(|name, has_changed| name != workload || *has_changed));
     }
 }
 
@@ -73,24 +74,24 @@ pub(crate) async fn run(site: &KubernetesSite) {
     site.observer.invalidate();
     let relisted = Notify::new();
     let watches = join_all(WATCHED.map(|kind| keep_watching(site, kind, &relisted)));
-    join3(watches, keep_sweeping(site, &relisted), work(site)).await;
+    join3(watches, keep_sweeping(site, &relisted), work_on_backlog(site)).await;
 }
 
 /// Works on each workload of the backlog independently. The executor limits how many reach the API server at once.
-async fn work(site: &KubernetesSite) {
+async fn work_on_backlog(site: &KubernetesSite) {
     let mut backlog = site.backlog.0.subscribe();
-    let mut busy = BTreeSet::new();
+    let mut in_progress = BTreeSet::new();
     let mut running = FuturesUnordered::new();
     loop {
         for name in backlog.borrow_and_update().keys() {
-            if busy.insert(name.clone()) {
-                running.push(settle(site, name.clone()));
+            if in_progress.insert(name.clone()) {
+                running.push(reconcile_until_done(site, name.clone()));
             }
         }
         tokio::select! {
             biased;
             Some(name) = running.next() => {
-                busy.remove(&name);
+                in_progress.remove(&name);
                 site.backlog.finish(&name);
             }
             _ = backlog.changed() => {}
@@ -99,7 +100,7 @@ async fn work(site: &KubernetesSite) {
 }
 
 /// Reconciles a workload until that succeeds. Returns its name.
-async fn settle(site: &KubernetesSite, name: String) -> String {
+async fn reconcile_until_done(site: &KubernetesSite, name: String) -> String {
     let mut pause = RETRY_PAUSE;
     loop {
         site.backlog.set(&name, false);
@@ -126,9 +127,9 @@ async fn settle(site: &KubernetesSite, name: String) -> String {
 async fn keep_sweeping(site: &KubernetesSite, relisted: &Notify) {
     loop {
         let command = Command::new(Weight::Low, &site.name, "sweep the workloads").once();
-        let swept = site.run(command, |api| sweep(site, api)).await;
+        let outcome = site.run(command, |api| sweep(site, api)).await;
         site.env.sleep(RETRY_PAUSE).await;
-        if swept.is_ok() {
+        if outcome.is_ok() {
             let _ = site.env.timeout(SWEEP_PAUSE, relisted.notified()).await;
         }
     }
@@ -166,7 +167,7 @@ async fn follow_watch(site: &KubernetesSite, api: &Api, kind: ObjectKind, relist
     let mut events = pin!(watcher::watcher(api.watchable(kind), config));
     let mut failures = 0;
     while failures < WATCH_FAILURES_MAX
-        && let Some(event) = quietly(events.next()).await
+        && let Some(event) = without_kube_log(events.next()).await
     {
         match event {
             Ok(Event::Init | Event::InitApply(_)) => {}

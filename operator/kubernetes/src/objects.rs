@@ -1,7 +1,7 @@
 //! Builds the Kubernetes objects that a custom resource requires.
 
-use crate::api::{Error, MANAGER, ObjectKind, each, name_of};
-use crate::resource::Spec;
+use crate::api::{Error, MANAGER, ObjectKind, list_items, name_of};
+use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use serde_json::{Value, json};
 
@@ -12,26 +12,26 @@ pub(crate) const DATA_VOLUME: &str = "data";
 
 /// One of a workload's objects.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Part {
+pub(crate) enum WorkloadPart {
     ClientService,
     HeadlessService,
-    Budget,
+    DisruptionBudget,
     StatefulSet,
 }
 
-impl Part {
+impl WorkloadPart {
     /// The clients' Service comes first, so that trouble with another object never delays a failover.
-    pub(crate) const ALL: [Part; 4] = [
+    pub(crate) const ALL: [WorkloadPart; 4] = [
         Self::ClientService,
         Self::HeadlessService,
-        Self::Budget,
+        Self::DisruptionBudget,
         Self::StatefulSet,
     ];
 
     pub(crate) fn kind(self) -> ObjectKind {
         match self {
             Self::ClientService | Self::HeadlessService => ObjectKind::Service,
-            Self::Budget => ObjectKind::Budget,
+            Self::DisruptionBudget => ObjectKind::DisruptionBudget,
             Self::StatefulSet => ObjectKind::StatefulSet,
         }
     }
@@ -44,16 +44,16 @@ impl Part {
     }
 
     /// Returns the desired object, to be applied over the `live` object.
-    pub(crate) fn wanted(
+    pub(crate) fn desired_object(
         self,
         config: &KubernetesConfig,
         resource: &Value,
-        spec: &Spec,
+        spec: &WorkloadSpec,
         live: Option<&Value>,
     ) -> Result<Value, Error> {
         let workload = &spec.workload.name;
         let name = self.name(workload);
-        let mut object = blank(self.kind(), &name);
+        let mut object = blank_object(self.kind(), &name);
         if let Some(live) = live {
             if !belongs_to(live, resource) {
                 let kind = self.kind().resource().kind;
@@ -96,7 +96,7 @@ impl Part {
                 "selector": selector,
                 "ports": ports,
             }),
-            Self::Budget => json!({ "maxUnavailable": 1, "selector": { "matchLabels": selector } }),
+            Self::DisruptionBudget => json!({ "maxUnavailable": 1, "selector": { "matchLabels": selector } }),
             Self::StatefulSet => json!({
                 "serviceName": Self::HeadlessService.name(workload),
                 "replicas": spec.workload.containers,
@@ -108,7 +108,7 @@ impl Part {
                 // Keep the existing templates, because Kubernetes refuses any change to them.
                 "volumeClaimTemplates": match live {
                     Some(live) => live["spec"]["volumeClaimTemplates"].clone(),
-                    None => json!([claim(config)]),
+                    None => json!([volume_claim(config)]),
                 },
             }),
         };
@@ -116,7 +116,7 @@ impl Part {
     }
 }
 
-fn claim(config: &KubernetesConfig) -> Value {
+fn volume_claim(config: &KubernetesConfig) -> Value {
     let mut spec = json!({
         "accessModes": ["ReadWriteOnce"],
         "resources": { "requests": { "storage": config.storage.as_deref().unwrap_or("20Gi") } },
@@ -128,8 +128,8 @@ fn claim(config: &KubernetesConfig) -> Value {
 }
 
 /// Whether a volume claim is no longer needed, because the workload now has fewer containers.
-pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
-    let ordinal = name_of(claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
+pub(crate) fn is_surplus(volume_claim: &Value, spec: &WorkloadSpec) -> bool {
+    let ordinal = name_of(volume_claim).strip_prefix(&format!("{DATA_VOLUME}-{}-", spec.workload.name));
     ordinal
         .and_then(|n| n.parse::<u32>().ok())
         .is_some_and(|n| n >= spec.workload.containers)
@@ -139,12 +139,12 @@ pub(crate) fn is_surplus(claim: &Value, spec: &Spec) -> bool {
 /// restore the missing one of the two.
 pub(crate) fn belongs_to(object: &Value, resource: &Value) -> bool {
     object["metadata"]["labels"][WORKLOAD_LABEL] == name_of(resource)
-        || each(&object["metadata"]["ownerReferences"])
+        || list_items(&object["metadata"]["ownerReferences"])
             .any(|owner| owner["uid"] == resource["metadata"]["uid"])
 }
 
 /// An object with nothing but its kind and name.
-pub(crate) fn blank(kind: ObjectKind, name: &str) -> Value {
+pub(crate) fn blank_object(kind: ObjectKind, name: &str) -> Value {
     let resource = kind.resource();
     json!({ "apiVersion": resource.api_version, "kind": resource.kind, "metadata": { "name": name } })
 }

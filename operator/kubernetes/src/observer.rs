@@ -6,7 +6,7 @@
 
 use crate::api::{Api, Error, ObjectKind};
 use crate::objects::WORKLOAD_LABEL;
-use crate::resource::Spec;
+use crate::resource::WorkloadSpec;
 use crate::{KubernetesSite, report};
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_types::BootTime;
@@ -28,8 +28,8 @@ pub(crate) struct Observer {
 
 #[derive(Clone)]
 struct Observation {
-    resources_asked: BootTime,
-    pods_asked: BootTime,
+    resources_read_at: BootTime,
+    pods_read_at: BootTime,
     versions: Vec<Value>,
     workloads: Vec<Deployed>,
 }
@@ -45,7 +45,7 @@ impl Observer {
         let is_invalid = self.is_invalid.swap(false, Ordering::SeqCst);
         // The slot stays empty if this call fails or is dropped.
         let observation = match slot.take().filter(|_| !is_invalid) {
-            Some(last) if site.env.now().since(last.resources_asked) < RESOURCES_AGE_MAX => last,
+            Some(last) if site.env.now().since(last.resources_read_at) < RESOURCES_AGE_MAX => last,
             last => {
                 let command = Command::new(Weight::Low, &site.name, "list the workloads").once();
                 site.run(command, |api| read(site, api, last.as_ref())).await?
@@ -63,23 +63,23 @@ async fn read(site: &KubernetesSite, api: Api, last: Option<&Observation>) -> Re
         .map(|resource| resource["metadata"]["resourceVersion"].clone())
         .collect();
     if let Some(last) =
-        last.filter(|last| last.versions == versions && now.since(last.pods_asked) < PODS_AGE_MAX)
+        last.filter(|last| last.versions == versions && now.since(last.pods_read_at) < PODS_AGE_MAX)
     {
         return Ok(Observation {
-            resources_asked: now,
+            resources_read_at: now,
             ..last.clone()
         });
     }
     let pods = api.list(ObjectKind::Pod, WORKLOAD_LABEL).await?;
     let mut workloads = Vec::new();
     for resource in &resources {
-        if let Some(spec) = Spec::of(resource, &site.name)? {
+        if let Some(spec) = WorkloadSpec::from_resource(resource, &site.name)? {
             workloads.push(report::deployed(&site.config, resource, &spec, &pods));
         }
     }
     Ok(Observation {
-        resources_asked: now,
-        pods_asked: now,
+        resources_read_at: now,
+        pods_read_at: now,
         versions,
         workloads,
     })

@@ -3,8 +3,8 @@
 //! Any change to the template makes all running Pods outdated, and the operator then restarts them one by one.
 
 use crate::api::{Error, text};
-use crate::objects::{DATA_VOLUME, Part, WORKLOAD_LABEL, labels};
-use crate::resource::Spec;
+use crate::objects::{DATA_VOLUME, WORKLOAD_LABEL, WorkloadPart, labels};
+use crate::resource::WorkloadSpec;
 use crate::{AntiAffinity, KubernetesConfig, Requirements, TlsKeys};
 use redoubt_workload::{Cell, Kind, Server, Settings};
 use serde_json::{Value, json};
@@ -36,8 +36,8 @@ pub(crate) fn revision(pod_or_template: &Value) -> &str {
     text(&pod_or_template["metadata"]["annotations"][REVISION])
 }
 
-pub(crate) fn template(config: &KubernetesConfig, spec: &Spec) -> Result<Value, Error> {
-    let pod = Pod {
+pub(crate) fn template(config: &KubernetesConfig, spec: &WorkloadSpec) -> Result<Value, Error> {
+    let pod = PodBuilder {
         config,
         spec,
         server: spec.server()?,
@@ -104,31 +104,31 @@ impl Ports {
     }
 }
 
-struct Pod<'a> {
+struct PodBuilder<'a> {
     config: &'a KubernetesConfig,
-    spec: &'a Spec,
+    spec: &'a WorkloadSpec,
     server: &'a Server,
 }
 
-impl Pod<'_> {
+impl PodBuilder<'_> {
     fn proxy(&self, cell: &Cell, ports: &Ports) -> Result<Value, Error> {
-        let service = Part::HeadlessService.name(&self.spec.workload.name);
+        let service = WorkloadPart::HeadlessService.name(&self.spec.workload.name);
         let host = match &self.config.peer_domain {
             Some(domain) => format!("$(POD).{service}.{}.svc.{domain}", self.config.namespace),
             None if self.config.ipv6 => "[$(POD_IP)]".to_owned(),
             None => "$(POD_IP)".to_owned(),
         };
-        let any = if self.config.ipv6 { "[::]" } else { "0.0.0.0" };
+        let wildcard = if self.config.ipv6 { "[::]" } else { "0.0.0.0" };
         let mut flags = vec![
-            ("listen", format!("{any}:{}", ports.proxy)),
+            ("listen", format!("{wildcard}:{}", ports.proxy)),
             ("advertise", format!("{host}:{}", ports.proxy)),
             ("upstream", format!("127.0.0.1:{}", ports.server)),
             ("replay", format!("127.0.0.1:{}", ports.replay)),
-            ("metrics", format!("{any}:{}", ports.metrics)),
+            ("metrics", format!("{wildcard}:{}", ports.metrics)),
             ("aside-dir", DATA_DIR.to_owned()),
         ];
         if self.tls_secret().is_some() && self.config.peer_domain.is_some() {
-            flags.push(("peer-listen", format!("{any}:{}", ports.peer)));
+            flags.push(("peer-listen", format!("{wildcard}:{}", ports.peer)));
         }
         if self.server.secret.is_some() {
             flags.push(("upstream-password-file", password_file()));
@@ -138,14 +138,14 @@ impl Pod<'_> {
             { "name": "redis", "containerPort": ports.proxy },
             { "name": "metrics", "containerPort": ports.metrics },
         ]);
-        let after = match self.config.peer_domain {
+        let delay_seconds = match self.config.peer_domain {
             Some(_) => self.config.dns_cache_seconds.unwrap_or(DNS_CACHE_SECONDS),
             None => 0,
         };
         // There is no liveness probe, because the operator restarts hung containers. The probe uses a query on `/ready`, because an image
         // of an earlier release lacks the route `/caught-up`.
         proxy["readinessProbe"] = json!({
-            "httpGet": { "path": format!("/ready?caught-up&after={after}s"), "port": "metrics" },
+            "httpGet": { "path": format!("/ready?caught-up&after={delay_seconds}s"), "port": "metrics" },
             "periodSeconds": 2,
             "timeoutSeconds": 2,
         });
@@ -156,14 +156,18 @@ impl Pod<'_> {
         let mut flags = vec![
             ("listen", format!("127.0.0.1:{}", ports.replay)),
             ("compact-dir", DATA_DIR.to_owned()),
-            ("redis-server", literal(self.server_command())),
+            ("redis-server", escape_dollars(self.server_command())),
         ];
         if self.server.secret.is_some() {
             flags.push(("replica-password-file", password_file()));
         }
         if !cell.replay.contains_key("redis-module") {
             // The server that builds a base needs the same modules.
-            flags.extend(self.server.modules().map(|path| ("redis-module", literal(path))));
+            flags.extend(
+                self.server
+                    .modules()
+                    .map(|path| ("redis-module", escape_dollars(path))),
+            );
         }
         let mut replay = self.program("replay", &self.config.resources.replay, flags, &cell.replay)?;
         if let Some(variables) = replay["env"]
@@ -184,14 +188,14 @@ impl Pod<'_> {
     fn program(
         &self,
         name: &str,
-        needs: &Requirements,
+        requirements: &Requirements,
         mut flags: Vec<(&str, String)>,
         settings: &Settings,
     ) -> Result<Value, Error> {
         flags.extend([
             ("name", format!("{}-$(ORDINAL)", self.spec.site)),
             ("journal", self.spec.workload.name.clone()),
-            ("endpoints", literal(&self.server.endpoints.join(","))),
+            ("endpoints", escape_dollars(&self.server.endpoints.join(","))),
         ]);
         let mut mounts = Vec::new();
         if self.tls_secret().is_some() {
@@ -216,10 +220,10 @@ impl Pod<'_> {
                     // This is the only flag without a value that a description can use.
                     ("proxy-protocol", "true") => Some(format!("--{key}")),
                     ("proxy-protocol", "false") => None,
-                    _ => Some(literal(&format!("--{key}={value}"))),
+                    _ => Some(escape_dollars(&format!("--{key}={value}"))),
                 }),
         );
-        Ok(self.container(name, &command, needs, mounts))
+        Ok(self.container(name, &command, requirements, mounts))
     }
 
     fn cell_server(&self, ports: &Ports) -> Value {
@@ -256,10 +260,10 @@ impl Pod<'_> {
     /// the single line that precedes them.
     fn stock_server(&self, lines: &[&str]) -> Value {
         let mut command = ["sh", "-ec", START_SERVER, self.server_command()]
-            .map(literal)
+            .map(escape_dollars)
             .to_vec();
         command.extend([password_file(), "repl-diskless-sync-delay 0".to_owned()]);
-        command.extend(self.server.config.iter().map(|line| literal(line)));
+        command.extend(self.server.config.iter().map(|line| escape_dollars(line)));
         command.extend(lines.iter().map(|&line| line.to_owned()));
         command.push(format!("dir {DATA_DIR}"));
         let mounts = vec![json!({ "name": "run", "mountPath": "/run/redoubt" })];
@@ -274,7 +278,7 @@ impl Pod<'_> {
         &self,
         name: &str,
         command: &[String],
-        needs: &Requirements,
+        requirements: &Requirements,
         mut mounts: Vec<Value>,
     ) -> Value {
         mounts.push(json!({ "name": DATA_VOLUME, "mountPath": DATA_DIR, "subPath": name }));
@@ -290,7 +294,7 @@ impl Pod<'_> {
                 variable("POD_IP", "status.podIP"),
                 variable("ORDINAL", "metadata.labels['apps.kubernetes.io/pod-index']"),
             ],
-            "resources": needs,
+            "resources": requirements,
             "volumeMounts": mounts,
             "securityContext": {
                 "allowPrivilegeEscalation": false,
@@ -358,7 +362,7 @@ fn password_file() -> String {
 }
 
 /// Keeps the kubelet from expanding `$(NAME)` in an argument.
-fn literal(argument: &str) -> String {
+fn escape_dollars(argument: &str) -> String {
     argument.replace('$', "$$")
 }
 

@@ -6,26 +6,26 @@
 
 use crate::actions::set_finalizer;
 use crate::api::{Api, Error, ObjectKind, is_deleted};
-use crate::objects::{Part, WORKLOAD_LABEL, belongs_to, is_surplus};
-use crate::resource::Spec;
+use crate::objects::{WORKLOAD_LABEL, WorkloadPart, belongs_to, is_surplus};
+use crate::resource::WorkloadSpec;
 use crate::{KubernetesSite, report};
 use serde_json::Value;
 
 pub(crate) async fn reconcile(site: &KubernetesSite, api: Api, name: &str) -> Result<(), Error> {
-    let live = Live::read(&api, name).await?;
+    let live = LiveObjects::read(&api, name).await?;
     let mut resource = api.get(ObjectKind::Workload, name).await?.unwrap_or_default();
-    let Some(spec) = Spec::of(&resource, &site.name)? else {
+    let Some(spec) = WorkloadSpec::from_resource(&resource, &site.name)? else {
         return Ok(());
     };
     let outcome = if is_deleted(&resource) {
-        let remains = live.remains(&resource);
-        if remains.is_empty() {
+        let remaining = live.next_to_delete(&resource);
+        if remaining.is_empty() {
             set_finalizer(&mut resource, false);
             api.replace(ObjectKind::Workload, &resource).await?;
             site.observer.invalidate();
             return Ok(());
         }
-        delete_all(&api, remains).await
+        delete_all(&api, remaining).await
     } else {
         apply_all(site, &api, &resource, &spec, &live).await
     };
@@ -41,37 +41,37 @@ pub(crate) async fn reconcile(site: &KubernetesSite, api: Api, name: &str) -> Re
 }
 
 /// The existing objects that have a workload's names or its label.
-struct Live {
-    parts: Vec<(Part, Option<Value>)>,
+struct LiveObjects {
+    parts: Vec<(WorkloadPart, Option<Value>)>,
     pods: Vec<Value>,
     claims: Vec<Value>,
 }
 
-impl Live {
-    async fn read(api: &Api, workload: &str) -> Result<Live, Error> {
+impl LiveObjects {
+    async fn read(api: &Api, workload: &str) -> Result<LiveObjects, Error> {
         let mut parts = Vec::new();
-        for part in Part::ALL {
+        for part in WorkloadPart::ALL {
             parts.push((part, api.get(part.kind(), &part.name(workload)).await?));
         }
         let label = format!("{WORKLOAD_LABEL}={workload}");
         let pods = api.list(ObjectKind::Pod, &label).await?;
-        let claims = api.list(ObjectKind::Claim, &label).await?;
-        Ok(Live { parts, pods, claims })
+        let claims = api.list(ObjectKind::VolumeClaim, &label).await?;
+        Ok(LiveObjects { parts, pods, claims })
     }
 
     /// Returns the objects that a removal must delete next. Pods and volume claims are deleted only after the StatefulSet is gone, because
     /// the StatefulSet would create them again.
-    fn remains(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
+    fn next_to_delete(&self, resource: &Value) -> Vec<(ObjectKind, &Value)> {
         let parts = self
             .parts
             .iter()
             .filter_map(|(part, live)| Some((part.kind(), live.as_ref()?)));
-        let mut remains: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
-        if remains.is_empty() {
-            remains.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));
-            remains.extend(self.claims.iter().map(|claim| (ObjectKind::Claim, claim)));
+        let mut remaining: Vec<_> = parts.filter(|(_, live)| belongs_to(live, resource)).collect();
+        if remaining.is_empty() {
+            remaining.extend(self.pods.iter().map(|pod| (ObjectKind::Pod, pod)));
+            remaining.extend(self.claims.iter().map(|claim| (ObjectKind::VolumeClaim, claim)));
         }
-        remains
+        remaining
     }
 }
 
@@ -79,17 +79,17 @@ async fn apply_all(
     site: &KubernetesSite,
     api: &Api,
     resource: &Value,
-    spec: &Spec,
-    live: &Live,
+    spec: &WorkloadSpec,
+    live: &LiveObjects,
 ) -> Result<(), Error> {
     for (part, live) in &live.parts {
-        let wanted = part.wanted(&site.config, resource, spec, live.as_ref())?;
+        let wanted = part.desired_object(&site.config, resource, spec, live.as_ref())?;
         api.apply(part.kind(), &wanted).await?;
     }
     // Delete the surplus volume claims here. The StatefulSet's retention policy could delete them, but it would also do so after a mistaken
     // `kubectl scale`.
     let surplus = live.claims.iter().filter(|claim| is_surplus(claim, spec));
-    let surplus = surplus.map(|claim| (ObjectKind::Claim, claim)).collect();
+    let surplus = surplus.map(|claim| (ObjectKind::VolumeClaim, claim)).collect();
     delete_all(api, surplus).await
 }
 

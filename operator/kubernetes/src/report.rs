@@ -1,14 +1,19 @@
 //! Derives a workload's state from its resource and its Pods, for the operator and for the resource's status.
 
-use crate::api::{Error, each, is_deleted, name_of, text};
-use crate::resource::Spec;
+use crate::api::{Error, is_deleted, list_items, name_of, text};
+use crate::resource::WorkloadSpec;
 use crate::{KubernetesConfig, pod};
 use redoubt_workload::{Container, Deployed, Status};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 
 /// Returns a workload's state for the operator. `pods` may include the Pods of other workloads.
-pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec, pods: &[Value]) -> Deployed {
+pub(crate) fn deployed(
+    config: &KubernetesConfig,
+    resource: &Value,
+    spec: &WorkloadSpec,
+    pods: &[Value],
+) -> Deployed {
     let template = pod::template(config, spec).ok();
     let container = |(name, pod_name): (String, String)| {
         let pod = pods.iter().find(|pod| name_of(pod) == pod_name);
@@ -42,7 +47,7 @@ pub(crate) fn deployed(config: &KubernetesConfig, resource: &Value, spec: &Spec,
 pub(crate) fn status(
     config: &KubernetesConfig,
     resource: &Value,
-    spec: &Spec,
+    spec: &WorkloadSpec,
     pods: &[Value],
     problem: Option<&Error>,
 ) -> Value {
@@ -104,7 +109,8 @@ fn address(pod: &Value) -> Option<String> {
         .parse()
         .ok()
         .filter(|_| !has_ended(pod))?;
-    let mut ports = each(&pod["spec"]["containers"]).flat_map(|container| each(&container["ports"]));
+    let mut ports =
+        list_items(&pod["spec"]["containers"]).flat_map(|container| list_items(&container["ports"]));
     let port = ports.find(|port| port["name"] == "redis")?["containerPort"].as_u64()?;
     Some(SocketAddr::new(ip, port.try_into().ok()?).to_string())
 }
@@ -149,13 +155,13 @@ fn has_ended(pod: &Value) -> bool {
 
 /// The statuses of the workload's own processes. An admission webhook may have added others.
 fn processes(pod: &Value) -> impl Iterator<Item = &Value> {
-    each(&pod["status"]["initContainerStatuses"])
-        .chain(each(&pod["status"]["containerStatuses"]))
+    list_items(&pod["status"]["initContainerStatuses"])
+        .chain(list_items(&pod["status"]["containerStatuses"]))
         .filter(|process| matches!(text(&process["name"]), "proxy" | "server" | "replay"))
 }
 
 fn condition<'a>(pod: &'a Value, name: &str) -> &'a Value {
-    each(&pod["status"]["conditions"])
+    list_items(&pod["status"]["conditions"])
         .find(|condition| condition["type"] == name)
         .unwrap_or(&Value::Null)
 }

@@ -12,7 +12,7 @@ pub(crate) const FINALIZER: &str = "redoubt.io/cleanup";
 
 /// The `spec` of a RedoubtWorkload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Spec {
+pub(crate) struct WorkloadSpec {
     pub(crate) site: String,
     /// The token of the last action.
     pub(crate) token: Token,
@@ -22,11 +22,11 @@ pub(crate) struct Spec {
     pub(crate) route: String,
 }
 
-impl Spec {
+impl WorkloadSpec {
     /// Reads a resource's spec. Returns `None` for a placeholder, which is a resource without a spec.
-    pub(crate) fn of(resource: &Value, site: &str) -> Result<Option<Spec>, Error> {
+    pub(crate) fn from_resource(resource: &Value, site: &str) -> Result<Option<WorkloadSpec>, Error> {
         let name = name_of(resource);
-        match Option::<Spec>::deserialize(&resource["spec"]) {
+        match Option::<WorkloadSpec>::deserialize(&resource["spec"]) {
             Ok(Some(spec)) if spec.site != site => Err(Error::Refused(format!(
                 "{name} belongs to the cluster {}, not {site}: each cluster needs its own namespace",
                 spec.site
@@ -37,15 +37,15 @@ impl Spec {
     }
 
     /// The spec after an action.
-    pub(crate) fn after(
-        before: Option<Spec>,
+    pub(crate) fn after_action(
+        before: Option<WorkloadSpec>,
         site: &str,
         token: Token,
         action: &Action,
-    ) -> Result<Spec, Error> {
+    ) -> Result<WorkloadSpec, Error> {
         let mut spec = match (before, action) {
             (Some(spec), _) => spec,
-            (None, Action::Apply(workload)) => Spec {
+            (None, Action::Apply(workload)) => WorkloadSpec {
                 site: site.to_owned(),
                 token,
                 workload: workload.clone(),
@@ -82,7 +82,7 @@ impl Spec {
 
     /// The name of each container, and the name of its Pod.
     pub(crate) fn containers(&self) -> impl Iterator<Item = (String, String)> {
-        let Spec { site, workload, .. } = self;
+        let WorkloadSpec { site, workload, .. } = self;
         (0..workload.containers).map(move |n| (format!("{site}-{n}"), format!("{}-{n}", workload.name)))
     }
 

@@ -1,6 +1,6 @@
 //! Implements the site for Kubernetes. All its work on the API server goes through the executor.
 
-use crate::api::{Api, Error, quietly};
+use crate::api::{Api, Error, without_kube_log};
 use crate::controller::{self, Backlog};
 use crate::observer::Observer;
 use crate::{KubernetesConfig, actions};
@@ -56,7 +56,7 @@ impl KubernetesSite {
             };
             let mut conflicts = 0;
             loop {
-                match quietly(work(api.clone())).await {
+                match without_kube_log(work(api.clone())).await {
                     Err(Error::Conflict(_)) if conflicts < CONFLICTS_MAX => conflicts += 1,
                     outcome => return Ok((outcome?, api)),
                 }

@@ -1,7 +1,7 @@
 //! Table tests of the pure cores. operator/tests/kubernetes.rs tests the rest against real API servers.
 
-use crate::objects::{Part, is_surplus};
-use crate::resource::{Removals, Spec};
+use crate::objects::{WorkloadPart, is_surplus};
+use crate::resource::{Removals, WorkloadSpec};
 use crate::{KubernetesConfig, pod, report};
 use redoubt_workload::{Status, Token};
 use serde_json::{Value, from_value, json};
@@ -10,7 +10,7 @@ fn config() -> KubernetesConfig {
     from_value(json!({ "namespace": "redoubt", "image": "redoubt" })).unwrap()
 }
 
-fn spec(kind: &str, body: Value) -> Spec {
+fn spec(kind: &str, body: Value) -> WorkloadSpec {
     let workload = json!({ "name": "orders", "containers": 2, kind: body });
     from_value(json!({ "site": "east", "token": { "epoch": 1, "task": 1 }, "workload": workload })).unwrap()
 }
@@ -20,12 +20,12 @@ fn server() -> Value {
 }
 
 #[test]
-fn design_1_a_pods_status_gives_its_containers_state() {
+fn a_pods_status_gives_its_containers_state() {
     let pending = |why: &str| Status::Pending(why.to_owned());
     let ended = |why: &str| Status::Ended(why.to_owned());
     let killed = json!({ "terminated": { "exitCode": 137, "reason": "OOMKilled" } });
     let waiting = |reason| json!({ "waiting": { "reason": reason } });
-    let with = |name: &str, state: &Value, last: &Value| {
+    let pod_status = |name: &str, state: &Value, last: &Value| {
         json!({
             "initContainerStatuses": [{ "name": name, "state": state, "lastState": last }],
             "containerStatuses": [{ "name": "proxy", "state": { "running": {} } }],
@@ -39,20 +39,20 @@ fn design_1_a_pods_status_gives_its_containers_state() {
             pending("no node fits"),
         ),
         (
-            with("server", &waiting("ErrImagePull"), &none),
+            pod_status("server", &waiting("ErrImagePull"), &none),
             pending("the server waits: ErrImagePull"),
         ),
         (
-            with("server", &json!({ "running": {} }), &killed),
+            pod_status("server", &json!({ "running": {} }), &killed),
             Status::Running,
         ),
-        (with("mesh-init", &killed, &none), Status::Running),
+        (pod_status("mesh-init", &killed, &none), Status::Running),
         (
-            with("server", &killed, &none),
+            pod_status("server", &killed, &none),
             ended("the server exited with 137: OOMKilled"),
         ),
         (
-            with("replay", &waiting("CrashLoopBackOff"), &killed),
+            pod_status("replay", &waiting("CrashLoopBackOff"), &killed),
             ended("the replay exited with 137: OOMKilled"),
         ),
         (
@@ -70,7 +70,7 @@ fn design_1_a_pods_status_gives_its_containers_state() {
 }
 
 #[test]
-fn design_1_only_a_change_that_a_pod_can_see_outdates_it() {
+fn only_a_change_that_affects_a_pod_makes_it_outdated() {
     // Each row holds a server's field, its new value, and whether a plain server and a cell need a restart.
     let rows = [
         ("port", json!(7000), [true, true]),
@@ -176,8 +176,8 @@ fn the_only_cell_of_a_cluster_gets_clients_before_it_is_ready() {
     for (containers, expected) in [(1, json!(true)), (2, Value::Null)] {
         let mut spec = spec("cell", json!({ "server": server() }));
         spec.workload.containers = containers;
-        let service = Part::ClientService
-            .wanted(&config(), &json!({}), &spec, None)
+        let service = WorkloadPart::ClientService
+            .desired_object(&config(), &json!({}), &spec, None)
             .unwrap();
         assert_eq!(service["spec"]["publishNotReadyAddresses"], expected);
     }
@@ -194,14 +194,14 @@ fn a_replay_loads_the_modules_of_its_server() {
 }
 
 #[test]
-fn design_1_a_plain_service_selects_the_master_or_nothing() {
+fn a_plain_service_selects_the_master_or_nothing() {
     for (route, pod) in [("", ""), ("east-1", "orders-1"), ("west-1", ""), ("east-2", "")] {
-        let spec = Spec {
+        let spec = WorkloadSpec {
             route: route.to_owned(),
             ..spec("plain", server())
         };
-        let service = Part::ClientService
-            .wanted(&config(), &json!({}), &spec, None)
+        let service = WorkloadPart::ClientService
+            .desired_object(&config(), &json!({}), &spec, None)
             .unwrap();
         assert_eq!(
             service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"], pod,
@@ -211,7 +211,7 @@ fn design_1_a_plain_service_selects_the_master_or_nothing() {
 }
 
 #[test]
-fn design_1_only_the_claims_beyond_the_count_are_deleted() {
+fn only_the_claims_beyond_the_count_are_deleted() {
     let rows = [
         ("data-orders-1", false),
         ("data-orders-2", true),
@@ -226,7 +226,7 @@ fn design_1_only_the_claims_beyond_the_count_are_deleted() {
 }
 
 #[test]
-fn design_1_a_removal_outdates_earlier_tokens() {
+fn a_removal_outdates_earlier_tokens() {
     let mut removals = Removals::default();
     removals.record("carts", Token { epoch: 1, task: 3 }).unwrap();
     removals.record("orders", Token { epoch: 2, task: 7 }).unwrap();

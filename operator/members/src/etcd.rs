@@ -4,7 +4,7 @@ mod gateway;
 
 use crate::file::TlsFiles;
 use crate::step::Change;
-use crate::world::{Answer, Health, Member, Peer, Report, Roster, Targets};
+use crate::world::{Health, Member, MemberResponse, Peer, Roster, ServiceReport, Targets};
 use futures_util::future::join_all;
 use gateway::{Gateway, MemberList, Status};
 use redoubt_env::Env;
@@ -13,7 +13,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 /// A member that has this many entries left to apply counts as lagging.
-const LAGS_FROM: u64 = 5000;
+const LAG_ENTRIES_MIN: u64 = 5000;
 
 pub(crate) struct Etcd {
     gateway: Gateway,
@@ -33,13 +33,13 @@ impl Etcd {
         &mut self,
         targets: &Targets,
         tls: Option<&TlsFiles>,
-    ) -> Result<Report, Failure> {
+    ) -> Result<ServiceReport, Failure> {
         self.gateway.configure(tls).map_err(Failure::Refused)?;
-        let asked = targets
+        let requests = targets
             .iter()
             .map(|(_, url)| self.gateway.read::<Status>(url, "maintenance/status", json!({})));
-        let (mut report, mut statuses) = (Report::default(), Vec::new());
-        for ((address, url), status) in targets.iter().zip(join_all(asked).await) {
+        let (mut report, mut statuses) = (ServiceReport::default(), Vec::new());
+        for ((address, url), status) in targets.iter().zip(join_all(requests).await) {
             match status {
                 Ok(status) => statuses.push((address, url, status)),
                 Err(failure) => drop(report.errors.insert(address.clone(), failure.to_string())),
@@ -66,23 +66,23 @@ impl Etcd {
             let mut members = report.roster.iter().flat_map(|roster| &roster.members);
             let member = members.find(|member| member.peer.id == header.member_id);
             let address = member.map_or(address, |member| &member.peer.address);
-            let answer = Answer {
+            let response = MemberResponse {
                 id: header.member_id,
                 address: address.clone(),
                 cluster: Some(format!("{:x}", header.cluster_id)),
-                knows: Vec::new(),
+                known_members: Vec::new(),
             };
             // A process of another cluster may answer at a member's new client URL. Its response must replace the member's response, or the
             // conflict would go unnoticed.
             let is_foreign = report
                 .roster
                 .as_ref()
-                .is_some_and(|roster| answer.cluster.as_ref() != Some(&roster.cluster));
+                .is_some_and(|roster| response.cluster.as_ref() != Some(&roster.cluster));
             match (is_foreign, member, &report.roster) {
-                (true, ..) => drop(report.answers.insert(address.clone(), answer)),
+                (true, ..) => drop(report.responses.insert(address.clone(), response)),
                 // This member has just been removed, and is about to exit.
                 (false, None, Some(_)) => {}
-                _ => drop(report.answers.entry(address.clone()).or_insert(answer)),
+                _ => drop(report.responses.entry(address.clone()).or_insert(response)),
             }
         }
         Ok(report)
@@ -100,8 +100,8 @@ impl Etcd {
 
     /// Requests a change once, and returns etcd's message. Only a later roster shows whether the change took effect.
     pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
-        let nobody = || Failure::Transient("no voter can take the request".to_owned());
-        let (contact, url) = self.contact.as_ref().ok_or_else(nobody)?;
+        let no_voter = || Failure::Transient("no voter can take the request".to_owned());
+        let (contact, url) = self.contact.as_ref().ok_or_else(no_voter)?;
         let (method, body) = match change {
             Change::Add { address, .. } => (
                 "cluster/member/add",
@@ -111,12 +111,12 @@ impl Etcd {
             // Transfer the leadership before removing the leader, so that clients need not wait for an election. The next request removes
             // the member.
             Change::Remove(peer) if peer.id == *contact => {
-                let heir = roster
+                let successor = roster
                     .voters()
-                    .find(|voter| voter.peer != *peer && voter.health == Health::Well);
+                    .find(|voter| voter.peer != *peer && voter.health == Health::Healthy);
                 (
                     "maintenance/transfer-leadership",
-                    json!({"targetID": heir.ok_or_else(nobody)?.peer.id.to_string()}),
+                    json!({"targetID": successor.ok_or_else(no_voter)?.peer.id.to_string()}),
                 )
             }
             Change::Remove(peer) => ("cluster/member/remove", json!({"ID": peer.id.to_string()})),
@@ -132,11 +132,11 @@ fn health(status: &Status, leader: &Status) -> Health {
         || leader
             .raft_applied_index
             .saturating_sub(status.raft_applied_index)
-            >= LAGS_FROM
+            >= LAG_ENTRIES_MIN
     {
-        Health::Doubtful
+        Health::Uncertain
     } else {
-        Health::Well
+        Health::Healthy
     }
 }
 
@@ -155,14 +155,14 @@ fn roster(list: MemberList, health: impl Fn(u64) -> Health) -> Result<Roster, Fa
                 address,
             },
             client: member.client_urls.into_iter().next(),
-            votes: !member.is_learner,
+            is_voter: !member.is_learner,
             health: health(member.id),
-            closed: BTreeMap::new(),
+            failed_copies: BTreeMap::new(),
         })
     });
     Ok(Roster {
         cluster: format!("{:x}", list.header.cluster_id),
         members: members.collect::<Result<_, _>>()?,
-        unfinished: BTreeMap::new(),
+        lagging_journals: BTreeMap::new(),
     })
 }

@@ -17,7 +17,7 @@ pub(crate) const MEMBERS_MAX: usize = 9;
 const HUNG_AFTER: Duration = Duration::from_secs(30);
 const REPLACE_AFTER: Duration = Duration::from_secs(600);
 /// The minimum for `hung-after` and `replace-after`. With a shorter time, a normal start would count as a failure.
-const PATIENCE_MIN: Duration = Duration::from_secs(1);
+const DELAY_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MembersFile {
@@ -25,12 +25,12 @@ pub(crate) struct MembersFile {
     pub(crate) replace_after: Duration,
     pub(crate) tls: Option<TlsFiles>,
     /// Sorted by name, and never empty.
-    pub(crate) members: Vec<Listed>,
+    pub(crate) members: Vec<ListedMember>,
 }
 
 /// A member's entry in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListedMember {
     pub(crate) name: String,
     /// The host that runs the member, or `None` if the operator does not run it.
     pub(crate) host: Option<String>,
@@ -91,11 +91,11 @@ impl MembersFile {
             _ => {}
         }
         let members = raw.members.iter().map(|(name, member)| {
-            listed(service, name, member, &raw.settings).map_err(|why| format!("member {name}: {why}"))
+            parse_member(service, name, member, &raw.settings).map_err(|why| format!("member {name}: {why}"))
         });
         let file = MembersFile {
-            hung_after: patience("hung-after", raw.hung_after, HUNG_AFTER)?,
-            replace_after: patience("replace-after", raw.replace_after, REPLACE_AFTER)?,
+            hung_after: parse_delay("hung-after", raw.hung_after, HUNG_AFTER)?,
+            replace_after: parse_delay("replace-after", raw.replace_after, REPLACE_AFTER)?,
             members: members.collect::<Result<_, _>>()?,
             tls: raw.tls,
         };
@@ -154,7 +154,12 @@ pub(crate) fn salvage_addresses(bytes: &[u8]) -> Vec<String> {
         .collect()
 }
 
-fn listed(service: Service, name: &str, raw: &RawMember, common: &toml::Table) -> Result<Listed, String> {
+fn parse_member(
+    service: Service,
+    name: &str,
+    raw: &RawMember,
+    common: &toml::Table,
+) -> Result<ListedMember, String> {
     match &raw.host {
         Some(host) => check_name(name).and(check_name(host))?,
         None if !raw.settings.is_empty() => return Err("settings need a host".to_owned()),
@@ -171,7 +176,7 @@ fn listed(service: Service, name: &str, raw: &RawMember, common: &toml::Table) -
     }
     let settings = common.iter().chain(&raw.settings);
     let settings = settings.map(|(key, value)| Ok((key.clone(), setting(service, key, value)?)));
-    Ok(Listed {
+    Ok(ListedMember {
         name: name.to_owned(),
         host: raw.host.clone(),
         address,
@@ -221,9 +226,9 @@ fn url(text: &str) -> Result<String, String> {
     }
 }
 
-fn patience(key: &str, text: Option<String>, default: Duration) -> Result<Duration, String> {
+fn parse_delay(key: &str, text: Option<String>, default: Duration) -> Result<Duration, String> {
     match text.map_or(Ok(default), |text| redoubt_config::duration(&text)) {
-        Ok(duration) if duration < PATIENCE_MIN => Err(format!("{key} must be at least {PATIENCE_MIN:?}")),
+        Ok(duration) if duration < DELAY_MIN => Err(format!("{key} must be at least {DELAY_MIN:?}")),
         parsed => parsed.map_err(|why| format!("{key}: {why}")),
     }
 }

@@ -13,7 +13,7 @@
 //! A journal node needs no seal. Its id is on its disk, and an empty node waits to be added.
 
 use crate::Service;
-use crate::file::Listed;
+use crate::file::ListedMember;
 use crate::world::Roster;
 use redoubt_workload::{Etcd, Kind, Node, Settings, Workload};
 
@@ -37,7 +37,7 @@ pub(crate) fn is_reserved(service: Service, flag: &str) -> bool {
 }
 
 /// The workload of an established member.
-pub(crate) fn workload(service: Service, listed: &Listed) -> Workload {
+pub(crate) fn workload(service: Service, listed: &ListedMember) -> Workload {
     let kind = match service {
         Service::Journal => Kind::Node(Node {
             listen: listed.address.clone(),
@@ -55,7 +55,7 @@ pub(crate) fn workload(service: Service, listed: &Listed) -> Workload {
             Kind::Etcd(Etcd { settings })
         }
     };
-    sealed(&Workload {
+    sealed_workload(&Workload {
         name: listed.name.clone(),
         containers: 1,
         kind,
@@ -64,7 +64,7 @@ pub(crate) fn workload(service: Service, listed: &Listed) -> Workload {
 
 /// Returns the workload of the first member of a new etcd. etcd derives its ids from `nonce`, so they differ from any earlier cluster's
 /// ids.
-pub(crate) fn founding(listed: &Listed, nonce: u64) -> Workload {
+pub(crate) fn founding_workload(listed: &ListedMember, nonce: u64) -> Workload {
     with_etcd_flags(workload(Service::Etcd, listed), |flags| {
         flags.insert(STATE.to_owned(), "new".to_owned());
         flags.insert(TOKEN.to_owned(), format!("{nonce:016x}"));
@@ -73,7 +73,7 @@ pub(crate) fn founding(listed: &Listed, nonce: u64) -> Workload {
 
 /// Returns the workload of an etcd learner that has never run. Its flags name the other members by id, because a member that moves has the
 /// same name at its old and its new address.
-pub(crate) fn joining(listed: &Listed, roster: &Roster) -> Workload {
+pub(crate) fn joining_workload(listed: &ListedMember, roster: &Roster) -> Workload {
     let peers = roster.members.iter().map(|member| &member.peer);
     let others = peers.filter(|peer| peer.address != listed.address);
     with_etcd_flags(workload(Service::Etcd, listed), |flags| {
@@ -82,7 +82,7 @@ pub(crate) fn joining(listed: &Listed, roster: &Roster) -> Workload {
     })
 }
 
-pub(crate) fn sealed(workload: &Workload) -> Workload {
+pub(crate) fn sealed_workload(workload: &Workload) -> Workload {
     with_etcd_flags(workload.clone(), |flags| {
         let url = flags.get(PEER_URL).cloned().unwrap_or_default();
         flags.insert(CLUSTER.to_owned(), format!("{}={url}", workload.name));
@@ -92,7 +92,7 @@ pub(crate) fn sealed(workload: &Workload) -> Workload {
 }
 
 pub(crate) fn is_sealed(workload: &Workload) -> bool {
-    sealed(workload) == *workload
+    sealed_workload(workload) == *workload
 }
 
 pub(crate) fn is_founding(workload: &Workload) -> bool {

@@ -1,7 +1,7 @@
 //! The adapter for the journal. It changes the members of the journal `default`, and the nodes apply each change to the named journals.
 
 use crate::step::Change;
-use crate::world::{Answer, Health, Member, Peer, Report, Roster, Targets};
+use crate::world::{Health, Member, MemberResponse, Peer, Roster, ServiceReport, Targets};
 use redoubt_client::{
     Client, ClientConfig, ClientError, Follows, JournalList, MemberChange, MemberStanding, NodeStatus,
     Reason, Replacing, WriterError,
@@ -18,7 +18,7 @@ const TARGET: &str = "journal nodes";
 /// How long a request may take. The client or the leader may first wait for a node that hangs.
 const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
 /// The problems of a node's copy of a journal that go away without a restart. They are matched as text, because a node reports only text.
-const PASSING_TROUBLES: [&str; 4] = [
+const TRANSIENT_PROBLEMS: [&str; 4] = [
     "it has no copy yet",
     "this node is opening its log",
     "this node is repairing its log",
@@ -27,7 +27,7 @@ const PASSING_TROUBLES: [&str; 4] = [
 
 type Listing = Result<JournalList, ClientError>;
 
-pub(crate) struct Journal {
+pub(crate) struct JournalAdapter {
     env: Env,
     executor: Executor,
     nodes: CachedClient,
@@ -49,9 +49,9 @@ impl CachedClient {
     }
 }
 
-impl Journal {
+impl JournalAdapter {
     pub(crate) fn new(env: &Env, executor: &Executor) -> Self {
-        Journal {
+        JournalAdapter {
             env: env.clone(),
             executor: executor.clone(),
             nodes: CachedClient::default(),
@@ -65,19 +65,19 @@ impl Journal {
         &mut self,
         targets: &Targets,
         followed: Option<&Roster>,
-    ) -> Result<Report, Failure> {
+    ) -> Result<ServiceReport, Failure> {
         let addresses = targets.iter().map(|(address, _)| address.clone()).collect();
         let nodes = self.nodes.get(&self.env, addresses, None);
-        let ask = || async { Ok(nodes.status().await) };
-        let (mut report, mut leaders) = (Report::default(), Vec::new());
+        let attempt = || async { Ok(nodes.status().await) };
+        let (mut report, mut leaders) = (ServiceReport::default(), Vec::new());
         for (address, status) in self
             .executor
-            .run(command(Weight::Low, "ask for the members"), ask)
+            .run(command(Weight::Low, "ask for the members"), attempt)
             .await?
         {
             match status {
                 Ok(status) => {
-                    report.answers.insert(address, answer(&status));
+                    report.responses.insert(address, to_response(&status));
                     if let Some(description) = status.description.as_ref().filter(|d| d.confirmed) {
                         report.quorums.insert(description.cluster.to_string());
                         leaders
@@ -109,37 +109,40 @@ impl Journal {
         let mut unfinished = unfinished(&list);
         let mut members: Vec<_> = status.standings.into_iter().map(member).collect();
         let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
-        for voter in members.iter_mut().filter(|m| m.votes && m.health == Health::Well) {
+        for voter in members
+            .iter_mut()
+            .filter(|m| m.is_voter && m.health == Health::Healthy)
+        {
             // A member that moves has the same name at its old and its new address, and a list shows only one node for each name. So ask
             // the node itself.
-            let has_namesake = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
-            voter.closed = if has_namesake && !unfinished.is_empty() {
+            let shares_name = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
+            voter.failed_copies = if shares_name && !unfinished.is_empty() {
                 let node = connect(&self.env, vec![voter.peer.address.clone()], Some(cluster));
                 closed_copies(&self.list(&node).await?, &voter.peer)
             } else {
                 closed_copies(&list, &voter.peer)
             };
-            for (journal, why) in &voter.closed {
+            for (journal, why) in &voter.failed_copies {
                 unfinished.insert(
                     journal.clone(),
                     format!("journal {journal} is closed on {}: {why}", voter.peer),
                 );
             }
             voter
-                .closed
-                .retain(|_, why| !PASSING_TROUBLES.contains(&why.as_str()));
+                .failed_copies
+                .retain(|_, why| !TRANSIENT_PROBLEMS.contains(&why.as_str()));
         }
         Ok(Roster {
             cluster: cluster.to_string(),
             members,
-            unfinished,
+            lagging_journals: unfinished,
         })
     }
 
     async fn list(&self, node: &Client) -> Result<Listing, Failure> {
-        let ask = || async { Ok(node.journals(Duration::ZERO).await) };
+        let attempt = || async { Ok(node.journals(Duration::ZERO).await) };
         self.executor
-            .run(command(Weight::Low, "list the journals"), ask)
+            .run(command(Weight::Low, "list the journals"), attempt)
             .await
     }
 
@@ -154,7 +157,7 @@ impl Journal {
             addresses.to_vec(),
             cluster.map(cluster_id).transpose()?,
         );
-        let attempt = || async { nodes.bootstrap(DEADLINE).await.map_err(failure) };
+        let attempt = || async { nodes.bootstrap(DEADLINE).await.map_err(to_failure) };
         let cluster = self
             .executor
             .run(command(Weight::High, "bootstrap the journal"), attempt)
@@ -164,10 +167,10 @@ impl Journal {
 
     /// Requests a change once, and returns the leader's message. Only a later roster shows whether the change took effect.
     pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
-        let well = roster.voters().filter(|voter| voter.health == Health::Well);
+        let healthy_voters = roster.voters().filter(|voter| voter.health == Health::Healthy);
         let nodes = connect(
             &self.env,
-            well.map(|voter| voter.peer.address.clone()).collect(),
+            healthy_voters.map(|voter| voter.peer.address.clone()).collect(),
             Some(cluster_id(&roster.cluster)?),
         );
         let attempt = || self.send(&nodes, roster, change);
@@ -177,9 +180,12 @@ impl Journal {
     }
 
     async fn send(&self, nodes: &Client, roster: &Roster, change: &Change) -> Result<String, Failure> {
-        let answer = match change {
+        let response = match change {
             Change::Add { address, id, .. } => {
-                let new = self.join(nodes, address, node_id(*id)?).await.map_err(failure)?;
+                let new = self
+                    .join(nodes, address, node_id(*id)?)
+                    .await
+                    .map_err(to_failure)?;
                 // `Add` refuses a name that is in use. For such a name, use the first step of a replacement, which also adds a learner.
                 match roster
                     .members
@@ -211,7 +217,7 @@ impl Journal {
                     .await
             }
         };
-        match answer {
+        match response {
             Ok(Replacing::Done) => Ok("the leader has accepted it".to_owned()),
             Ok(Replacing::GoesOn(remark)) => Ok(remark),
             Err(WriterError::Refused {
@@ -230,12 +236,12 @@ impl Journal {
         address: &str,
         node: NodeId,
     ) -> Result<redoubt_client::Member, ClientError> {
-        let described = nodes.describe(RPC_DEADLINE).await?;
-        let first = described.lineage.steps().next().map(|step| step.replid);
+        let description = nodes.describe(RPC_DEADLINE).await?;
+        let first = description.lineage.steps().next().map(|step| step.replid);
         let first = first.ok_or_else(|| ClientError::Unavailable("it has no replid yet".to_owned()))?;
         let newcomer = connect(&self.env, vec![address.to_owned()], None);
         let identity = newcomer.identify(address).await?;
-        newcomer.join(address, described.cluster, first, node).await?;
+        newcomer.join(address, description.cluster, first, node).await?;
         Ok(redoubt_client::Member {
             node,
             name: identity.name,
@@ -252,8 +258,8 @@ fn unfinished(list: &Listing) -> BTreeMap<String, String> {
         Err(error) => return unknown(format!("can't list the journals: {error}")),
     };
     let named = list.journals.iter().filter(|journal| !journal.name.is_default());
-    let behind = named.filter(|journal| journal.members_done != Some(true));
-    let reasons = behind.map(|journal| {
+    let lagging = named.filter(|journal| journal.members_done != Some(true));
+    let reasons = lagging.map(|journal| {
         let note = Some(journal.members_note.as_str()).filter(|note| !note.is_empty());
         let (name, note) = (&journal.name, note.unwrap_or("the leader is checking it"));
         (
@@ -269,36 +275,36 @@ fn closed_copies(list: &Listing, node: &Peer) -> BTreeMap<String, String> {
     let closed = journals
         .filter(|journal| !journal.name.is_default())
         .filter_map(|journal| {
-            let mut troubles = journal.troubles.iter();
-            let (_, why) = troubles.find(|(name, _)| Some(name) == node.name.as_ref())?;
+            let mut problems = journal.troubles.iter();
+            let (_, why) = problems.find(|(name, _)| Some(name) == node.name.as_ref())?;
             Some((journal.name.to_string(), why.clone()))
         });
     closed.collect()
 }
 
-fn answer(status: &NodeStatus) -> Answer {
-    Answer {
+fn to_response(status: &NodeStatus) -> MemberResponse {
+    MemberResponse {
         id: status.identity.node.get(),
         address: status.identity.address.clone(),
         cluster: status.identity.cluster.map(|cluster| cluster.to_string()),
-        knows: status.members.iter().map(|member| member.node.get()).collect(),
+        known_members: status.members.iter().map(|member| member.node.get()).collect(),
     }
 }
 
-fn member(standing: MemberStanding) -> Member {
+fn member(member_status: MemberStanding) -> Member {
     Member {
-        health: match standing.follows() {
-            Follows::Level => Health::Well,
-            Follows::Lags => Health::Doubtful,
+        health: match member_status.follows() {
+            Follows::Level => Health::Healthy,
+            Follows::Lags => Health::Uncertain,
             Follows::Missing => Health::Down,
         },
-        closed: BTreeMap::new(),
-        votes: standing.votes,
-        client: Some(standing.member.address.clone()),
+        failed_copies: BTreeMap::new(),
+        is_voter: member_status.votes,
+        client: Some(member_status.member.address.clone()),
         peer: Peer {
-            id: standing.member.node.get(),
-            name: Some(standing.member.name),
-            address: standing.member.address,
+            id: member_status.member.node.get(),
+            name: Some(member_status.member.name),
+            address: member_status.member.address,
         },
     }
 }
@@ -316,8 +322,8 @@ fn connect(env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Cli
 }
 
 /// Returns a command with a single try, because a retry needs a new plan.
-fn command(weight: Weight, what: &str) -> Command {
-    Command::new(weight, TARGET, what).lasting(DEADLINE).once()
+fn command(weight: Weight, action: &str) -> Command {
+    Command::new(weight, TARGET, action).lasting(DEADLINE).once()
 }
 
 fn node_id(id: Option<u64>) -> Result<NodeId, Failure> {
@@ -330,7 +336,7 @@ fn cluster_id(text: &str) -> Result<ClusterId, Failure> {
         .map_err(|error| Failure::Refused(error.to_string()))
 }
 
-fn failure(error: ClientError) -> Failure {
+fn to_failure(error: ClientError) -> Failure {
     match error {
         ClientError::Refused { message, .. } => Failure::Refused(message),
         error => Failure::Transient(error.to_string()),

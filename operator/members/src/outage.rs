@@ -5,8 +5,8 @@
 //! over.
 
 use crate::file::MembersFile;
-use crate::step::Verb;
-use crate::world::{Health, World};
+use crate::step::HostAction;
+use crate::world::{Health, Observation};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -16,11 +16,11 @@ pub(crate) struct Outages(BTreeMap<String, Outage>);
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
-    lasted: Duration,
-    /// The part of `lasted` during which the other members had a quorum. Only this time counts towards a replacement, so the last member to
+    duration: Duration,
+    /// The part of `duration` during which the other members had a quorum. Only this time counts towards a replacement, so the last member to
     /// start after a long power cut is not replaced.
-    pub(crate) with_quorum: Duration,
-    /// The value of `lasted` at the latest restart.
+    pub(crate) duration_with_quorum: Duration,
+    /// The value of `duration` at the latest restart.
     pub(crate) restarted_at: Option<Duration>,
     host: Option<String>,
     /// The process's most recently observed incarnation (an id that changes at each start). [`Outages::notice_restarts`] uses it to detect
@@ -36,49 +36,56 @@ impl Outages {
     }
 
     /// Adds `elapsed` to the outage of each member or process that is down while its host answers.
-    pub(crate) fn count_down(&mut self, file: &MembersFile, world: &World, elapsed: Duration) {
-        let is_down = |address: &str| match world.member_at(address) {
+    pub(crate) fn update_down_members(
+        &mut self,
+        file: &MembersFile,
+        observed: &Observation,
+        elapsed: Duration,
+    ) {
+        let is_down = |address: &str| match observed.member_at(address) {
             // The process belongs to another cluster, and a restart would not change that.
-            Some(_) if world.is_foreign(address) => false,
-            Some(member) => world.health(member) == Health::Down,
-            None => world.answer(address).is_none(),
+            Some(_) if observed.is_foreign(address) => false,
+            Some(member) => observed.health(member) == Health::Down,
+            None => observed.response_from(address).is_none(),
         };
         let members = file
             .members
             .iter()
-            .filter(|listed| world.member_at(&listed.address).is_some())
-            .filter_map(|listed| Some((&listed.address, world.reachable_host(listed)?)));
-        let processes = world.processes.iter().map(|p| (&p.address, &p.host));
+            .filter(|listed| observed.member_at(&listed.address).is_some())
+            .filter_map(|listed| Some((&listed.address, observed.reachable_host(listed)?)));
+        let processes = observed.processes.iter().map(|p| (&p.address, &p.host));
         let down = processes.chain(members).filter(|(address, _)| is_down(address));
-        self.count(
-            world,
+        self.update(
+            observed,
             elapsed,
             down.map(|(address, host)| (address, Some(host))).collect(),
             |address, outage| {
-                (outage.host.as_ref().and_then(|host| world.hosts.get(host)) == Some(&false)
+                (outage.host.as_ref().and_then(|host| observed.hosts.get(host)) == Some(&false)
                     && is_down(address))
-                    || (world.report.roster.is_none() && !outage.with_quorum.is_zero())
+                    || (observed.report.roster.is_none() && !outage.duration_with_quorum.is_zero())
             },
         );
     }
 
     /// Adds `elapsed` to the outage of each journal node that has a closed copy.
-    pub(crate) fn count_closed(&mut self, world: &World, elapsed: Duration) {
-        let roster = world.report.roster.as_ref();
+    pub(crate) fn update_closed_copies(&mut self, observed: &Observation, elapsed: Duration) {
+        let roster = observed.report.roster.as_ref();
         let closed = roster
             .into_iter()
             .flat_map(|roster| roster.voters())
-            .filter(|voter| !voter.closed.is_empty())
+            .filter(|voter| !voter.failed_copies.is_empty())
             .map(|voter| (&voter.peer.address, None));
-        self.count(world, elapsed, closed.collect(), |address, _| {
-            roster.is_none_or(|roster| roster.at(address).is_some() && !roster.unfinished.is_empty())
+        self.update(observed, elapsed, closed.collect(), |address, _| {
+            roster.is_none_or(|roster| {
+                roster.member_at(address).is_some() && !roster.lagging_journals.is_empty()
+            })
         });
     }
 
     /// Records each new incarnation as a restart, even if this operator did not cause it. Returns whether there was a restart.
-    pub(crate) fn notice_restarts(&mut self, world: &World) -> bool {
-        let mut is_any = false;
-        for process in world.processes.iter().filter(|process| process.is_running()) {
+    pub(crate) fn notice_restarts(&mut self, observed: &Observation) -> bool {
+        let mut has_restart = false;
+        for process in observed.processes.iter().filter(|process| process.is_running()) {
             let new = &process.container.incarnation;
             if let Some(outage) = self.0.get_mut(&process.address)
                 && outage
@@ -86,29 +93,29 @@ impl Outages {
                     .replace(new.clone())
                     .is_some_and(|old| old != *new)
             {
-                (outage.restarted_at, is_any) = (Some(outage.lasted), true);
+                (outage.restarted_at, has_restart) = (Some(outage.duration), true);
             }
         }
-        is_any
+        has_restart
     }
 
-    /// Extends or starts the outages in `confirmed`, which maps addresses to hosts. Any other outage pauses if `may_last` returns true, and
+    /// Extends or starts the outages in `confirmed`, which maps addresses to hosts. Any other outage pauses if `may_continue` returns true, and
     /// ends otherwise.
-    fn count(
+    fn update(
         &mut self,
-        world: &World,
+        observed: &Observation,
         elapsed: Duration,
         confirmed: BTreeMap<&String, Option<&String>>,
-        may_last: impl Fn(&str, &Outage) -> bool,
+        may_continue: impl Fn(&str, &Outage) -> bool,
     ) {
         self.0.retain(|address, outage| {
             outage.is_paused = !confirmed.contains_key(address);
             if outage.is_paused {
-                return may_last(address, outage);
+                return may_continue(address, outage);
             }
-            outage.lasted += elapsed;
-            if world.report.roster.is_some() {
-                outage.with_quorum += elapsed;
+            outage.duration += elapsed;
+            if observed.report.roster.is_some() {
+                outage.duration_with_quorum += elapsed;
             }
             true
         });
@@ -118,17 +125,19 @@ impl Outages {
     }
 
     /// Records that a host is asked to act on the process at `address`.
-    pub(crate) fn attempt(&mut self, address: &str, verb: &Verb) {
+    pub(crate) fn record_attempt(&mut self, address: &str, verb: &HostAction) {
         let Some(outage) = self.0.get_mut(address) else {
             return;
         };
         match verb {
-            Verb::Revive | Verb::Restart { .. } => outage.restarted_at = Some(outage.lasted),
+            HostAction::Revive | HostAction::Restart { .. } => outage.restarted_at = Some(outage.duration),
             // A restart has not helped the member, and now it gets new settings. Reset only the time that counts towards its replacement.
             // Keep the outage, so that the restart that applies the settings is not delayed.
-            Verb::Configure if outage.restarted_at.is_some() => outage.with_quorum = Duration::ZERO,
-            Verb::Found | Verb::Start | Verb::Configure => self.end(address),
-            Verb::Seal | Verb::Discard => {}
+            HostAction::Configure if outage.restarted_at.is_some() => {
+                outage.duration_with_quorum = Duration::ZERO
+            }
+            HostAction::Found | HostAction::Start | HostAction::Configure => self.end(address),
+            HostAction::Seal | HostAction::Discard => {}
         }
     }
 
@@ -141,11 +150,11 @@ impl Outage {
     /// Whether the next restart is due. Restarts come after 1, 3, 7, … times `hung_after`, so a member that is only slow to start gets the
     /// time that it needs.
     pub(crate) fn is_restart_due(&self, hung_after: Duration) -> bool {
-        self.lasted >= hung_after.saturating_add(2 * self.restarted_at.unwrap_or_default())
+        self.duration >= hung_after.saturating_add(2 * self.restarted_at.unwrap_or_default())
     }
 
     /// Whether the outage has continued for `duration` since the latest restart.
     pub(crate) fn has_outlasted_restart(&self, duration: Duration) -> bool {
-        self.restarted_at.is_some_and(|at| self.lasted - at >= duration)
+        self.restarted_at.is_some_and(|at| self.duration - at >= duration)
     }
 }

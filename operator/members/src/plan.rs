@@ -27,16 +27,16 @@ mod tests;
 
 use crate::Service;
 use crate::file::MembersFile;
-use crate::memory::Memory;
-use crate::step::{Plan, Request, Step, Verb};
-use crate::world::{Process, World};
+use crate::memory::PlannerMemory;
+use crate::step::{HostAction, Plan, Request, Step};
+use crate::world::{Observation, Process};
 use redoubt_workload::Workload;
 
 /// All inputs of a decision.
 pub(crate) struct Planner<'a> {
     pub(crate) file: &'a MembersFile,
-    pub(crate) world: &'a World,
-    pub(crate) memory: &'a Memory,
+    pub(crate) observed: &'a Observation,
+    pub(crate) memory: &'a PlannerMemory,
     /// A random number for a new etcd.
     pub(crate) nonce: u64,
 }
@@ -44,7 +44,7 @@ pub(crate) struct Planner<'a> {
 impl Planner<'_> {
     pub(crate) fn plan(&self) -> Plan {
         let plan = self.first_rule();
-        self.objection(&plan)
+        self.reason_to_wait(&plan)
             .map_or(plan, |why| Plan::Wait(why.to_owned()))
     }
 
@@ -52,25 +52,25 @@ impl Planner<'_> {
         // The first two rules use only a duration from the file, so they apply even if the file is refused.
         self.seal()
             .or_else(|| self.restart_failed())
-            .or_else(|| self.contradiction().map(Plan::Refuse))
+            .or_else(|| self.find_contradiction().map(Plan::Refuse))
             .or_else(|| self.finish_bootstrap())
-            .unwrap_or_else(|| match &self.world.report.roster {
-                Some(roster) => self.with_quorum(roster),
-                None => self.without_quorum(),
+            .unwrap_or_else(|| match &self.observed.report.roster {
+                Some(roster) => self.plan_with_quorum(roster),
+                None => self.plan_without_quorum(),
             })
     }
 
     /// Returns the reason why the plan's step must wait, if there is one. These checks apply to the steps of all rules.
-    fn objection(&self, plan: &Plan) -> Option<&'static str> {
+    fn reason_to_wait(&self, plan: &Plan) -> Option<&'static str> {
         let Plan::Take { step, .. } = plan else {
             return None;
         };
         match &*step.request {
-            Request::Bootstrap { cluster: None, .. } if self.world.has_instances => Some(
+            Request::Bootstrap { cluster: None, .. } if self.observed.has_instances => Some(
                 "instances run, so a journal has existed: list its nodes, or run `redoubt bootstrap` to begin an empty one",
             ),
             Request::Host {
-                verb: Verb::Restart { .. },
+                verb: HostAction::Restart { .. },
                 ..
             } if !self.memory.restart_pause.is_zero() => Some("a member has just been restarted"),
             _ => None,
@@ -79,7 +79,7 @@ impl Planner<'_> {
 
     /// Returns the first plan whose step has not failed recently. A skipped step lets later rules run, so a rule may use this function only
     /// if no later rule depends on its step.
-    fn first_due(&self, mut plans: impl Iterator<Item = Plan>) -> Option<Plan> {
+    fn first_not_postponed(&self, mut plans: impl Iterator<Item = Plan>) -> Option<Plan> {
         plans.find(|plan| !self.is_postponed(plan))
     }
 
@@ -88,61 +88,61 @@ impl Planner<'_> {
     }
 
     /// If the file contradicts the observed hosts and members, returns a message that says how.
-    fn contradiction(&self) -> Option<String> {
+    fn find_contradiction(&self) -> Option<String> {
         for listed in &self.file.members {
             let name = &listed.name;
             if let Some(host) = listed
                 .host
                 .as_ref()
-                .filter(|host| !self.world.hosts.contains_key(*host))
+                .filter(|host| !self.observed.hosts.contains_key(*host))
             {
                 return Some(format!("the host {host} of {name} is not in the declaration"));
             }
-            if let Some(answer) = self
-                .world
-                .answer(&listed.address)
-                .filter(|answer| answer.address != listed.address)
+            if let Some(response) = self
+                .observed
+                .response_from(&listed.address)
+                .filter(|response| response.address != listed.address)
             {
                 return Some(format!(
                     "{name} has the address {}: write that instead of {}",
-                    answer.address, listed.address
+                    response.address, listed.address
                 ));
             }
         }
-        let mut clusters = self.world.report.clusters();
+        let mut clusters = self.observed.report.clusters();
         let (first, cluster) = clusters.next()?;
         if let Some((second, other)) = clusters.find(|(_, other)| *other != cluster) {
             return Some(format!(
                 "{first} and {second} belong to different clusters, {cluster} and {other}"
             ));
         }
-        let (foreign, ours) = (
-            self.world.report.foreign.as_ref()?,
+        let (foreign, followed) = (
+            self.observed.report.foreign.as_ref()?,
             &self.memory.roster.as_ref()?.cluster,
         );
         Some(format!(
-            "{first} belongs to the cluster {foreign}, not {ours}: stop it, or restart the operator if {ours} is gone for good"
+            "{first} belongs to the cluster {foreign}, not {followed}: stop it, or restart the operator if {followed} is gone for good"
         ))
     }
 
     fn is_overdue(&self, address: &str) -> bool {
         self.memory
-            .down
+            .down_outages
             .get(address)
-            .is_some_and(|outage| outage.with_quorum >= self.file.replace_after)
+            .is_some_and(|outage| outage.duration_with_quorum >= self.file.replace_after)
     }
 
     /// Marks a step for the journal as not needing the lease. The lease is stored in the journal, so the steps that bring the journal up
     /// can't wait for it.
     fn without_lease(&self, mut plan: Plan) -> Plan {
-        if let (Plan::Take { step, .. }, Service::Journal) = (&mut plan, self.world.service) {
+        if let (Plan::Take { step, .. }, Service::Journal) = (&mut plan, self.observed.service) {
             step.needs_lease = false;
         }
         plan
     }
 }
 
-fn take(request: Request, why: impl Into<String>) -> Plan {
+fn plan_step(request: Request, why: impl Into<String>) -> Plan {
     let step = Step {
         request: Box::new(request),
         needs_lease: true,
@@ -153,11 +153,11 @@ fn take(request: Request, why: impl Into<String>) -> Plan {
     }
 }
 
-fn on_host(verb: Verb, host: &str, workload: Workload, why: impl Into<String>) -> Plan {
+fn host_step(verb: HostAction, host: &str, workload: Workload, why: impl Into<String>) -> Plan {
     let host = host.to_owned();
-    take(Request::Host { host, workload, verb }, why)
+    plan_step(Request::Host { host, workload, verb }, why)
 }
 
-fn on_process(verb: Verb, process: &Process, why: impl Into<String>) -> Plan {
-    on_host(verb, &process.host, process.workload.clone(), why)
+fn process_step(verb: HostAction, process: &Process, why: impl Into<String>) -> Plan {
+    host_step(verb, &process.host, process.workload.clone(), why)
 }

@@ -3,16 +3,16 @@
 use crate::Service;
 use crate::etcd::Etcd;
 use crate::file::{MembersFile, salvage_addresses};
-use crate::journal::Journal;
-use crate::memory::Memory;
+use crate::journal::JournalAdapter;
+use crate::memory::PlannerMemory;
 use crate::plan::Planner;
-use crate::step::{Change, Outcome, Plan, Request, Step, Verb};
-use crate::world::{Targets, World};
+use crate::step::{Change, HostAction, Outcome, Plan, Request, Step};
+use crate::world::{Observation, Targets};
 use redoubt_env::Env;
 use redoubt_env::files::read_small;
 use redoubt_executor::{Executor, Failure, Weight};
 use redoubt_types::BootTime;
-use redoubt_workload::{Action, Cell, Fleet, Kind, Sight, Sights, Token, Workload};
+use redoubt_workload::{Action, Cell, Fleet, Kind, PollResult, PollResults, Token, Workload};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: usize = 64 << 10;
 /// The pause between the two reads of a changed file.
 const REREAD_AFTER: Duration = Duration::from_millis(250);
 /// The maximum age of a plan. An older step is planned again before it is taken.
-const PLAN_LIFE: Duration = Duration::from_millis(500);
+const PLAN_AGE_MAX: Duration = Duration::from_millis(500);
 /// How long one step keeps asking the service for a change, and how often.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(20);
 const CHANGE_PAUSE: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ pub struct Quorum {
     /// The last file that parsed. While the current file does not parse, the operator uses this older file only to find addresses to ask.
     file: Option<MembersFile>,
     targets: Targets,
-    memory: Memory,
+    memory: PlannerMemory,
     nonce: u64,
     /// The step of the last plan, until it is taken.
     planned: Option<Step>,
@@ -52,7 +52,7 @@ pub struct Quorum {
 }
 
 enum Adapter {
-    Journal(Journal),
+    Journal(JournalAdapter),
     Etcd(Etcd),
 }
 
@@ -65,14 +65,14 @@ impl Quorum {
             fleet: fleet.clone(),
             service,
             adapter: match service {
-                Service::Journal => Adapter::Journal(Journal::new(env, executor)),
+                Service::Journal => Adapter::Journal(JournalAdapter::new(env, executor)),
                 Service::Etcd => Adapter::Etcd(Etcd::new(env, executor)),
             },
             path: file.to_owned(),
             bytes: None,
             file: None,
             targets: Targets::new(),
-            memory: Memory::default(),
+            memory: PlannerMemory::default(),
             nonce: env.random_nonzero(),
             planned: None,
             sees_two_clusters: false,
@@ -101,19 +101,19 @@ impl Quorum {
     /// # Errors
     /// The host or the service refused, or did not confirm the step. The next plan continues from the resulting state.
     pub async fn perform(&mut self, step: &Step, token: Token) -> Result<Outcome, Failure> {
-        if self.planned.as_ref() != Some(step) || self.env.now().since(self.planned_at) > PLAN_LIFE {
+        if self.planned.as_ref() != Some(step) || self.env.now().since(self.planned_at) > PLAN_AGE_MAX {
             self.plan().await;
         }
         if self.planned.take().as_ref() != Some(step) {
             return Ok(Outcome::Skipped);
         }
-        self.memory.attempt(self.service, step);
+        self.memory.record_attempt(self.service, step);
         self.nonce = self.env.random_nonzero();
-        let done = match (&*step.request, &self.adapter) {
+        let outcome = match (&*step.request, &self.adapter) {
             (Request::Host { host, workload, verb }, _) => {
-                let done = self.ask_host(host, token, action(host, workload, verb)).await;
-                self.memory.outcome(step, done.is_ok());
-                done
+                let outcome = self.ask_host(host, token, action(host, workload, verb)).await;
+                self.memory.record_outcome(step, outcome.is_ok());
+                outcome
             }
             (Request::Change(change), _) => self.change(step, change).await,
             (Request::Bootstrap { addresses, cluster }, Adapter::Journal(journal)) => {
@@ -121,7 +121,7 @@ impl Quorum {
             }
             (Request::Bootstrap { .. }, Adapter::Etcd(_)) => unreachable!("planned for etcd: {step}"),
         };
-        done.map(Outcome::Done)
+        outcome.map(Outcome::Done)
     }
 
     /// Returns the sorted client addresses of the voters in the last confirmed roster. Until `plan` has seen such a roster, returns the
@@ -139,17 +139,17 @@ impl Quorum {
     async fn decide(&mut self) -> Result<Plan, Plan> {
         let file = self.read_file().await;
         // A bad file must not keep the operator from finding the journal.
-        let world = self.observe().await;
+        let observed = self.observe().await;
         let file = file?;
-        let world = world.map_err(|failure| match failure {
+        let observed = observed.map_err(|failure| match failure {
             Failure::Refused(why) => Plan::Refuse(why),
             Failure::Transient(why) => Plan::Wait(why),
         })?;
         let elapsed = self.env.now().since(self.planned_at).min(OBSERVATION_GAP_MAX);
-        self.memory.observe(&file, &world, elapsed);
+        self.memory.record_observation(&file, &observed, elapsed);
         let planner = Planner {
             file: &file,
-            world: &world,
+            observed: &observed,
             memory: &self.memory,
             nonce: self.nonce,
         };
@@ -172,34 +172,36 @@ impl Quorum {
         Ok(self.file.insert(file).clone())
     }
 
-    async fn observe(&mut self) -> Result<World, Failure> {
-        let sights = self.fleet.look(self.acted_at).await;
-        let mut world = World::new(self.service, &sights);
+    async fn observe(&mut self) -> Result<Observation, Failure> {
+        let site_reports = self.fleet.latest_results(self.acted_at).await;
+        let mut observed = Observation::new(self.service, &site_reports);
         let listed = self.file.iter().flat_map(|file| &file.members);
         let listed = listed.map(|listed| (listed.address.clone(), listed.client.clone()));
-        let hosted = world
+        let hosted = observed
             .processes
             .iter()
             .map(|process| (process.address.clone(), process.client.clone()));
         self.targets = listed.chain(hosted).collect();
         if self.targets.is_empty() && self.service == Service::Journal {
-            self.targets = self.traces_of_nodes(&sights);
+            self.targets = self.guess_node_addresses(&site_reports);
         }
-        self.target_members();
-        self.ask_service(&mut world).await?;
+        self.add_members_to_targets();
+        self.ask_service(&mut observed).await?;
         // Ask again if the roster has revealed new members, because a member that was not asked would look dead.
-        while self.target_members() {
-            self.ask_service(&mut world).await?;
+        while self.add_members_to_targets() {
+            self.ask_service(&mut observed).await?;
         }
-        Ok(world)
+        Ok(observed)
     }
 
     /// Guesses the addresses of nodes that the operator does not run, as a last resort. It uses the readable lines of a bad file, and the
     /// endpoints of the instances.
-    fn traces_of_nodes(&self, sights: &Sights) -> Targets {
+    fn guess_node_addresses(&self, site_reports: &PollResults) -> Targets {
         let mut addresses = salvage_addresses(self.bytes.as_deref().unwrap_or_default());
-        for sight in sights.values() {
-            let Sight::Seen(deployed) = sight else { continue };
+        for site_report in site_reports.values() {
+            let PollResult::Seen(deployed) = site_report else {
+                continue;
+            };
             for deployed in deployed.iter() {
                 if let Kind::Cell(Cell { server, .. }) | Kind::Plain(server) = &deployed.workload.kind {
                     addresses.extend_from_slice(&server.endpoints);
@@ -213,7 +215,7 @@ impl Quorum {
     }
 
     /// Adds the known members to the targets, and returns whether any was new.
-    fn target_members(&mut self) -> bool {
+    fn add_members_to_targets(&mut self) -> bool {
         let before = self.targets.len();
         let members = self.memory.roster.iter().flat_map(|roster| &roster.members);
         self.targets
@@ -221,9 +223,9 @@ impl Quorum {
         self.targets.len() > before
     }
 
-    async fn ask_service(&mut self, world: &mut World) -> Result<(), Failure> {
+    async fn ask_service(&mut self, observed: &mut Observation) -> Result<(), Failure> {
         let tls = self.file.as_ref().and_then(|file| file.tls.as_ref());
-        world.report = match &mut self.adapter {
+        observed.report = match &mut self.adapter {
             Adapter::Journal(journal) => {
                 journal
                     .observe(&self.targets, self.memory.roster.as_ref())
@@ -232,9 +234,9 @@ impl Quorum {
             Adapter::Etcd(etcd) => etcd.observe(&self.targets, tls).await?,
         };
         // If the file names a member of another cluster, `endpoints` must not return that member's address.
-        let clusters: BTreeSet<_> = world.report.clusters().map(|(_, cluster)| cluster).collect();
+        let clusters: BTreeSet<_> = observed.report.clusters().map(|(_, cluster)| cluster).collect();
         self.sees_two_clusters = clusters.len() > 1;
-        self.memory.follow(self.file.as_ref(), world);
+        self.memory.track_cluster(self.file.as_ref(), observed);
         Ok(())
     }
 
@@ -243,33 +245,38 @@ impl Quorum {
             .fleet
             .site(host)
             .ok_or_else(|| Failure::Refused(format!("{host} is not in the declaration")))?;
-        let done = site.perform(token, Weight::High, &action).await;
+        let outcome = site.perform(token, Weight::High, &action).await;
         self.acted_at = self.env.now();
-        done.map(|()| format!("{host} has accepted it"))
+        outcome.map(|()| format!("{host} has accepted it"))
     }
 
     /// Requests a change repeatedly until the roster shows it. Each further request needs a new plan that agrees.
     async fn change(&mut self, step: &Step, change: &Change) -> Result<String, Failure> {
         let until = self.env.now().plus(CHANGE_DEADLINE);
-        let mut remark = self.request(change).await;
+        let mut message = self.request(change).await;
         loop {
             self.env.sleep(CHANGE_PAUSE).await;
             let plan = self.plan().await;
-            if let Some(roster) = self.memory.roster.as_ref().filter(|roster| roster.shows(change)) {
+            if let Some(roster) = self
+                .memory
+                .roster
+                .as_ref()
+                .filter(|roster| roster.reflects(change))
+            {
                 let mut voters: Vec<_> = roster.voters().map(|voter| voter.peer.to_string()).collect();
                 voters.sort();
                 return Ok(format!("the voters are {}", voters.join(", ")));
             }
-            let may_go_on = self.env.now() < until && !matches!(remark, Err(Failure::Refused(_)));
+            let may_continue = self.env.now() < until && !matches!(message, Err(Failure::Refused(_)));
             match plan {
-                Plan::Take { step: next, .. } if may_go_on && next == *step => {
-                    remark = self.request(change).await
+                Plan::Take { step: next, .. } if may_continue && next == *step => {
+                    message = self.request(change).await
                 }
-                Plan::Wait(_) if may_go_on => {}
+                Plan::Wait(_) if may_continue => {}
                 _ => {
                     return Err(Failure::Transient(format!(
                         "it has not taken effect: {}",
-                        remark?
+                        message?
                     )));
                 }
             }
@@ -285,16 +292,18 @@ impl Quorum {
     }
 }
 
-fn action(host: &str, described: &Workload, verb: &Verb) -> Action {
-    let workload = described.name.clone();
+fn action(host: &str, description: &Workload, verb: &HostAction) -> Action {
+    let workload = description.name.clone();
     match verb {
-        Verb::Found | Verb::Start | Verb::Seal | Verb::Configure => Action::Apply(described.clone()),
-        Verb::Revive => Action::Revive { workload },
-        Verb::Restart { incarnation } => Action::Restart {
+        HostAction::Found | HostAction::Start | HostAction::Seal | HostAction::Configure => {
+            Action::Apply(description.clone())
+        }
+        HostAction::Revive => Action::Revive { workload },
+        HostAction::Restart { incarnation } => Action::Restart {
             workload,
             container: host.to_owned(),
             incarnation: incarnation.clone(),
         },
-        Verb::Discard => Action::Remove { workload },
+        HostAction::Discard => Action::Remove { workload },
     }
 }

@@ -54,7 +54,7 @@ pub(crate) enum Request {
     Host {
         host: String,
         workload: Workload,
-        verb: Verb,
+        verb: HostAction,
     },
     /// Bootstraps a journal on these nodes. If `cluster` is set, the request only finishes the bootstrap of that cluster.
     Bootstrap {
@@ -67,7 +67,7 @@ pub(crate) enum Request {
 /// The action that a host takes on a member's workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Verb {
+pub(crate) enum HostAction {
     /// Starts the first member of a new etcd.
     Found,
     Start,
@@ -101,13 +101,13 @@ impl fmt::Display for Step {
         match &*self.request {
             Request::Host { host, workload, verb } => {
                 let verb = match verb {
-                    Verb::Found => "bootstrap etcd with",
-                    Verb::Start => "start",
-                    Verb::Seal => "seal",
-                    Verb::Configure => "change the settings of",
-                    Verb::Revive => "revive",
-                    Verb::Restart { .. } => "restart",
-                    Verb::Discard => "discard",
+                    HostAction::Found => "bootstrap etcd with",
+                    HostAction::Start => "start",
+                    HostAction::Seal => "seal",
+                    HostAction::Configure => "change the settings of",
+                    HostAction::Revive => "revive",
+                    HostAction::Restart { .. } => "restart",
+                    HostAction::Discard => "discard",
                 };
                 write!(f, "{verb} {} on {host}", workload.name)
             }

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 const UNCOVERED_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// A base of this age is replaced if anything was committed after it.
 const AGE_MAX: Duration = Duration::from_secs(3600);
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -28,7 +28,7 @@ const STEP_DEADLINE: Duration = Duration::from_secs(10);
 pub(crate) async fn run(writer: &Writer) {
     let mut base = None;
     loop {
-        writer.env.sleep(CHECK_EVERY).await;
+        writer.env.sleep(CHECK_INTERVAL).await;
         if !needs_base(writer, base.as_ref()) {
             continue;
         }

@@ -7,7 +7,7 @@ use redoubt_resp::stream::{commands, encode_command};
 use redoubt_types::{Base, BaseChecksum, BaseName, Chain, Db, Offset, ReplId, WallTime};
 
 /// The prefix of the store's internal keys. Callers never see them.
-pub(crate) const RESERVED: &str = "redoubt-store:";
+pub(crate) const RESERVED_PREFIX: &str = "redoubt-store:";
 const FORMAT_KEY: &str = "redoubt-store:format";
 const EPOCH_KEY: &str = "redoubt-store:epoch";
 const FORMAT: &str = "1";
@@ -23,7 +23,7 @@ pub(crate) struct Image {
     pub(crate) offset: Offset,
     pub(crate) chain: Chain,
     transactions: u64,
-    written: WallTime,
+    written_at: WallTime,
 }
 
 impl Image {
@@ -32,11 +32,11 @@ impl Image {
             offset: base.at(),
             chain: base.chain,
             transactions: base.groups,
-            written: base.captured,
+            written_at: base.captured,
             ..Image::default()
         };
-        let entries = rdb::decode(file).ok_or_else(|| foreign("its base holds more than text"))?;
-        image.change(
+        let entries = rdb::decode(file).ok_or_else(|| foreign_data_error("its base holds more than text"))?;
+        image.apply_changes(
             entries
                 .into_iter()
                 .map(|(key, value)| (key, Some(value)))
@@ -60,7 +60,7 @@ impl Image {
             chain: self.chain,
             groups: self.transactions,
             db: Db::default(),
-            captured: self.written,
+            captured: self.written_at,
             bytes: summary.bytes,
             rdb_version: summary.version,
             server: AUTHOR.to_owned(),
@@ -71,12 +71,12 @@ impl Image {
     }
 
     /// Applies the stream's next transaction. An error changes nothing.
-    pub(crate) fn apply(&mut self, transaction: &[u8], written: WallTime) -> Result<(), StoreError> {
-        self.change(decode(transaction).ok_or_else(|| foreign("it has other commands"))?)?;
+    pub(crate) fn apply(&mut self, transaction: &[u8], written_at: WallTime) -> Result<(), StoreError> {
+        self.apply_changes(decode(transaction).ok_or_else(|| foreign_data_error("it has other commands"))?)?;
         self.offset = self.offset.advance(transaction.len() as u64);
         self.chain = self.chain.extend(transaction);
         self.transactions += 1;
-        self.written = self.written.max(written);
+        self.written_at = self.written_at.max(written_at);
         Ok(())
     }
 
@@ -94,15 +94,15 @@ impl Image {
         (epoch, changes)
     }
 
-    fn change(&mut self, changes: Vec<Change>) -> Result<(), StoreError> {
+    fn apply_changes(&mut self, changes: Vec<Change>) -> Result<(), StoreError> {
         let changed = changes.iter().rfind(|(key, _)| key == FORMAT_KEY);
         match changed.map_or(self.reserved.get(FORMAT_KEY), |(_, format)| format.as_ref()) {
             Some(format) if format == FORMAT => {}
             Some(format) => return Err(StoreError::Format(format.clone())),
-            None => return Err(foreign(&format!("it lacks the key {FORMAT_KEY}"))),
+            None => return Err(foreign_data_error(&format!("it lacks the key {FORMAT_KEY}"))),
         }
         for (key, value) in changes {
-            let map = match key.starts_with(RESERVED) {
+            let map = match key.starts_with(RESERVED_PREFIX) {
                 true => &mut self.reserved,
                 false => &mut self.entries,
             };
@@ -115,7 +115,7 @@ impl Image {
     }
 }
 
-pub(crate) fn foreign(why: &str) -> StoreError {
+pub(crate) fn foreign_data_error(why: &str) -> StoreError {
     StoreError::Foreign(why.to_owned())
 }
 
@@ -155,7 +155,7 @@ mod tests {
 
     const NOW: WallTime = WallTime::from_ms(1000);
 
-    fn begun() -> Image {
+    fn initialized_image() -> Image {
         let mut image = Image::default();
         image.apply(&encode(&image.next_epoch(NOW).1), NOW).unwrap();
         image
@@ -164,13 +164,13 @@ mod tests {
     #[test]
     fn the_epoch_rises_even_if_the_clock_goes_back() {
         for (now, epoch) in [(0, 1001), (1000, 1001), (5000, 5000)] {
-            assert_eq!(begun().next_epoch(WallTime::from_ms(now)).0, epoch);
+            assert_eq!(initialized_image().next_epoch(WallTime::from_ms(now)).0, epoch);
         }
     }
 
     #[test]
     fn a_refused_transaction_changes_nothing() {
-        let mut image = begun();
+        let mut image = initialized_image();
         let later = encode(&[
             ("a".into(), Some("b".into())),
             (FORMAT_KEY.into(), Some("2".into())),
@@ -180,7 +180,7 @@ mod tests {
             image.apply(b"*1\r\n$4\r\nPING\r\n", NOW),
             Err(StoreError::Foreign(_))
         ));
-        assert_eq!(image, begun());
+        assert_eq!(image, initialized_image());
     }
 
     #[test]
@@ -192,7 +192,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_base_equals_the_stream_before_it(commits in vec(vec(("[ab\r\n]{0,2}", option::of(".{0,80}")), 0..4), 0..6)) {
-            let (mut image, mut expected) = (begun(), Entries::new());
+            let (mut image, mut expected) = (initialized_image(), Entries::new());
             for changes in commits {
                 image.apply(&encode(&changes), NOW).unwrap();
                 for (key, value) in changes {

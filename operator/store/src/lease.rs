@@ -1,6 +1,6 @@
 //! Acquires the operator's lease, and gives its holder access to the store.
 
-use crate::image::{RESERVED, encode};
+use crate::image::{RESERVED_PREFIX, encode};
 use crate::writer::{Commit, Writer};
 use crate::{Change, Entries, Reader, StoreError, journal_name};
 use redoubt_client::{Client, Grant, WriterError};
@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 /// How long each step of taking the lease waits for a quorum.
 const STEP_DEADLINE: Duration = Duration::from_secs(5);
 /// How often a waiting operator asks for the lease.
-const CLAIM_EVERY: Duration = Duration::from_millis(200);
+const CLAIM_INTERVAL: Duration = Duration::from_millis(200);
 /// The most commits that wait in the queue. Further callers wait until the queue has space.
 const QUEUED_MAX: usize = 64;
 
@@ -45,7 +45,7 @@ impl Lease {
         let mut reader = Reader::new(env, nodes);
         let (client, grant) = claim(env, nodes, &mut reader, holder, name, duration).await?;
         let writer = Arc::new(Writer::new(env, client, holder, &grant, duration));
-        let renewing = env.spawn(Arc::clone(&writer).keep_lease());
+        let renewal_task = env.spawn(Arc::clone(&writer).keep_lease());
         // Read again, because the previous holder may have committed between the last read and the grant.
         if let Err(error) = reader.refresh(STEP_DEADLINE).await {
             writer.release().await;
@@ -55,12 +55,12 @@ impl Lease {
         let (epoch, first) = image.next_epoch(env.wall());
         *writer.image() = image;
         let (commits, queue) = mpsc::channel(QUEUED_MAX);
-        let writing = env.spawn(Arc::clone(&writer).write(queue));
+        let write_task = env.spawn(Arc::clone(&writer).write(queue));
         let lease = Lease {
             writer,
             commits,
             epoch,
-            _tasks: [renewing, writing],
+            _tasks: [renewal_task, write_task],
         };
         lease.append(&first).await?;
         Ok(lease)
@@ -96,7 +96,7 @@ impl Lease {
     /// When a key begins with `redoubt-store:`.
     pub async fn commit(&self, changes: Vec<Change>) -> Result<(), StoreError> {
         for (key, _) in &changes {
-            assert!(!key.starts_with(RESERVED), "the key {key} is reserved");
+            assert!(!key.starts_with(RESERVED_PREFIX), "the key {key} is reserved");
         }
         self.append(&changes).await
     }
@@ -104,7 +104,7 @@ impl Lease {
     /// Waits until the lease is permanently lost. That happens when another operator takes it, or when it has expired and 5 s of further
     /// attempts have not renewed it.
     pub async fn lost(&self) -> StoreError {
-        self.writer.lost().await
+        self.writer.wait_until_lost().await
     }
 
     /// Releases the lease, and returns within two seconds. If the nodes don't respond, the lease expires instead.
@@ -144,7 +144,7 @@ async fn claim(
                 Err(error) => return Err(StoreError::cannot("take the lease of", error)),
             },
         }
-        env.sleep(CLAIM_EVERY).await;
+        env.sleep(CLAIM_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! Loads the store from the base and the stream after it. Later reads fetch only the new part of the stream.
 
-use crate::image::{AUTHOR, Image, foreign};
+use crate::image::{AUTHOR, Image, foreign_data_error};
 use crate::{Entries, StoreError, journal_name};
 use redoubt_client::{Client, ClientError, Description, Reason, TailEvent};
 use redoubt_env::Env;
@@ -54,16 +54,16 @@ impl Reader {
     pub(crate) async fn refresh(&mut self, deadline: Duration) -> Result<Option<Client>, StoreError> {
         let env = self.env.clone();
         let until = env.now().plus(deadline);
-        let left = || until.since(env.now());
+        let time_left = || until.since(env.now());
         loop {
-            let (client, within) = match self.client.take() {
-                Some(client) => (client, left().min(RPC_DEADLINE)),
-                None => (self.nodes.of_journal(&journal_name()), left()),
+            let (client, timeout) = match self.client.take() {
+                Some(client) => (client, time_left().min(RPC_DEADLINE)),
+                None => (self.nodes.of_journal(&journal_name()), time_left()),
             };
-            let outcome = match client.describe(within).await {
+            let outcome = match client.describe(timeout).await {
                 Ok(journal) => {
-                    let outcome = env.timeout(left(), self.catch_up(&client, &journal)).await;
-                    outcome.unwrap_or_else(|elapsed| Err(unreadable(elapsed)))
+                    let outcome = env.timeout(time_left(), self.catch_up(&client, &journal)).await;
+                    outcome.unwrap_or_else(|elapsed| Err(read_error(elapsed)))
                 }
                 Err(ClientError::Refused {
                     reason: Reason::UnknownJournal,
@@ -72,12 +72,12 @@ impl Reader {
                     self.image = Image::default();
                     return Ok(None);
                 }
-                Err(error) => Err(unreadable(error)),
+                Err(error) => Err(read_error(error)),
             };
             match outcome {
                 Ok(()) => return Ok(Some(self.client.insert(client).clone())),
                 // Try again, because the journal may have been trimmed or replaced during the read.
-                Err(StoreError::Unavailable(_)) if left() > 2 * ROUND_PAUSE_MAX => {
+                Err(StoreError::Unavailable(_)) if time_left() > 2 * ROUND_PAUSE_MAX => {
                     env.sleep(ROUND_PAUSE_MAX).await
                 }
                 Err(error) => return Err(error),
@@ -87,7 +87,7 @@ impl Reader {
 
     async fn catch_up(&mut self, client: &Client, journal: &Description) -> Result<(), StoreError> {
         if journal.writer.session.is_some() {
-            return Err(foreign("a Redis server has been its master"));
+            return Err(foreign_data_error("a Redis server has been its master"));
         }
         if self.cluster.replace(journal.cluster) != Some(journal.cluster) {
             self.image = Image::default();
@@ -104,7 +104,7 @@ impl Reader {
         // The holder writes each transaction as one entry, or as several fragments.
         let mut transaction = Vec::new();
         while self.image.offset < journal.position.tail {
-            match tail.next().await.map_err(unreadable)? {
+            match tail.next().await.map_err(read_error)? {
                 TailEvent::Entry(entry) => {
                     transaction.extend_from_slice(&entry.bytes);
                     if entry.groups > 0 {
@@ -112,7 +112,7 @@ impl Reader {
                         transaction.clear();
                     }
                 }
-                TailEvent::End => return Err(unreadable("the stream ended before the tail")),
+                TailEvent::End => return Err(read_error("the stream ended before the tail")),
                 TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
             }
         }
@@ -122,15 +122,15 @@ impl Reader {
 
 async fn load(client: &Client, base: &Base) -> Result<Image, StoreError> {
     if base.server != AUTHOR && base.bytes > SERVER_BASE_BYTES_MAX {
-        return Err(foreign(&format!("its base has {} keys", base.keys)));
+        return Err(foreign_data_error(&format!("its base has {} keys", base.keys)));
     }
     let (mut chunks, mut file) = (client.read_base(base, 0, RPC_DEADLINE), Vec::new());
-    while let Some(chunk) = chunks.next().await.map_err(unreadable)? {
+    while let Some(chunk) = chunks.next().await.map_err(read_error)? {
         file.extend_from_slice(&chunk);
     }
     Image::from_base(base, &file)
 }
 
-fn unreadable(why: impl Display) -> StoreError {
+fn read_error(why: impl Display) -> StoreError {
     StoreError::cannot("read", why)
 }

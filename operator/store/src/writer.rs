@@ -16,9 +16,9 @@ const RENEWALS_PER_LEASE: u32 = 4;
 /// The holder treats each lease as shorter by `1 / MARGIN_DIVISOR` of its duration, in case its clock is slower than the leader's.
 const MARGIN_DIVISOR: u32 = 10;
 /// The minimum time that one node gets to answer a renewal.
-const ATTEMPT_MIN: Duration = Duration::from_millis(500);
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// How long the holder tries to renew a lease that has expired. This time covers a few elections.
-const GRACE: Duration = Duration::from_secs(5);
+const RENEWAL_GRACE: Duration = Duration::from_secs(5);
 
 /// A transaction that waits to be appended. `done` is dropped if the lease is lost first.
 pub(crate) struct Commit {
@@ -35,7 +35,7 @@ pub(crate) struct Writer {
     holder: HolderId,
     duration: Duration,
     /// When the last successful renewal was sent, or why the lease is lost. An error is final.
-    renewed: watch::Sender<Result<BootTime, StoreError>>,
+    last_renewal: watch::Sender<Result<BootTime, StoreError>>,
     image: Mutex<Image>,
 }
 
@@ -54,7 +54,7 @@ impl Writer {
             epoch: grant.epoch,
             holder,
             duration,
-            renewed: watch::Sender::new(Ok(grant.sent_at)),
+            last_renewal: watch::Sender::new(Ok(grant.sent_at)),
             image: Mutex::default(),
         }
     }
@@ -66,7 +66,7 @@ impl Writer {
 
     /// How much longer the lease is certainly valid.
     pub(crate) fn remaining(&self) -> Duration {
-        match *self.renewed.borrow() {
+        match *self.last_renewal.borrow() {
             Ok(sent) => sent
                 .plus(self.duration - self.duration / MARGIN_DIVISOR)
                 .since(self.env.now()),
@@ -74,8 +74,8 @@ impl Writer {
         }
     }
 
-    pub(crate) async fn lost(&self) -> StoreError {
-        let mut renewed = self.renewed.subscribe();
+    pub(crate) async fn wait_until_lost(&self) -> StoreError {
+        let mut renewed = self.last_renewal.subscribe();
         loop {
             if let Err(error) = &*renewed.borrow_and_update() {
                 return error.clone();
@@ -86,22 +86,22 @@ impl Writer {
 
     pub(crate) async fn release(&self) {
         // Invalidate the lease locally first, before another operator can take it.
-        self.record(Err(StoreError::Lost("it was released".to_owned())));
+        self.record_renewal(Err(StoreError::Lost("it was released".to_owned())));
         if let Err(error) = self.client.release(self.epoch, self.holder, RPC_DEADLINE).await {
             tracing::debug!("the lease was not given back: {error}");
         }
     }
 
     pub(crate) async fn keep_lease(self: Arc<Self>) {
-        let attempt = (self.duration / 3).clamp(ATTEMPT_MIN, RPC_DEADLINE);
+        let attempt_timeout = (self.duration / 3).clamp(ATTEMPT_TIMEOUT_MIN, RPC_DEADLINE);
         self.until_lost(async {
             loop {
-                let deadline = self.remaining() + GRACE;
+                let deadline = self.remaining() + RENEWAL_GRACE;
                 let renewed = self
                     .client
-                    .renew_within(self.epoch, self.holder, attempt, deadline)
+                    .renew_within(self.epoch, self.holder, attempt_timeout, deadline)
                     .await?;
-                self.record(Ok(renewed.sent_at));
+                self.record_renewal(Ok(renewed.sent_at));
                 self.env
                     .sleep_until(renewed.sent_at.plus(self.duration / RENEWALS_PER_LEASE))
                     .await;
@@ -141,13 +141,13 @@ impl Writer {
     async fn until_lost(&self, work: impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>>) {
         tokio::select! {
             biased;
-            _ = self.lost() => {}
-            Err(error) = work => self.record(Err(StoreError::Lost(error.to_string()))),
+            _ = self.wait_until_lost() => {}
+            Err(error) = work => self.record_renewal(Err(StoreError::Lost(error.to_string()))),
         }
     }
 
-    fn record(&self, outcome: Result<BootTime, StoreError>) {
-        self.renewed.send_modify(|renewed| {
+    fn record_renewal(&self, outcome: Result<BootTime, StoreError>) {
+        self.last_renewal.send_modify(|renewed| {
             if renewed.is_ok() {
                 *renewed = outcome;
             }
@@ -158,7 +158,7 @@ impl Writer {
 /// Appends one transaction, in fragments if it is large, and waits until it is committed.
 async fn append(appender: &mut Appender, transaction: &Bytes, now: WallTime) -> Result<(), AppendError> {
     for fragment in transaction.chunks(ENTRY_PAYLOAD_BYTES_MAX) {
-        while !appender.has_room() {
+        while !appender.has_space() {
             appender.next().await?;
         }
         appender.push(transaction.slice_ref(fragment), now);

@@ -1,42 +1,42 @@
 //! Tests an agent that dies, or that can't use its directory.
 
 use super::harness::*;
-use crate::lab::{PATIENCE, isolated, setting};
+use crate::lab::{WAIT_TIMEOUT, isolated, number_from_env};
 use redoubt_executor::Weight;
-use redoubt_tests::Dice;
+use redoubt_tests::Random;
 use redoubt_workload::{Site, Status, Token};
 use rustix::process::Signal;
 use std::fs;
 use std::time::Duration;
 
 #[tokio::test]
-async fn design_1_the_next_agent_adopts_what_runs_starts_the_rest_and_knows_the_tokens() {
+async fn a_restarted_agent_adopts_running_processes_restarts_ended_ones_and_remembers_tokens() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let agent = host.start(&[]).await;
     host.perform(plain("old", &[])).await;
     host.perform(remove("old")).await;
-    host.removed("old").await;
+    host.wait_removed("old").await;
     host.perform(plain("cache", &[])).await;
-    host.running("cache").await;
+    host.wait_running("cache").await;
     host.perform(plain("cache", &["hz 5"])).await;
-    let (before, pid) = (host.running("cache").await, host.pid("cache", "server"));
+    let (before, pid) = (host.wait_running("cache").await, host.pid("cache", "server"));
 
     agent.kill().await;
     assert!(host.start(&[]).await.stop().await.success());
     let agent = host.start(&[]).await;
     assert_eq!(host.container("cache").await.unwrap(), before);
     assert_eq!(host.pid("cache", "server"), pid);
-    for late in [etcd("old"), remove("cache")] {
+    for outdated_action in [etcd("old"), remove("cache")] {
         assert_refused(
             host.site
-                .perform(Token { epoch: 1, task: 1 }, Weight::Normal, &late)
+                .perform(Token { epoch: 1, task: 1 }, Weight::Normal, &outdated_action)
                 .await,
             "outdated",
         );
     }
     host.signal("cache", "server", Signal::KILL);
-    host.ended("cache", "server has ended").await;
+    host.wait_ended("cache", "server has ended").await;
 
     agent.kill().await;
     let _agent = host.start(&[]).await;
@@ -44,12 +44,12 @@ async fn design_1_the_next_agent_adopts_what_runs_starts_the_rest_and_knows_the_
         host.container("cache").await.unwrap().status,
         Status::Ended(_)
     ));
-    let after = host.running("cache").await;
+    let after = host.wait_running("cache").await;
     assert!(before.outdated && !after.outdated && after.incarnation != before.incarnation);
 }
 
 #[tokio::test]
-async fn design_1_stuck_workloads_delay_no_other_and_the_next_agent_finishes_their_tasks() {
+async fn stuck_workloads_delay_no_other_and_the_next_agent_finishes_their_tasks() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let deaf = fake_etcd(&scratch, "trap '' TERM; touch deaf; exec sleep 1000");
@@ -58,13 +58,13 @@ async fn design_1_stuck_workloads_delay_no_other_and_the_next_agent_finishes_the
         host.perform(etcd(name)).await;
         wait_for("the trap", || host.file(name, "deaf").exists()).await;
     }
-    let before = host.running("stays").await;
+    let before = host.wait_running("stays").await;
     let pids = ["stays", "goes"].map(|name| host.pid(name, "etcd"));
     host.perform(restart("stays", &before)).await;
     host.perform(remove("goes")).await;
 
     host.perform(plain("cache", &[])).await;
-    redis(1, &["ping"], "PONG").await;
+    wait_for_redis_output(1, &["ping"], "PONG").await;
     for name in ["stays", "goes"] {
         assert_eq!(
             host.container(name).await.unwrap().status,
@@ -74,47 +74,47 @@ async fn design_1_stuck_workloads_delay_no_other_and_the_next_agent_finishes_the
 
     agent.kill().await;
     let _agent = host.start(&[&deaf, "--stop-timeout=100ms"]).await;
-    assert_ne!(host.running("stays").await.incarnation, before.incarnation);
-    host.removed("goes").await;
+    assert_ne!(host.wait_running("stays").await.incarnation, before.incarnation);
+    host.wait_removed("goes").await;
     for pid in pids {
         wait_for_end(pid).await;
     }
 }
 
 #[tokio::test]
-async fn design_1_a_crash_at_any_point_loses_no_action_and_doubles_no_process() {
+async fn a_crash_at_any_point_loses_no_action_and_starts_no_process_twice() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     // A second copy of the process fails to get the lock. The lock file is outside the workload's directory, so this also detects a process
     // that still runs after the workload was removed.
     let script = format!("cd {scratch:?}; exec 9>lock; flock --nonblock 9 || touch doubled; exec sleep 1000");
     let etcd_flag = fake_etcd(&scratch, &script);
-    let mut dice = Dice::new(setting("AGENT_SEED", 1), 0);
+    let mut random = Random::new(number_from_env("AGENT_SEED", 1), 0);
     let mut agent = host.start(&[&etcd_flag]).await;
     let mut before = None;
-    for _ in 0..setting("AGENT_ROUNDS", 40) {
+    for _ in 0..number_from_env("AGENT_ROUNDS", 40) {
         let action = match &before {
             None => etcd("member"),
-            Some(_) if dice.roll(3) == 0 => remove("member"),
+            Some(_) if random.below(3) == 0 => remove("member"),
             Some(container) => restart("member", container),
         };
         host.perform(action.clone()).await;
-        let scale = 500 << dice.roll(7);
-        std::thread::sleep(Duration::from_micros(dice.roll(scale)));
+        let scale = 500 << random.below(7);
+        std::thread::sleep(Duration::from_micros(random.below(scale)));
         agent.kill().await;
         agent = host.start(&[&etcd_flag]).await;
         let after = if action == remove("member") {
-            host.removed("member").await;
+            host.wait_removed("member").await;
             None
         } else {
-            host.running("member").await;
+            host.wait_running("member").await;
             // The agent may have adopted a launcher that is about to exit, so the pid can still change.
             let program = || format!("/proc/{}/comm", host.pid("member", "etcd"));
             wait_for("the lock", || {
                 fs::read_to_string(program()).is_ok_and(|name| name == "sleep\n")
             })
             .await;
-            Some(host.running("member").await)
+            Some(host.wait_running("member").await)
         };
         assert_ne!(after, before);
         assert!(!scratch.join("doubled").exists(), "after {action:?}");
@@ -123,7 +123,7 @@ async fn design_1_a_crash_at_any_point_loses_no_action_and_doubles_no_process() 
 }
 
 #[tokio::test]
-async fn design_1_a_program_never_runs_without_its_pid_file() {
+async fn a_program_never_runs_without_its_pid_file() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let _agent = host
@@ -132,18 +132,21 @@ async fn design_1_a_program_never_runs_without_its_pid_file() {
     // A directory at the path of the temporary pid file makes the write fail.
     fs::create_dir_all(host.file("member", "etcd.pid.new")).unwrap();
     host.perform(etcd("member")).await;
-    host.ended("member", "etcd can't start: write").await;
+    host.wait_ended("member", "etcd can't start: write").await;
     assert!(!host.file("member", "ran").exists());
     fs::remove_dir(host.file("member", "etcd.pid.new")).unwrap();
     wait_for("the start", || host.file("member", "ran").exists()).await;
 }
 
 #[tokio::test]
-async fn design_1_an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
+async fn an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let fails_with = async |reason| {
-        assert_eq!(host.spawn(&[], &[]).ends(PATIENCE).await.code(), Some(1));
+        assert_eq!(
+            host.spawn(&[], &[]).wait_for_exit(WAIT_TIMEOUT).await.code(),
+            Some(1)
+        );
         assert!(
             fs::read_to_string(scratch.join("a1.log"))
                 .unwrap()
@@ -153,7 +156,7 @@ async fn design_1_an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
     };
     let agent = host.start(&[]).await;
     host.perform(plain("cache", &[])).await;
-    host.running("cache").await;
+    host.wait_running("cache").await;
     fails_with("another agent uses this directory").await;
     agent.kill().await;
     for (content, reason) in [
@@ -170,5 +173,5 @@ async fn design_1_an_agent_refuses_a_directory_that_is_in_use_or_unreadable() {
     let _agent = host.start(&[]).await;
     host.perform(plain("cache", &["hz 17"])).await;
     wait_for_end(leftover).await;
-    redis(1, &["config", "get", "hz"], "17").await;
+    wait_for_redis_output(1, &["config", "get", "hz"], "17").await;
 }

@@ -1,6 +1,6 @@
 //! Test helpers: an agent, its client, and workload descriptions to send to it.
 
-use crate::lab::PATIENCE;
+use crate::lab::WAIT_TIMEOUT;
 use redoubt_agent::{AgentSite, Agents};
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
@@ -41,7 +41,7 @@ impl Host {
     }
 
     pub(super) fn spawn(&self, variables: &[(&'static str, String)], flags: &[&str]) -> Program {
-        let own = [
+        let base_flags = [
             "--name",
             &self.name,
             "--listen",
@@ -49,26 +49,26 @@ impl Host {
             "--dir",
             self.dir.to_str().unwrap(),
         ];
-        Program::start_in(
+        Program::start_with_env(
             variables,
             "redoubt-agent",
-            &[&own, flags].concat(),
+            &[&base_flags, flags].concat(),
             &self.dir.with_extension("log"),
         )
     }
 
     pub(super) async fn start(&self, flags: &[&str]) -> Program {
         let agent = self.spawn(&[], flags);
-        self.answers().await;
+        self.wait_for_agent().await;
         agent
     }
 
-    pub(super) async fn answers(&self) {
-        eventually("the agent's answer", PATIENCE, || self.site.observe()).await;
+    pub(super) async fn wait_for_agent(&self) {
+        eventually("the agent's answer", WAIT_TIMEOUT, || self.site.observe()).await;
     }
 
     /// Performs an action with the next token.
-    pub(super) async fn attempt(&self, action: &Action) -> Result<(), Failure> {
+    pub(super) async fn try_perform(&self, action: &Action) -> Result<(), Failure> {
         let task = self.tasks.fetch_add(1, Ordering::Relaxed);
         self.site
             .perform(Token { epoch: 1, task }, Weight::Normal, action)
@@ -76,43 +76,48 @@ impl Host {
     }
 
     pub(super) async fn perform(&self, action: Action) {
-        self.attempt(&action).await.unwrap();
+        self.try_perform(&action).await.unwrap();
     }
 
     /// Returns the workload's container from the first poll that succeeds. On an overloaded machine a single poll can time out.
     pub(super) async fn container(&self, name: &str) -> Option<Container> {
-        let all = eventually("the agent's answer", PATIENCE, || self.site.observe()).await;
-        all.into_iter()
-            .find(|one| one.workload.name == name)?
+        let workloads = eventually("the agent's answer", WAIT_TIMEOUT, || self.site.observe()).await;
+        workloads
+            .into_iter()
+            .find(|deployed| deployed.workload.name == name)?
             .containers
             .pop()
     }
 
-    pub(super) async fn until(&self, name: &str, holds: impl Fn(&Container) -> bool) -> Container {
-        eventually(&format!("the expected state of {name}"), PATIENCE, || async {
+    pub(super) async fn wait_for_container(
+        &self,
+        name: &str,
+        condition: impl Fn(&Container) -> bool,
+    ) -> Container {
+        eventually(&format!("the expected state of {name}"), WAIT_TIMEOUT, || async {
             match self.container(name).await {
-                Some(container) if holds(&container) => Ok(container),
+                Some(container) if condition(&container) => Ok(container),
                 other => Err(format!("{other:?}")),
             }
         })
         .await
     }
 
-    pub(super) async fn running(&self, name: &str) -> Container {
-        self.until(name, |container| container.status == Status::Running)
+    pub(super) async fn wait_running(&self, name: &str) -> Container {
+        self.wait_for_container(name, |container| container.status == Status::Running)
             .await
     }
 
-    pub(super) async fn ended(&self, name: &str, reason: &str) -> Container {
-        self.until(
+    pub(super) async fn wait_ended(&self, name: &str, reason: &str) -> Container {
+        self.wait_for_container(
             name,
             |container| matches!(&container.status, Status::Ended(why) if why.contains(reason)),
         )
         .await
     }
 
-    pub(super) async fn removed(&self, name: &str) {
-        eventually("the removal", PATIENCE, || async {
+    pub(super) async fn wait_removed(&self, name: &str) {
+        eventually("the removal", WAIT_TIMEOUT, || async {
             self.container(name)
                 .await
                 .map_or(Ok(()), |left| Err(format!("{left:?}")))
@@ -189,8 +194,8 @@ pub(super) fn fake_etcd(scratch: &Path, script: &str) -> String {
 }
 
 /// Repeats `redis-cli ARGS` against port 6379 of a host until its output contains `expected`.
-pub(super) async fn redis(host: u8, args: &[&str], expected: &str) {
-    eventually(&format!("{expected:?} from {args:?}"), PATIENCE, || async {
+pub(super) async fn wait_for_redis_output(host: u8, args: &[&str], expected: &str) {
+    eventually(&format!("{expected:?} from {args:?}"), WAIT_TIMEOUT, || async {
         let mut cli = tokio::process::Command::new("timeout");
         let output = cli
             .args(["10", "redis-cli", "-h", &format!("127.0.1.{host}")])
@@ -204,9 +209,9 @@ pub(super) async fn redis(host: u8, args: &[&str], expected: &str) {
     .await;
 }
 
-pub(super) async fn wait_for(what: &str, holds: impl Fn() -> bool) {
-    eventually(what, PATIENCE, || async {
-        holds().then_some(()).ok_or("not yet")
+pub(super) async fn wait_for(description: &str, condition: impl Fn() -> bool) {
+    eventually(description, WAIT_TIMEOUT, || async {
+        condition().then_some(()).ok_or("not yet")
     })
     .await;
 }

@@ -1,9 +1,9 @@
 //! Tests access to the agent's port, and cells with TLS and a password.
 
 use super::harness::*;
-use crate::lab::{PATIENCE, isolated};
+use crate::lab::{WAIT_TIMEOUT, isolated};
 use redoubt_security::ClusterTls;
-use redoubt_tests::{Program, eventually, redoubt, redoubt_in};
+use redoubt_tests::{Program, eventually, redoubt, redoubt_with_env};
 use redoubt_workload::{Action, Site};
 use rustix::process::Signal;
 use serde_json::json;
@@ -22,8 +22,8 @@ async fn certificates(dir: &Path, flags: &[&str]) -> impl Fn(&str) -> ClusterTls
     }
 }
 
-async fn observing_fails(site: &impl Site, reason: &str) {
-    eventually(reason, PATIENCE, || async {
+async fn wait_for_observe_error(site: &impl Site, reason: &str) {
+    eventually(reason, WAIT_TIMEOUT, || async {
         let why = site.observe().await.unwrap_err().to_string();
         why.contains(reason).then_some(()).ok_or(why)
     })
@@ -31,12 +31,12 @@ async fn observing_fails(site: &impl Site, reason: &str) {
 }
 
 #[tokio::test]
-async fn design_1_actions_need_an_admin_and_the_client_checks_the_agent() {
+async fn actions_need_an_admin_and_the_client_checks_the_agent() {
     let Some(scratch) = isolated() else { return };
     let tls = certificates(&scratch.join("certs"), &["--cell=127.0.1.1", "--node=127.0.1.2"]).await;
     let host = Host::with_tls(&scratch, 1, &tls("admin"));
     let agent = host.spawn(&tls("cell-127.0.1.1").variables(), &[]);
-    host.answers().await;
+    host.wait_for_agent().await;
     host.perform(remove("cache")).await;
     wait_for("the caller in the log", || {
         agent.log().contains(r#"caller="admin" address="127."#)
@@ -44,12 +44,12 @@ async fn design_1_actions_need_an_admin_and_the_client_checks_the_agent() {
     .await;
 
     let writer = Host::with_tls(&scratch, 1, &tls("cell-127.0.1.1"));
-    writer.answers().await;
-    assert_refused(writer.attempt(&remove("cache")).await, "needs the role admin");
+    writer.wait_for_agent().await;
+    assert_refused(writer.try_perform(&remove("cache")).await, "needs the role admin");
     assert!(Host::new(&scratch, 1).site.observe().await.is_err());
     let mut foreign = certificates(&scratch.join("foreign"), &["--node=127.0.1.2"]).await("admin");
     foreign.cluster_ca = tls("admin").cluster_ca;
-    observing_fails(&Host::with_tls(&scratch, 1, &foreign).site, "alert").await;
+    wait_for_observe_error(&Host::with_tls(&scratch, 1, &foreign).site, "alert").await;
 
     for (certificate, reason) in [
         ("node-127.0.1.2", "an agent needs the role writer"),
@@ -57,7 +57,7 @@ async fn design_1_actions_need_an_admin_and_the_client_checks_the_agent() {
     ] {
         let other = Host::with_tls(&scratch, 2, &tls("admin"));
         let agent = other.spawn(&tls(certificate).variables(), &[]);
-        observing_fails(&other.site, reason).await;
+        wait_for_observe_error(&other.site, reason).await;
         agent.kill().await;
     }
 
@@ -71,7 +71,7 @@ async fn design_1_actions_need_an_admin_and_the_client_checks_the_agent() {
 }
 
 #[tokio::test]
-async fn design_1_bad_flags_bad_requests_and_excess_connections_are_refused() {
+async fn bad_flags_bad_requests_and_excess_connections_are_refused() {
     let Some(scratch) = isolated() else { return };
     let (config, log) = (scratch.join("redoubt.toml"), scratch.join("refused.log"));
     for (line, reason) in [
@@ -84,13 +84,13 @@ async fn design_1_bad_flags_bad_requests_and_excess_connections_are_refused() {
         )
         .unwrap();
         let agent = Program::start("redoubt-agent", &["--config", config.to_str().unwrap()], &log);
-        assert_eq!(agent.ends(PATIENCE).await.code(), Some(2));
+        assert_eq!(agent.wait_for_exit(WAIT_TIMEOUT).await.code(), Some(2));
         assert!(fs::read_to_string(&log).unwrap().contains(reason));
     }
 
     let host = Host::new(&scratch, 1);
     let agent = host.start(&[]).await;
-    observing_fails(
+    wait_for_observe_error(
         &site("b1", "127.0.1.1:7500", &ClusterTls::default()),
         r#"this agent is "a1""#,
     )
@@ -107,7 +107,7 @@ async fn design_1_bad_flags_bad_requests_and_excess_connections_are_refused() {
         (plain("cache", &["hz 5"; 10_000]), "too large"),
         (revive("cache"), "has no workload"),
     ] {
-        assert_refused(host.attempt(&action).await, reason);
+        assert_refused(host.try_perform(&action).await, reason);
     }
     assert_eq!(fs::read_dir(host.dir.join("records")).unwrap().count(), 0);
 
@@ -116,11 +116,11 @@ async fn design_1_bad_flags_bad_requests_and_excess_connections_are_refused() {
         .collect();
     wait_for("the limit", || agent.log().contains("was refused")).await;
     drop(idle);
-    Host::new(&scratch, 1).answers().await;
+    Host::new(&scratch, 1).wait_for_agent().await;
 }
 
 #[tokio::test]
-async fn design_1_cells_with_tls_and_a_password_serve_compact_and_stop_in_order() {
+async fn cells_with_tls_and_a_password_serve_compact_and_stop_in_order() {
     const PASSWORD: &str = r#"sesame "ö' \n"#;
     let Some(scratch) = isolated() else { return };
     let tls = certificates(
@@ -136,42 +136,43 @@ async fn design_1_cells_with_tls_and_a_password_serve_compact_and_stop_in_order(
     let mut variables = tls("admin").variables();
     variables.push(("REDOUBT_ENDPOINTS", "127.0.1.1:7100".to_owned()));
     let cli = async |args: &[&str]| {
-        eventually(args[0], PATIENCE, || async {
-            let (code, _, errors) = redoubt_in(&variables, args).await;
+        eventually(args[0], WAIT_TIMEOUT, || async {
+            let (code, _, errors) = redoubt_with_env(&variables, args).await;
             (code == 0).then_some(()).ok_or(errors)
         })
         .await;
     };
 
-    let (host, own) = (&hosts[0], tls("node-127.0.1.1"));
+    let (host, node_tls) = (&hosts[0], tls("node-127.0.1.1"));
     let settings = json!({
-        "cluster-cert": own.cluster_cert,
-        "cluster-key": own.cluster_key,
+        "cluster-cert": node_tls.cluster_cert,
+        "cluster-key": node_tls.cluster_key,
         "editlog-bytes": "4MiB",
         "reserve-bytes": "4MiB",
     });
-    host.answers().await;
+    host.wait_for_agent().await;
     host.perform(apply(
         "journal-1",
         "node",
         json!({ "listen": "127.0.1.1:7100", "settings": settings }),
     ))
     .await;
-    host.until("journal-1", |container| container.has_data).await;
+    host.wait_for_container("journal-1", |container| container.has_data)
+        .await;
     cli(&["bootstrap"]).await;
     cli(&["journal", "create", "orders"]).await;
     let cell = json!({ "server": { "port": 6379, "secret": "password", "endpoints": ["127.0.1.1:7100"] } });
     for host in &hosts {
-        host.answers().await;
+        host.wait_for_agent().await;
         host.perform(apply("orders", "cell", cell.clone())).await;
     }
-    redis(1, &["-a", PASSWORD, "set", "k", "kept"], "OK").await;
-    redis(2, &["-a", PASSWORD, "get", "k"], "kept").await;
-    redis(2, &["get", "k"], "NOAUTH").await;
+    wait_for_redis_output(1, &["-a", PASSWORD, "set", "k", "kept"], "OK").await;
+    wait_for_redis_output(2, &["-a", PASSWORD, "get", "k"], "kept").await;
+    wait_for_redis_output(2, &["get", "k"], "NOAUTH").await;
     cli(&["compact", "--journal=orders"]).await;
 
     let pids = || ["replay", "server", "proxy"].map(|process| host.pid("orders", process));
-    let (before, old_pids) = (host.running("orders").await, pids());
+    let (before, old_pids) = (host.wait_running("orders").await, pids());
     let command_lines = old_pids.map(|pid| format!("/proc/{pid}/cmdline").into());
     for file in command_lines
         .into_iter()
@@ -181,18 +182,18 @@ async fn design_1_cells_with_tls_and_a_password_serve_compact_and_stop_in_order(
     }
 
     host.signal("orders", "proxy", Signal::KILL);
-    host.ended("orders", "proxy was killed").await;
+    host.wait_ended("orders", "proxy was killed").await;
     host.perform(revive("orders")).await;
-    assert_eq!(host.running("orders").await, before);
+    assert_eq!(host.wait_running("orders").await, before);
     assert_eq!(pids()[..2], old_pids[..2]);
 
     host.perform(remove("orders")).await;
-    host.removed("orders").await;
+    host.wait_removed("orders").await;
     let log = agents[0].log();
     let stopped: Vec<_> = log
         .lines()
         .filter_map(|line| Some(line.split_once(" stopped ")?.1))
         .collect();
     assert_eq!(stopped, ["proxy", "server", "replay"]);
-    redis(2, &["-a", PASSWORD, "get", "k"], "kept").await;
+    wait_for_redis_output(2, &["-a", PASSWORD, "get", "k"], "kept").await;
 }

@@ -9,28 +9,28 @@ use serde_json::json;
 use std::fs;
 
 #[tokio::test]
-async fn design_1_a_plain_server_is_changed_restarted_revived_and_removed() {
+async fn a_plain_server_is_changed_restarted_revived_and_removed() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let _agent = host.start(&["--metrics=127.0.1.1:9100"]).await;
     host.perform(plain("cache", &[])).await;
-    let first = host.running("cache").await;
+    let first = host.wait_running("cache").await;
     assert_eq!(first.address.as_deref(), Some("127.0.1.1:6379"));
-    redis(1, &["set", "k", "lost"], "READONLY").await;
-    redis(1, &["replicaof", "no", "one"], "OK").await;
-    redis(1, &["set", "k", "kept"], "OK").await;
-    redis(1, &["config", "rewrite"], "OK").await;
+    wait_for_redis_output(1, &["set", "k", "lost"], "READONLY").await;
+    wait_for_redis_output(1, &["replicaof", "no", "one"], "OK").await;
+    wait_for_redis_output(1, &["set", "k", "kept"], "OK").await;
+    wait_for_redis_output(1, &["config", "rewrite"], "OK").await;
 
     host.signal("cache", "server", Signal::KILL);
-    host.ended("cache", "server was killed by signal 9").await;
+    host.wait_ended("cache", "server was killed by signal 9").await;
     host.perform(revive("cache")).await;
     assert!(!matches!(
         host.container("cache").await.unwrap().status,
         Status::Ended(_)
     ));
-    let second = host.running("cache").await;
+    let second = host.wait_running("cache").await;
     assert_ne!(second.incarnation, first.incarnation);
-    redis(1, &["set", "k", "lost"], "READONLY").await;
+    wait_for_redis_output(1, &["set", "k", "lost"], "READONLY").await;
 
     // The process keeps running after a change of the description, and after a request to restart an earlier incarnation.
     host.perform(plain("cache", &["maxmemory 77000000"])).await;
@@ -42,16 +42,16 @@ async fn design_1_a_plain_server_is_changed_restarted_revived_and_removed() {
 
     host.signal("cache", "server", Signal::STOP);
     host.perform(restart("cache", &second)).await;
-    assert!(!host.running("cache").await.outdated);
+    assert!(!host.wait_running("cache").await.outdated);
     assert!(
         fs::read_to_string(host.file("cache", "server.log"))
             .unwrap()
             .contains("Received SIGTERM")
     );
-    redis(1, &["config", "get", "maxmemory"], "77000000").await;
-    redis(1, &["get", "k"], "kept").await;
+    wait_for_redis_output(1, &["config", "get", "maxmemory"], "77000000").await;
+    wait_for_redis_output(1, &["get", "k"], "kept").await;
 
-    let metrics = Scrape::of("127.0.1.1:9100").await.unwrap();
+    let metrics = Scrape::fetch("127.0.1.1:9100").await.unwrap();
     assert_eq!(
         metrics.value("redoubt_agent_workload_running{workload=\"cache\"}"),
         1.0
@@ -60,13 +60,13 @@ async fn design_1_a_plain_server_is_changed_restarted_revived_and_removed() {
 
     let pid = host.pid("cache", "server");
     host.perform(remove("cache")).await;
-    host.removed("cache").await;
+    host.wait_removed("cache").await;
     wait_for_end(pid).await;
     assert!(!host.dir.join("aside").exists());
 }
 
 #[tokio::test]
-async fn design_1_a_process_that_cannot_start_says_why_and_a_new_description_cures_it() {
+async fn a_failed_start_reports_its_cause_and_a_new_description_fixes_it() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let _agent = host
@@ -93,31 +93,34 @@ async fn design_1_a_process_that_cannot_start_says_why_and_a_new_description_cur
         ),
     ] {
         host.perform(action).await;
-        assert!(!host.ended(name, reason).await.has_data);
+        assert!(!host.wait_ended(name, reason).await.has_data);
     }
     host.perform(plain("cache", &[])).await;
-    redis(1, &["ping"], "PONG").await;
+    wait_for_redis_output(1, &["ping"], "PONG").await;
 }
 
 #[tokio::test]
-async fn design_1_a_member_restarts_unasked_and_its_data_is_moved_aside() {
+async fn a_member_restarts_automatically_and_removal_moves_its_data_aside() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let _agent = host.start(&[]).await;
     host.perform(etcd("etcd-1")).await;
-    let first = host.until("etcd-1", |container| container.has_data).await;
+    let first = host
+        .wait_for_container("etcd-1", |container| container.has_data)
+        .await;
 
     host.signal("etcd-1", "etcd", Signal::STOP);
     fs::rename(host.file("etcd-1", "data"), scratch.join("lost")).unwrap();
-    host.until("etcd-1", |container| !container.has_data).await;
+    host.wait_for_container("etcd-1", |container| !container.has_data)
+        .await;
     host.signal("etcd-1", "etcd", Signal::KILL);
-    host.until("etcd-1", |container| {
+    host.wait_for_container("etcd-1", |container| {
         container.has_data && container.incarnation != first.incarnation
     })
     .await;
 
     host.perform(remove("etcd-1")).await;
-    host.removed("etcd-1").await;
+    host.wait_removed("etcd-1").await;
     let aside = fs::read_dir(host.dir.join("aside"))
         .unwrap()
         .next()
@@ -127,7 +130,7 @@ async fn design_1_a_member_restarts_unasked_and_its_data_is_moved_aside() {
 }
 
 #[tokio::test]
-async fn design_1_a_process_inherits_no_privilege_has_a_bounded_log_and_leaves_no_child() {
+async fn a_process_inherits_no_privilege_has_a_bounded_log_and_leaves_no_child() {
     let Some(scratch) = isolated() else { return };
     let host = Host::new(&scratch, 1);
     let script =
@@ -147,7 +150,7 @@ async fn design_1_a_process_inherits_no_privilege_has_a_bounded_log_and_leaves_n
         .env("AWS_REGION", "north")
         .spawn()
         .unwrap();
-    host.answers().await;
+    host.wait_for_agent().await;
     host.perform(etcd("noisy")).await;
 
     wait_for("the rotation", || host.file("noisy", "etcd.log.1").exists()).await;

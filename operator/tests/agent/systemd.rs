@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 const SCRATCH: &str = "/srv/a %n ${HOME}";
 
 #[tokio::test]
-async fn design_1_each_process_is_a_unit_of_the_system_or_of_the_agents_user() {
+async fn each_process_runs_as_a_system_unit_or_a_user_unit() {
     let system = System::unpack();
     for program in ["redoubt-agent", "redoubt-proxy", "redoubt-replay"] {
         fs::copy(binary(program), system.path("/usr/bin").join(program)).unwrap();
@@ -22,7 +22,7 @@ async fn design_1_each_process_is_a_unit_of_the_system_or_of_the_agents_user() {
     let network = fs::File::open(format!("/proc/{}/ns/net", machine.pid())).unwrap();
     move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
     machine.run(&format!("mkdir -m 777 '{SCRATCH}' && useradd --uid 1500 redoubt"));
-    exercise(&machine, 1, "root", "systemctl").await;
+    test_runner_as_user(&machine, 1, "root", "systemctl").await;
 
     // This system lacks libpam-systemd, which normally sets `XDG_RUNTIME_DIR`.
     machine.write(
@@ -30,7 +30,7 @@ async fn design_1_each_process_is_a_unit_of_the_system_or_of_the_agents_user() {
         "[Service]\nEnvironment=XDG_RUNTIME_DIR=/run/user/%i\n",
     );
     machine.run("systemctl daemon-reload && loginctl enable-linger redoubt && systemctl start user@1500");
-    exercise(
+    test_runner_as_user(
         &machine,
         2,
         "redoubt",
@@ -39,7 +39,7 @@ async fn design_1_each_process_is_a_unit_of_the_system_or_of_the_agents_user() {
     .await;
 }
 
-async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
+async fn test_runner_as_user(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     let host = Host::new(&machine.path(SCRATCH), number);
     let agent = format!("redoubt-agent-{number}");
     machine.write(
@@ -71,14 +71,14 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     };
 
     host.perform(cell("colour red")).await;
-    host.ended(
+    host.wait_ended(
         "orders",
         "server exited with code 1 (last log line: Bad directive",
     )
     .await;
     host.perform(cell("hz 17")).await;
-    redis(number, &["-p", "6380", "config", "get", "hz"], "17").await;
-    let (first, first_pids) = (host.running("orders").await, pids());
+    wait_for_redis_output(number, &["-p", "6380", "config", "get", "hz"], "17").await;
+    let (first, first_pids) = (host.wait_running("orders").await, pids());
     assert_eq!(machine.run(&format!("ps -o user= {}", first_pids[1])), user);
     for process in ["replay", "server", "proxy"] {
         let policy = machine.run(&format!("{systemctl} show -P OOMPolicy {}", unit(process)));
@@ -90,17 +90,17 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     let first_report: u64 = machine.run(&last_report).parse().unwrap();
     assert_eq!(host.container("orders").await.unwrap(), first);
     machine.run(&format!("kill -9 {}", first_pids[2]));
-    host.ended("orders", "proxy was killed by signal 9").await;
+    host.wait_ended("orders", "proxy was killed by signal 9").await;
     host.perform(revive("orders")).await;
-    assert_eq!(host.running("orders").await, first);
+    assert_eq!(host.wait_running("orders").await, first);
     assert_eq!(pids()[..2], first_pids[..2]);
 
     // A directory at this path makes the write of the pid file fail, as a full disk would.
     let obstacle = format!("'{SCRATCH}/a{number}/workloads/orders/proxy.pid.new'");
     machine.run(&format!("mkdir {obstacle} && kill -9 {}", pids()[2]));
-    host.ended("orders", "proxy was killed by signal 9").await;
+    host.wait_ended("orders", "proxy was killed by signal 9").await;
     host.perform(revive("orders")).await;
-    assert_eq!(host.running("orders").await, first);
+    assert_eq!(host.wait_running("orders").await, first);
     machine.run(&format!("rmdir {obstacle}"));
 
     // Another port changes the units' command lines.
@@ -111,15 +111,15 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
     ))
     .await;
     host.perform(restart("orders", &first)).await;
-    assert!(!host.running("orders").await.outdated);
+    assert!(!host.wait_running("orders").await.outdated);
     for pid in pids() {
         machine
-            .until(&format!("ps -ww -o args= {pid} | grep -c :700"), "1")
+            .wait_for_output(&format!("ps -ww -o args= {pid} | grep -c :700"), "1")
             .await;
     }
 
     host.perform(remove("orders")).await;
-    host.removed("orders").await;
+    host.wait_removed("orders").await;
     assert_eq!(
         machine.run(&format!(
             "{systemctl} list-units --all --no-legend 'redoubt.*'; find /run -name 'redoubt.*'"
@@ -127,7 +127,7 @@ async fn exercise(machine: &Machine, number: u8, user: &str, systemctl: &str) {
         ""
     );
     machine
-        .until(
+        .wait_for_output(
             &format!("echo $(($({last_report}) > {first_report} + 1000000))"),
             "1",
         )

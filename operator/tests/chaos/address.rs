@@ -2,9 +2,9 @@
 //!
 //! The client's neighbour cache has Linux's default settings, and is never flushed.
 
-use super::declared::health;
+use super::declared::get_health;
 use super::world::{PORT, VIRTUAL_IPS};
-use crate::lab::{CLIENT, Host, PATIENCE};
+use crate::lab::{CLIENT, Host, WAIT_TIMEOUT};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
@@ -17,7 +17,7 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 /// The target delay. The report counts the delays that exceed it.
 const GOAL: Duration = Duration::from_secs(3);
 
-pub(super) struct Answer {
+pub(super) struct ProbeResult {
     pub(super) host: Host,
     at: SystemTime,
     /// When the serving cell asked for its epoch.
@@ -31,8 +31,8 @@ pub(super) async fn connect(ip: &str) -> redis::RedisResult<MultiplexedConnectio
 }
 
 /// Waits for the first probe that succeeds. Probes overlap, so one that hangs does not delay the result.
-pub(super) async fn answers(reachable: &[Host]) -> Answer {
-    let deadline = Instant::now() + PATIENCE;
+pub(super) async fn wait_until_served(reachable: &[Host]) -> ProbeResult {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let mut probes = FuturesUnordered::new();
     let mut failure = "no probe has ended".into();
     while Instant::now() < deadline {
@@ -42,7 +42,7 @@ pub(super) async fn answers(reachable: &[Host]) -> Answer {
             tokio::select! {
                 biased;
                 Some(result) = probes.next() => match result {
-                    Ok(answer) => return answer,
+                    Ok(probe_result) => return probe_result,
                     Err(error) => failure = error,
                 },
                 () = &mut pause => break,
@@ -54,10 +54,10 @@ pub(super) async fn answers(reachable: &[Host]) -> Answer {
 
 /// Checks three things: both addresses accept a write, the client sends their packets to the serving host, and no other `reachable` host
 /// has them. A write alone would prove little, because a standby forwards its clients.
-pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> {
+pub(super) async fn probe(reachable: &[Host]) -> Result<ProbeResult, Box<dyn Error>> {
     for ip in VIRTUAL_IPS {
         let write = async { connect(ip).await?.set::<_, _, ()>("probe", ip).await };
-        timeout(PATIENCE / 10, write)
+        timeout(WAIT_TIMEOUT / 10, write)
             .await?
             .map_err(|error| format!("{ip}: {error}"))?;
     }
@@ -72,12 +72,12 @@ pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> 
         }
     }
     let at = SystemTime::now();
-    let writer = &health(host, "/primary").await?["primary"];
+    let writer = &get_health(host, "/primary").await?["primary"];
     if writer["cell"] != host.name {
         return Err(format!("{host} takes {writer} for the writer").into());
     }
     let takeover = SystemTime::UNIX_EPOCH + Duration::from_millis(writer["since"].as_u64().unwrap());
-    Ok(Answer { host, at, takeover })
+    Ok(ProbeResult { host, at, takeover })
 }
 
 /// The delays until the address answered, grouped by the event from which they are measured.
@@ -85,21 +85,21 @@ pub(super) async fn probe(reachable: &[Host]) -> Result<Answer, Box<dyn Error>> 
 pub(super) struct Delays(std::collections::BTreeMap<&'static str, Vec<Duration>>);
 
 impl Delays {
-    pub(super) fn during_fault(&mut self, began: SystemTime, answer: Answer) {
-        if answer.takeover + Duration::from_millis(1) < began {
-            return self.record("a fault without a takeover", began, &answer);
+    pub(super) fn during_fault(&mut self, began: SystemTime, probe_result: ProbeResult) {
+        if probe_result.takeover + Duration::from_millis(1) < began {
+            return self.record_delay("a fault without a takeover", began, &probe_result);
         }
-        self.record("a fault with a takeover", began, &answer);
-        self.record("the takeover", answer.takeover, &answer);
+        self.record_delay("a fault with a takeover", began, &probe_result);
+        self.record_delay("the takeover", probe_result.takeover, &probe_result);
     }
 
-    pub(super) fn after_mending(&mut self, mended: SystemTime, answer: Answer) {
-        self.record("the end of the fault", mended, &answer);
+    pub(super) fn after_repair(&mut self, repaired: SystemTime, probe_result: ProbeResult) {
+        self.record_delay("the end of the fault", repaired, &probe_result);
     }
 
-    fn record(&mut self, moment: &'static str, from: SystemTime, answer: &Answer) {
-        let delay = answer.at.duration_since(from).unwrap_or_default();
-        println!("  {} answers {delay:.2?} after {moment}", answer.host);
+    fn record_delay(&mut self, moment: &'static str, from: SystemTime, probe_result: &ProbeResult) {
+        let delay = probe_result.at.duration_since(from).unwrap_or_default();
+        println!("  {} answers {delay:.2?} after {moment}", probe_result.host);
         self.0.entry(moment).or_default().push(delay);
     }
 

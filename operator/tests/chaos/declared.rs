@@ -3,7 +3,7 @@
 use super::address;
 use super::fault::CELL_PROCESSES;
 use super::world::{INSTANCE, NODES, PORT};
-use crate::lab::{EAST, HOSTS, Host, Lab, PATIENCE, WEST};
+use crate::lab::{EAST, HOSTS, Host, Lab, WAIT_TIMEOUT, WEST};
 use redoubt_tests::{eventually, redoubt, words_of};
 use serde_json::Value;
 use std::error::Error;
@@ -23,8 +23,8 @@ pub(super) struct Roles {
 }
 
 /// Waits for the declared state.
-pub(super) async fn reached(lab: &Lab) -> Roles {
-    eventually("the declared state", PATIENCE, || async {
+pub(super) async fn wait_until_reached(lab: &Lab) -> Roles {
+    eventually("the declared state", WAIT_TIMEOUT, || async {
         sleep(CHECK_PAUSE).await;
         check(lab).await
     })
@@ -36,7 +36,7 @@ async fn check(lab: &Lab) -> Result<Roles, Box<dyn Error>> {
     let master = address::probe(&HOSTS).await?.host;
     require(EAST.contains(&master), format!("the master is {master}"))?;
     for &cell in cells.iter().filter(|&&cell| cell != master) {
-        health(cell, "/replica").await?;
+        get_health(cell, "/replica").await?;
     }
     let writer = check_journal(INSTANCE).await?;
     require(writer == master, format!("{master} serves, and {writer} writes"))?;
@@ -72,7 +72,7 @@ fn check_processes(lab: &Lab) -> Result<Vec<Host>, String> {
 
 /// Checks that every node votes in the journal, and that a writer holds the lease. Returns the writer's host.
 async fn check_journal(name: &str) -> Result<Host, Box<dyn Error>> {
-    let endpoints = NODES.map(|(_, host)| host.at(7100)).join(",");
+    let endpoints = NODES.map(|(_, host)| host.address(7100)).join(",");
     let line = format!("status --endpoints {endpoints} --journal {name} --output json");
     let (code, output, errors) = redoubt(&words_of(&line)).await;
     require(code == 0, errors)?;
@@ -87,18 +87,18 @@ async fn check_journal(name: &str) -> Result<Host, Box<dyn Error>> {
 }
 
 /// Requests `route` from a proxy's metrics port and returns the JSON body. Any status other than 200 is an error.
-pub(super) async fn health(host: Host, route: &str) -> Result<Value, Box<dyn Error>> {
-    let mut stream = host.tcp(&host.at(PORT + 3)).await?;
+pub(super) async fn get_health(host: Host, route: &str) -> Result<Value, Box<dyn Error>> {
+    let mut stream = host.tcp(&host.address(PORT + 3)).await?;
     stream
         .write_all(format!("GET {route} HTTP/1.0\r\n\r\n").as_bytes())
         .await?;
     let mut response = String::new();
-    timeout(PATIENCE / 10, stream.read_to_string(&mut response)).await??;
+    timeout(WAIT_TIMEOUT / 10, stream.read_to_string(&mut response)).await??;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("no response")?;
     require(head.split(' ').nth(1) == Some("200"), format!("{route}: {body}"))?;
     Ok(serde_json::from_str(body)?)
 }
 
-fn require(condition: bool, otherwise: String) -> Result<(), String> {
-    condition.then_some(()).ok_or(otherwise)
+fn require(condition: bool, error: String) -> Result<(), String> {
+    condition.then_some(()).ok_or(error)
 }

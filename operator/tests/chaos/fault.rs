@@ -3,13 +3,13 @@
 use super::declared::Roles;
 use super::world::NODES;
 use crate::lab::{HOSTS, Host, WEST};
-use redoubt_tests::Dice;
+use redoubt_tests::Random;
 
 pub(super) const CELL_PROCESSES: [&str; 3] = ["proxy", "server", "replay"];
 
 /// A process of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum ProcessKind {
     Cell(&'static str),
     Node(&'static str),
     Agent,
@@ -18,11 +18,11 @@ pub(super) enum Part {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
-    Kill(Host, Part),
+    Kill(Host, ProcessKind),
     /// The process is frozen until the end of the fault.
-    Pause(Host, Part),
+    Pause(Host, ProcessKind),
     /// The process is frozen permanently, so the operator has to restart it.
-    Hang(Host, Part),
+    Hang(Host, ProcessKind),
     PowerOff(Host),
     /// The host's cable is pulled, so its interface loses the carrier.
     Unplug(Host),
@@ -38,14 +38,14 @@ pub(super) enum Fault {
 use Fault::{CutLink, Freeze, Hang, Kill, Pause, PowerOff, Silence, Suspend, Unplug};
 
 /// Returns one fault, or two faults in about half of the rounds.
-pub(super) fn choose(dice: &mut Dice, roles: &Roles) -> Vec<Fault> {
-    let (first, second) = (Fault::random(dice, roles), Fault::random(dice, roles));
+pub(super) fn choose(random: &mut Random, roles: &Roles) -> Vec<Fault> {
+    let (first, second) = (Fault::random(random, roles), Fault::random(random, roles));
     // A hung replay is never combined with a second fault. That fault could make its cell the master, and the operator never restarts a
     // master because its replay hangs.
     let hangs_replay = [first, second]
         .iter()
-        .any(|fault| matches!(fault, Hang(_, Part::Cell("replay"))));
-    match dice.roll(5) < 3 && !first.overlaps(second) && !hangs_replay {
+        .any(|fault| matches!(fault, Hang(_, ProcessKind::Cell("replay"))));
+    match random.below(5) < 3 && !first.overlaps(second) && !hangs_replay {
         true => vec![first, second],
         false => vec![first],
     }
@@ -55,49 +55,56 @@ pub(super) fn choose(dice: &mut Dice, roles: &Roles) -> Vec<Fault> {
 pub(super) fn reachable(faults: &[Fault]) -> Vec<Host> {
     HOSTS
         .into_iter()
-        .filter(|&host| !faults.iter().any(|fault| fault.hides(host)))
+        .filter(|&host| !faults.iter().any(|fault| fault.makes_unreachable(host)))
         .collect()
 }
 
 /// Whether the address must answer while the faults last. That requires a quorum and a complete cell that the client can reach. It also
 /// requires the agent of each cell that may serve, because only an agent can add the address.
-pub(super) fn allow_service(faults: &[Fault], roles: &Roles) -> bool {
-    let works = |host, part| !faults.iter().any(|fault| fault.disables(host, part));
+pub(super) fn must_serve_during(faults: &[Fault], roles: &Roles) -> bool {
+    let works = |host, process_kind| !faults.iter().any(|fault| fault.disables(host, process_kind));
     let nodes = NODES
         .iter()
-        .filter(|&&(name, host)| works(host, Part::Node(name)));
-    let is_whole = |&host: &Host| CELL_PROCESSES.iter().all(|name| works(host, Part::Cell(name)));
-    let lacks_agent = |&host: &Host| works(host, Part::Cell("proxy")) && !works(host, Part::Agent);
+        .filter(|&&(name, host)| works(host, ProcessKind::Node(name)));
+    let has_all_processes = |&host: &Host| {
+        CELL_PROCESSES
+            .iter()
+            .all(|name| works(host, ProcessKind::Cell(name)))
+    };
+    let lacks_agent =
+        |&host: &Host| works(host, ProcessKind::Cell("proxy")) && !works(host, ProcessKind::Agent);
     nodes.count() > NODES.len() / 2
-        && roles.cells.iter().any(is_whole)
+        && roles.cells.iter().any(has_all_processes)
         && !roles.cells.iter().any(lacks_agent)
 }
 
 impl Fault {
-    fn random(dice: &mut Dice, roles: &Roles) -> Fault {
-        let (any_cell, any_host) = (dice.pick(&roles.cells), dice.pick(&HOSTS));
-        let cell = dice.pick(&[roles.master, any_cell, any_cell]);
-        let host = dice.pick(&[roles.master, roles.master, any_cell, roles.operator, any_host]);
-        let process = Part::Cell(dice.pick(&CELL_PROCESSES));
-        let (node, node_host) = dice.pick(&NODES);
-        match dice.roll(13) {
+    fn random(random: &mut Random, roles: &Roles) -> Fault {
+        let (any_cell, any_host) = (random.pick(&roles.cells), random.pick(&HOSTS));
+        let cell = random.pick(&[roles.master, any_cell, any_cell]);
+        let host = random.pick(&[roles.master, roles.master, any_cell, roles.operator, any_host]);
+        let process = ProcessKind::Cell(random.pick(&CELL_PROCESSES));
+        let (node, node_host) = random.pick(&NODES);
+        match random.below(13) {
             // Don't hang the master's replay. It feeds no server, so the operator would notice the hang only once the cell is a standby.
-            0..4 if (cell, process) == (roles.master, Part::Cell("replay")) => {
-                dice.pick(&[Kill, Pause])(cell, process)
+            0..4 if (cell, process) == (roles.master, ProcessKind::Cell("replay")) => {
+                random.pick(&[Kill, Pause])(cell, process)
             }
-            0..4 => dice.pick(&[Kill, Kill, Pause, Hang])(cell, process),
-            4..9 => dice.pick(&[PowerOff, Unplug, Silence, Freeze, Suspend])(host),
-            9 => dice.pick(&[Kill, Pause])(host, Part::Agent),
-            10 => dice.pick(&[Kill, Pause])(roles.operator, Part::Operator),
-            11 => dice.pick(&[Kill, Pause])(node_host, Part::Node(node)),
+            0..4 => random.pick(&[Kill, Kill, Pause, Hang])(cell, process),
+            4..9 => random.pick(&[PowerOff, Unplug, Silence, Freeze, Suspend])(host),
+            9 => random.pick(&[Kill, Pause])(host, ProcessKind::Agent),
+            10 => random.pick(&[Kill, Pause])(roles.operator, ProcessKind::Operator),
+            11 => random.pick(&[Kill, Pause])(node_host, ProcessKind::Node(node)),
             _ => CutLink,
         }
     }
 
     /// Returns the affected host, and the affected process if there is only one.
-    fn target(self) -> (Option<Host>, Option<Part>) {
+    fn target(self) -> (Option<Host>, Option<ProcessKind>) {
         match self {
-            Kill(host, part) | Pause(host, part) | Hang(host, part) => (Some(host), Some(part)),
+            Kill(host, process_kind) | Pause(host, process_kind) | Hang(host, process_kind) => {
+                (Some(host), Some(process_kind))
+            }
             PowerOff(host) | Unplug(host) | Silence(host) | Freeze(host) | Suspend(host) => {
                 (Some(host), None)
             }
@@ -106,19 +113,20 @@ impl Fault {
     }
 
     fn overlaps(self, other: Fault) -> bool {
-        let ((host, part), (other_host, other_part)) = (self.target(), other.target());
-        host == other_host && (part == other_part || part.is_none() || other_part.is_none())
+        let ((host, process_kind), (other_host, other_process_kind)) = (self.target(), other.target());
+        host == other_host
+            && (process_kind == other_process_kind || process_kind.is_none() || other_process_kind.is_none())
     }
 
-    fn hides(self, host: Host) -> bool {
+    fn makes_unreachable(self, host: Host) -> bool {
         match self {
-            PowerOff(hit) | Unplug(hit) | Silence(hit) | Suspend(hit) => hit == host,
+            PowerOff(affected) | Unplug(affected) | Silence(affected) | Suspend(affected) => affected == host,
             CutLink => WEST.contains(&host),
             Kill(..) | Pause(..) | Hang(..) | Freeze(_) => false,
         }
     }
 
-    fn disables(self, host: Host, part: Part) -> bool {
-        self.hides(host) || self.overlaps(Kill(host, part))
+    fn disables(self, host: Host, process_kind: ProcessKind) -> bool {
+        self.makes_unreachable(host) || self.overlaps(Kill(host, process_kind))
     }
 }

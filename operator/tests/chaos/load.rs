@@ -2,7 +2,7 @@
 
 use super::address::connect;
 use super::world::{PORT, VIRTUAL_IPS};
-use crate::lab::{Host, PATIENCE};
+use crate::lab::{Host, WAIT_TIMEOUT};
 use redis::AsyncCommands;
 use redoubt_tests::eventually;
 use std::collections::BTreeSet;
@@ -35,7 +35,7 @@ impl Load {
     pub(super) async fn progress(&self) {
         for (ip, mut acknowledged) in self.0.clone() {
             acknowledged.mark_unchanged();
-            timeout(PATIENCE, acknowledged.changed())
+            timeout(WAIT_TIMEOUT, acknowledged.changed())
                 .await
                 .expect(ip)
                 .unwrap();
@@ -48,7 +48,7 @@ impl Load {
         for (ip, acknowledged) in &self.0 {
             let acknowledged = acknowledged.borrow().clone();
             let read = || async { connect(ip).await?.lrange(ip, 0, -1).await };
-            let list: Vec<u64> = eventually("a read", PATIENCE, read).await;
+            let list: Vec<u64> = eventually("a read", WAIT_TIMEOUT, read).await;
             assert_eq!(
                 BTreeSet::from_iter(&list).len(),
                 list.len(),
@@ -62,7 +62,7 @@ impl Load {
                 );
             }
             for &cell in cells {
-                eventually("an equal replica", PATIENCE, || begins_with(cell, ip, &list)).await;
+                eventually("an equal replica", WAIT_TIMEOUT, || begins_with(cell, ip, &list)).await;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Starts the services in the lab, and causes and repairs faults there.
 
-use super::fault::{Fault, Part};
+use super::fault::{Fault, ProcessKind};
 use crate::lab::{A1, A2, A3, B2, B3, HOSTS, Host, Lab, Process, clusters};
 use std::collections::BTreeMap;
 
@@ -28,34 +28,39 @@ port = 6379
 addresses = ["10.77.0.100/24", "fd77::100/64"]
 "#;
 
-pub(super) struct World<'a> {
+pub(super) struct Deployment<'a> {
     lab: &'a Lab,
     /// The agents and operators.
-    services: BTreeMap<(Host, Part), Process>,
+    services: BTreeMap<(Host, ProcessKind), Process>,
 }
 
-impl<'a> World<'a> {
+impl<'a> Deployment<'a> {
     pub(super) async fn start(lab: &'a Lab) -> Self {
         lab.write_members(&NODES);
         lab.declare(&format!("{DECLARATION}\n{}", clusters(&HOSTS)));
-        let mut world = World {
+        let mut deployment = Deployment {
             lab,
             services: BTreeMap::new(),
         };
         for host in HOSTS {
-            world.boot(host).await;
+            deployment.boot(host).await;
         }
-        world
+        deployment
     }
 
     pub(super) async fn cause(&self, fault: Fault) {
         match fault {
-            Fault::Kill(host, part) => self.find(host, part).expect("the victim runs").kill().await,
-            Fault::Pause(host, part) | Fault::Hang(host, part) => {
-                self.find(host, part).expect("the victim runs").freeze();
+            Fault::Kill(host, process_kind) => {
+                self.find(host, process_kind)
+                    .expect("the victim runs")
+                    .kill()
+                    .await
+            }
+            Fault::Pause(host, process_kind) | Fault::Hang(host, process_kind) => {
+                self.find(host, process_kind).expect("the victim runs").freeze();
             }
             Fault::PowerOff(host) => host.kill(),
-            Fault::Unplug(host) => host.cut_off(),
+            Fault::Unplug(host) => host.unplug(),
             Fault::Silence(host) => host.silence(),
             Fault::Freeze(host) => host.freeze(),
             Fault::Suspend(host) => {
@@ -66,11 +71,11 @@ impl<'a> World<'a> {
         }
     }
 
-    pub(super) async fn mend(&mut self, fault: Fault) {
+    pub(super) async fn repair(&mut self, fault: Fault) {
         match fault {
-            Fault::Kill(host, part) => self.start_service(host, part).await,
+            Fault::Kill(host, process_kind) => self.start_service(host, process_kind).await,
             // The operator may be restarting the process by now.
-            Fault::Pause(host, part) => self.find(host, part).iter().for_each(Process::thaw),
+            Fault::Pause(host, process_kind) => self.find(host, process_kind).iter().for_each(Process::thaw),
             Fault::Hang(..) => {}
             Fault::PowerOff(host) => {
                 host.heal();
@@ -93,26 +98,26 @@ impl<'a> World<'a> {
     }
 
     async fn boot(&mut self, host: Host) {
-        self.start_service(host, Part::Agent).await;
+        self.start_service(host, ProcessKind::Agent).await;
         if OPERATORS.contains(&host) {
-            self.start_service(host, Part::Operator).await;
+            self.start_service(host, ProcessKind::Operator).await;
         }
     }
 
-    async fn start_service(&mut self, host: Host, part: Part) {
-        let process = match part {
-            Part::Agent => self.lab.start_supervised_agent(host, &[]).await,
-            Part::Operator => self.lab.start_operator(host.name, host, &[]),
-            Part::Cell(_) | Part::Node(_) => return,
+    async fn start_service(&mut self, host: Host, process_kind: ProcessKind) {
+        let process = match process_kind {
+            ProcessKind::Agent => self.lab.start_supervised_agent(host, &[]).await,
+            ProcessKind::Operator => self.lab.start_operator(host.name, host, &[]),
+            ProcessKind::Cell(_) | ProcessKind::Node(_) => return,
         };
-        self.services.insert((host, part), process);
+        self.services.insert((host, process_kind), process);
     }
 
-    fn find(&self, host: Host, part: Part) -> Option<Process> {
-        match part {
-            Part::Agent | Part::Operator => self.services.get(&(host, part)).cloned(),
-            Part::Cell(process) => self.lab.process(host, INSTANCE, process),
-            Part::Node(name) => self.lab.process(host, name, "node"),
+    fn find(&self, host: Host, process_kind: ProcessKind) -> Option<Process> {
+        match process_kind {
+            ProcessKind::Agent | ProcessKind::Operator => self.services.get(&(host, process_kind)).cloned(),
+            ProcessKind::Cell(process) => self.lab.process(host, INSTANCE, process),
+            ProcessKind::Node(name) => self.lab.process(host, name, "node"),
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Tests that bad hosts delay no healthy host, and that connections stay within their limits.
 
 use super::fake_host::{Behaviour, FakeHost, bad_hosts};
-use super::{finishes, metric, patient, start, until};
+use super::{finish_in_time, flags_without_timeouts, metric, start, wait_until};
 use futures_util::future::{join_all, try_join_all};
 use redoubt_executor::{ExecutorFlags, Failure, Pool, Weight};
 use std::time::Instant;
 use tokio::sync::Semaphore;
 
 #[tokio::test]
-async fn design_4_bad_hosts_stall_a_naive_executor_but_not_this_one() {
+async fn bad_hosts_stall_a_naive_executor_but_not_the_real_executor() {
     let (bad, healthy) = (bad_hosts(), FakeHost::start(Behaviour::Healthy));
 
     // The naive executor has as many slots as the real executor, but only one queue and a fixed timeout.
@@ -31,33 +31,33 @@ async fn design_4_bad_hosts_stall_a_naive_executor_but_not_this_one() {
     println!("naive: a poll of the healthy host waits {waited:.1?}");
 
     // Here no try ever times out, so an answer proves that the healthy host did not wait for a hung one.
-    let (executor, pool) = (start(&patient()), Pool::default());
-    let measure = async |when: &str| {
+    let (executor, pool) = (start(&flags_without_timeouts()), Pool::default());
+    let measure = async |phase: &str| {
         let began = Instant::now();
         try_join_all((0..100).map(|_| healthy.poll(&executor, &pool)))
             .await
             .unwrap();
         println!(
-            "executor: 100 polls of the healthy host take {:.1?} {when}",
+            "executor: 100 polls of the healthy host take {:.1?} {phase}",
             began.elapsed()
         );
     };
     measure("alone").await;
-    let beside = async {
+    let measure_beside_bad_hosts = async {
         measure("as the others begin to hang").await;
-        until("100 suspects", || metric(&executor, "suspects") >= 100).await;
+        wait_until("100 suspects", || metric(&executor, "suspects") >= 100).await;
         measure("once they are suspects").await;
     };
     tokio::select! {
         biased;
         _ = join_all(bad.iter().map(|host| host.poll(&executor, &pool))) => panic!("the hung polls ended"),
-        () = finishes(beside) => {}
+        () = finish_in_time(measure_beside_bad_hosts) => {}
     }
     assert_eq!(metric(&executor, "timeouts_total"), 0);
 }
 
 #[tokio::test]
-async fn design_4_each_fault_of_a_host_is_named_and_a_slow_host_is_heard() {
+async fn errors_name_each_fault_and_a_slow_host_eventually_succeeds() {
     let (executor, pool) = (start(&ExecutorFlags::default()), Pool::default());
     let fails = async |behaviour, expected: &str| {
         let failure = FakeHost::start(behaviour)
@@ -75,13 +75,13 @@ async fn design_4_each_fault_of_a_host_is_named_and_a_slow_host_is_heard() {
         fails(Behaviour::Hangs, "no answer within"),
         fails(Behaviour::Refuses, "refused"),
         fails(Behaviour::Garbage, "garbage"),
-        finishes(slow),
+        finish_in_time(slow),
     );
 }
 
 #[tokio::test]
-async fn design_4_each_weight_has_its_own_limited_pool() {
-    let (executor, pool) = (start(&patient()), Pool::default());
+async fn each_weight_has_its_own_limited_pool() {
+    let (executor, pool) = (start(&flags_without_timeouts()), Pool::default());
     let host = FakeHost::start(Behaviour::Healthy);
     try_join_all((0..100).map(|_| host.poll(&executor, &pool)))
         .await
@@ -103,16 +103,16 @@ async fn design_4_each_weight_has_its_own_limited_pool() {
 }
 
 #[tokio::test]
-async fn design_4_cancelled_commands_free_their_places() {
-    let (executor, pool) = (start(&patient()), Pool::default());
+async fn cancelled_commands_free_their_slots_and_leave_the_queue() {
+    let (executor, pool) = (start(&flags_without_timeouts()), Pool::default());
     let host = FakeHost::start(Behaviour::Hangs);
-    let places =
+    let running_and_waiting =
         || ["running", "waiting"].map(|name| metric(&executor, &format!("{name}{{weight=\"low\"}}")));
     tokio::select! {
         biased;
         _ = join_all((0..20).map(|_| host.poll(&executor, &pool))) => panic!("the hung polls ended"),
-        () = until("a full pool", || places() == [8, 12]) => {}
+        () = wait_until("a full pool", || running_and_waiting() == [8, 12]) => {}
     }
-    assert_eq!(places(), [0, 0]);
+    assert_eq!(running_and_waiting(), [0, 0]);
     assert_eq!(metric(&executor, "given_up_total"), 0);
 }

@@ -1,18 +1,18 @@
 //! Tests how the executor runs local programs.
 
-use super::{patient, start, until};
+use super::{flags_without_timeouts, start, wait_until};
 use redoubt_executor::{Command, Failure, Weight};
 use std::fs;
 
 async fn run(program: &str, script: &str) -> Result<String, Failure> {
     let command = Command::new(Weight::Low, "local", "run a script").once();
-    start(&patient())
+    start(&flags_without_timeouts())
         .run_program(command, program.as_ref(), &["-c".into(), script.into()])
         .await
 }
 
 #[tokio::test]
-async fn design_4_rows_of_programs() {
+async fn a_program_returns_its_output_or_the_cause_of_its_failure() {
     let transient = |text| Err(Failure::Transient(format!("run sh: {text}")));
     for (script, expected) in [
         ("head -c 200000 /dev/zero >&2; echo done", Ok("done\n".to_owned())),
@@ -28,7 +28,7 @@ async fn design_4_rows_of_programs() {
 }
 
 #[tokio::test]
-async fn design_4_an_abandoned_program_is_killed_with_its_children() {
+async fn an_abandoned_program_is_killed_with_its_children() {
     for ending in ["wait", "exit"] {
         let file = tempfile::NamedTempFile::new().unwrap();
         let script = format!("sleep 300 & echo $! >{}; {ending}", file.path().display());
@@ -36,10 +36,10 @@ async fn design_4_an_abandoned_program_is_killed_with_its_children() {
         tokio::select! {
             biased;
             result = run("sh", &script) => panic!("the program ended: {result:?}"),
-            () = until("the child's start", || child().ends_with('\n')) => {}
+            () = wait_until("the child's start", || child().ends_with('\n')) => {}
         }
         let status = || fs::read_to_string(format!("/proc/{}/status", child().trim())).ok();
-        until("the child's end", || {
+        wait_until("the child's end", || {
             status().is_none_or(|text| text.contains("State:\tZ"))
         })
         .await;

@@ -1,8 +1,8 @@
 //! Tests that the real operator restarts a dead server on a healthy host while many other hosts misbehave.
 
 use super::fake_host::{Behaviour, FakeHost, bad_hosts};
-use super::until;
-use crate::lab::{A1, Lab, PATIENCE, clusters};
+use super::wait_until;
+use crate::lab::{A1, Lab, WAIT_TIMEOUT, clusters};
 use redoubt_tests::{binary, eventually};
 use std::process::Command;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use std::time::Instant;
 const PHASES: [&str; 3] = ["without bad hosts", "as they appear", "once they are known"];
 
 #[tokio::test]
-async fn design_4_the_operator_revives_a_server_beside_bad_hosts() {
+async fn the_operator_revives_a_server_beside_bad_hosts() {
     let Some(lab) = Lab::enter() else { return };
     // The agent must not restart the server by itself, even if the operator is slow.
     lab.start_agent(A1, &["--restart-after=1h"]).await;
@@ -43,16 +43,16 @@ async fn design_4_the_operator_revives_a_server_beside_bad_hosts() {
         declaration += &format!("bad-{n} = \"{}\"\n", host.address);
     }
     lab.declare(&declaration);
-    until("a poll of a bad host", || bad[0].accepted() > 0).await;
+    wait_until("a poll of a bad host", || bad[0].accepted() > 0).await;
     kill_and_await_revival(&lab, 1).await;
 
     for n in 0..bad.len() {
         let report = format!("bad-{n}: could not");
-        until(&report, || operator.log().contains(&report)).await;
+        wait_until(&report, || operator.log().contains(&report)).await;
     }
     kill_and_await_revival(&lab, 2).await;
 
-    until("a lost alarm", || {
+    wait_until("a lost alarm", || {
         operator.log().contains("an alarm was not delivered: webhook")
     })
     .await;
@@ -64,10 +64,10 @@ async fn kill_and_await_revival(lab: &Lab, phase: usize) {
     let server = || lab.process(A1, &instance, "server");
     let began = Instant::now();
     server().unwrap().kill().await;
-    until("a new server", || server().is_some()).await;
+    wait_until("a new server", || server().is_some()).await;
     println!("from kill to revival, {}: {:.1?}", PHASES[phase], began.elapsed());
     // The event proves that the operator revived the server, and that the agent did not do it by itself.
-    eventually("the revival's event", PATIENCE, || async {
+    eventually("the revival's event", WAIT_TIMEOUT, || async {
         let events = lab.events().await;
         let is_found = events.iter().any(|event| {
             event.kind == "revive" && event.subject.contains(&instance) && event.result == "done"

@@ -1,6 +1,6 @@
 //! Tests that the executor retries a command with longer timeouts, until the command reaches its limits.
 
-use super::{finishes, metric, patient, start};
+use super::{finish_in_time, flags_without_timeouts, metric, start};
 use redoubt_executor::{Command, ExecutorFlags, Failure, Weight};
 use std::future::{pending, ready};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ fn command(weight: Weight) -> Command {
 }
 
 #[tokio::test]
-async fn design_4_rows_of_tries() {
+async fn the_number_of_tries_depends_on_weight_and_failure() {
     let (reset, refused) = (Failure::Transient("reset".into()), Failure::Refused("no".into()));
     // Each row has the command, the failure of its first three tries, the expected number of tries, and the expected result.
     let rows = [
@@ -19,7 +19,7 @@ async fn design_4_rows_of_tries() {
         (command(Weight::Normal), &reset, 4, Ok(&())),
         (command(Weight::Critical), &refused, 1, Err(&refused)),
     ];
-    let executor = start(&patient());
+    let executor = start(&flags_without_timeouts());
     for (command, failure, expected_tries, expected) in rows {
         let mut tries = 0;
         let attempt = || {
@@ -37,10 +37,10 @@ async fn design_4_rows_of_tries() {
 }
 
 #[tokio::test]
-async fn design_4_a_hung_command_gets_longer_timeouts() {
+async fn a_hung_command_gets_longer_timeouts() {
     let executor = start(&ExecutorFlags {
         command_timeout: Duration::from_millis(100),
-        ..patient()
+        ..flags_without_timeouts()
     });
     // Load on the machine can at most double the first timeout of 100 ms. A longer timeout therefore proves that the retries increased it.
     let third_timeout = Duration::from_millis(225);
@@ -59,18 +59,18 @@ async fn design_4_a_hung_command_gets_longer_timeouts() {
 }
 
 #[tokio::test]
-async fn design_4_the_limit_of_time_ends_a_try_and_a_wait() {
+async fn the_time_limit_ends_running_and_waiting_commands() {
     let executor = start(&ExecutorFlags {
         command_time_limit: Duration::from_millis(200),
         command_connections: 1,
-        ..patient()
+        ..flags_without_timeouts()
     });
     let hang = |command| executor.run(command, pending::<Result<(), Failure>>);
-    finishes(hang(command(Weight::Low))).await.unwrap_err();
+    finish_in_time(hang(command(Weight::Low))).await.unwrap_err();
     tokio::select! {
         biased;
         _ = hang(command(Weight::Low).lasting(Duration::from_secs(3600))) => panic!("the long command ended"),
-        result = finishes(hang(command(Weight::Low))) => {
+        result = finish_in_time(hang(command(Weight::Low))) => {
             assert_eq!(result.unwrap_err().to_string(), "earlier commands still hold all connections");
         }
     }

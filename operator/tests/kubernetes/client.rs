@@ -1,11 +1,11 @@
 //! The tests' own client of an API server. Paths such as `pods/orders-0` are within the namespace `redoubt`.
 
-use super::{each, text, until};
+use super::{array_items, as_text, wait_until};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 /// The requested object, or an HTTP status with a message. The status is 0 if the server did not respond.
-pub(super) type Answer<T = Value> = Result<T, (u16, String)>;
+pub(super) type ApiResult<T = Value> = Result<T, (u16, String)>;
 
 #[derive(Clone)]
 pub(super) struct Client {
@@ -19,7 +19,7 @@ impl Client {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
             .no_proxy()
-            .timeout(crate::lab::PATIENCE)
+            .timeout(crate::lab::WAIT_TIMEOUT)
             .tls_certs_only([reqwest::Certificate::from_pem(ca).unwrap()]);
         Client {
             http: http.build().unwrap(),
@@ -28,68 +28,73 @@ impl Client {
         }
     }
 
-    pub(super) async fn as_account(&self, account: &str) -> Answer<Client> {
+    pub(super) async fn as_account(&self, account: &str) -> ApiResult<Client> {
         let granted = self
             .post(&format!("serviceaccounts/{account}/token"), json!({}))
             .await?;
         Ok(Client {
-            token: text(&granted["status"]["token"]).to_owned(),
+            token: as_text(&granted["status"]["token"]).to_owned(),
             ..self.clone()
         })
     }
 
-    pub(super) async fn get(&self, path: &str) -> Answer {
+    pub(super) async fn get(&self, path: &str) -> ApiResult {
         self.send(Method::GET, path, None).await
     }
 
-    pub(super) async fn post(&self, path: &str, object: Value) -> Answer {
+    pub(super) async fn post(&self, path: &str, object: Value) -> ApiResult {
         self.send(Method::POST, path, Some(object)).await
     }
 
-    pub(super) async fn patch(&self, path: &str, patch: Value) -> Answer {
+    pub(super) async fn patch(&self, path: &str, patch: Value) -> ApiResult {
         self.send(Method::PATCH, path, Some(patch)).await
     }
 
-    pub(super) async fn delete(&self, path: &str, options: Value) -> Answer {
+    pub(super) async fn delete(&self, path: &str, options: Value) -> ApiResult {
         self.send(Method::DELETE, path, Some(options)).await
     }
 
     /// Waits until an object exists and meets the condition.
-    pub(super) async fn until(&self, what: &str, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
-        until(
-            what,
+    pub(super) async fn wait_until(
+        &self,
+        description: &str,
+        path: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
+        wait_until(
+            description,
             async || self.get(path).await,
-            |seen| seen.as_ref().is_ok_and(&condition),
+            |result| result.as_ref().is_ok_and(&condition),
         )
         .await
         .unwrap()
     }
 
-    pub(super) async fn until_gone(&self, path: &str) {
-        until(
+    pub(super) async fn wait_until_gone(&self, path: &str) {
+        wait_until(
             &format!("the end of {path}"),
             async || self.get(path).await,
-            |seen| matches!(seen, Err((404, _))),
+            |result| matches!(result, Err((404, _))),
         )
         .await
         .unwrap_err();
     }
 
     /// The ready addresses of a Service, as the controller manager publishes them.
-    pub(super) async fn endpoints(&self, service: &str) -> Answer<Vec<String>> {
+    pub(super) async fn endpoints(&self, service: &str) -> ApiResult<Vec<String>> {
         let slices = self
             .get(&format!(
                 "endpointslices?labelSelector=kubernetes.io/service-name={service}"
             ))
             .await?;
         let mut addresses = Vec::new();
-        for slice in each(&slices["items"]) {
+        for slice in array_items(&slices["items"]) {
             for endpoint in
-                each(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] == true)
+                array_items(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] == true)
             {
                 addresses.push(format!(
                     "{}:{}",
-                    text(&endpoint["addresses"][0]),
+                    as_text(&endpoint["addresses"][0]),
                     slice["ports"][0]["port"]
                 ));
             }
@@ -99,9 +104,10 @@ impl Client {
 
     /// Waits until a workload's resource is gone, and checks that its objects were deleted first.
     pub(super) async fn assert_removed(&self, workload: &str) {
-        self.until_gone(&format!("redoubtworkloads/{workload}")).await;
+        self.wait_until_gone(&format!("redoubtworkloads/{workload}"))
+            .await;
         let has_none = |list: &Value| {
-            !each(&list["items"]).any(|item| text(&item["metadata"]["name"]).contains(workload))
+            !array_items(&list["items"]).any(|item| as_text(&item["metadata"]["name"]).contains(workload))
         };
         for kind in [
             "statefulsets",
@@ -114,13 +120,13 @@ impl Client {
             assert!(has_none(&list), "{list}");
         }
         for kind in ["controllerrevisions", "endpointslices"] {
-            self.until(&format!("the collection of {kind}"), kind, has_none)
+            self.wait_until(&format!("the collection of {kind}"), kind, has_none)
                 .await;
         }
     }
 
-    async fn send(&self, method: Method, path: &str, body: Option<Value>) -> Answer {
-        let group = match path.split(['/', '?']).next().unwrap() {
+    async fn send(&self, method: Method, path: &str, body: Option<Value>) -> ApiResult {
+        let api_prefix = match path.split(['/', '?']).next().unwrap() {
             "" => None,
             "redoubtworkloads" => Some("apis/redoubt.io"),
             "statefulsets" | "controllerrevisions" => Some("apis/apps"),
@@ -129,8 +135,8 @@ impl Client {
             "endpointslices" => Some("apis/discovery.k8s.io"),
             _ => Some("api"),
         };
-        let prefix = group
-            .map(|group| format!("/{group}/v1/namespaces/redoubt/"))
+        let prefix = api_prefix
+            .map(|api_prefix| format!("/{api_prefix}/v1/namespaces/redoubt/"))
             .unwrap_or_default();
         let format = if method == Method::PATCH {
             "merge-patch+json"
@@ -143,9 +149,9 @@ impl Client {
             .bearer_auth(&self.token)
             .header("content-type", format!("application/{format}"))
             .body(body.map(|body| body.to_string()).unwrap_or_default());
-        let unanswered = |error| (0, format!("{error:?}"));
-        let response = request.send().await.map_err(unanswered)?;
-        let (status, body) = (response.status(), response.text().await.map_err(unanswered)?);
+        let transport_error = |error| (0, format!("{error:?}"));
+        let response = request.send().await.map_err(transport_error)?;
+        let (status, body) = (response.status(), response.text().await.map_err(transport_error)?);
         match status.is_success() {
             true => Ok(serde_json::from_str(&body).unwrap_or_else(|_| body.into())),
             false => Err((status.as_u16(), body)),

@@ -90,7 +90,7 @@ impl Cluster {
              --enable-admission-plugins=OwnerReferencesPermissionEnforcement"
         ));
         self.admin
-            .until("the API server's start", "/readyz", |said| said == "ok")
+            .wait_until("the API server's start", "/readyz", |body| body == "ok")
             .await;
         self.run("kube-controller-manager", &format!(
             "--kubeconfig=kubeconfig --master=https://{ip}:{DIRECT_PORT} --secure-port=0 --leader-elect=false --controllers={CONTROLLERS}"

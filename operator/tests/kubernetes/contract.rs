@@ -2,8 +2,8 @@
 //! operator.
 
 use super::cluster::Cluster;
-use super::{enter, shell, text, until};
-use crate::lab::PATIENCE;
+use super::{as_text, enter_network, shell, wait_until};
+use crate::lab::WAIT_TIMEOUT;
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_executor::{Executor, ExecutorFlags, Failure, Weight};
@@ -19,8 +19,8 @@ const PASSWORD: &str = r#"a "b" \n $(POD) 'c"#;
 const EPOCH: u64 = 1_800_000_000_000;
 
 #[tokio::test]
-async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
-    let Some(dir) = enter().await else { return };
+async fn kubernetes_keeps_the_contract_of_a_site() {
+    let Some(dir) = enter_network().await else { return };
     let cluster = Cluster::start(&dir, "east", 1).await;
     shell(
         &dir,
@@ -32,7 +32,7 @@ async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
     cluster.admin.post("secrets", secret).await.unwrap();
     let account = cluster.admin.as_account("redoubt-operator").await.unwrap();
     account
-        .until(
+        .wait_until(
             "the definition and the rights",
             "redoubtworkloads",
             Value::is_object,
@@ -62,18 +62,18 @@ async fn design_1_kubernetes_keeps_the_contract_of_a_site() {
     test.site = site(&test.cluster, "east", "2Gi");
     let controller = control(&test.site);
     test.only_a_lower_count_deletes_data().await;
-    test.a_strangers_object_is_left_alone().await;
+    test.a_foreign_object_is_left_alone().await;
     controller.abort();
     test.a_delayed_apply_does_not_undo_a_removal().await;
 
     test.cluster.close_gate().await;
-    let seen = until(
+    let observed = wait_until(
         "a failed observation",
         async || test.site.observe().await,
         Result::is_err,
     )
     .await;
-    assert!(matches!(seen, Err(Failure::Transient(_))), "{seen:?}");
+    assert!(matches!(observed, Err(Failure::Transient(_))), "{observed:?}");
 }
 
 fn site(cluster: &Cluster, name: &str, storage: &str) -> Arc<KubernetesSite> {
@@ -116,7 +116,7 @@ fn remove(name: &str) -> Value {
     json!({ "remove": { "workload": name } })
 }
 
-async fn ask(container: &Container, line: &str) -> redis::RedisResult<redis::Value> {
+async fn run_command(container: &Container, line: &str) -> redis::RedisResult<redis::Value> {
     let client = redis::Client::open(format!("redis://{}", container.address.as_ref().unwrap()))?;
     let mut connection = client.get_multiplexed_async_connection().await?;
     try_exec(&mut connection, ("AUTH", PASSWORD)).await?;
@@ -146,8 +146,8 @@ impl Test {
         }
         assert_eq!(self.containers().await.len(), 6);
         self.perform(10, apply("cache", 2, 6379)).await.unwrap();
-        let seen = self.observe().await;
-        assert_eq!(json!({ "apply": seen[0].workload }), apply("cache", 2, 6379));
+        let observed = self.observe().await;
+        assert_eq!(json!({ "apply": observed[0].workload }), apply("cache", 2, 6379));
     }
 
     async fn wrong_actions_are_refused(&self) {
@@ -199,14 +199,14 @@ impl Test {
             "lease",
         );
         let west = site(&self.cluster, "west", "1Gi");
-        let is_answer = |seen: &Result<_, _>| !matches!(seen, Err(Failure::Transient(_)));
-        let seen = until(
+        let is_final = |observed: &Result<_, _>| !matches!(observed, Err(Failure::Transient(_)));
+        let observed = wait_until(
             "another site's observation",
             async || west.observe().await,
-            is_answer,
+            is_final,
         )
         .await;
-        assert_refused(seen.map(drop), "its own namespace");
+        assert_refused(observed.map(drop), "its own namespace");
         assert_eq!(self.observe().await, before);
     }
 
@@ -226,34 +226,34 @@ impl Test {
         ];
         for (workload, reason) in rows {
             let patch = json!({ "spec": { "workload": workload } });
-            let answer = self
+            let response = self
                 .cluster
                 .admin
                 .patch("redoubtworkloads/cache?fieldValidation=Strict", patch)
                 .await;
             assert!(
-                answer.as_ref().is_err_and(|(_, why)| why.contains(reason)),
-                "{answer:?}"
+                response.as_ref().is_err_and(|(_, why)| why.contains(reason)),
+                "{response:?}"
             );
         }
     }
 
     async fn a_change_waits_for_one_restart(&self) {
-        self.phase("cache", "Ready").await;
-        let old = self.running("").await;
+        self.wait_for_phase("cache", "Ready").await;
+        let old = self.wait_running("").await;
         assert_eq!(
-            ask(&old, "SET kept 1").await.unwrap_err().code(),
+            run_command(&old, "SET kept 1").await.unwrap_err().code(),
             Some("READONLY")
         );
         assert!(
-            ask(&old, "SELECT 3")
+            run_command(&old, "SELECT 3")
                 .await
                 .unwrap_err()
                 .to_string()
                 .contains("out of range")
         );
-        ask(&old, "REPLICAOF NO ONE").await.unwrap();
-        ask(&old, "SET kept 1").await.unwrap();
+        run_command(&old, "REPLICAOF NO ONE").await.unwrap();
+        run_command(&old, "SET kept 1").await.unwrap();
 
         self.perform(20, apply("cache", 2, 6380)).await.unwrap();
         assert_eq!(
@@ -265,19 +265,19 @@ impl Test {
         );
         let restart = json!({ "restart": { "workload": "cache", "container": "east-0", "incarnation": old.incarnation } });
         self.perform(21, restart.clone()).await.unwrap();
-        let new = self.running(&old.incarnation).await;
+        let new = self.wait_running(&old.incarnation).await;
         self.perform(21, restart).await.unwrap();
         let containers = self.containers().await;
         assert_eq!(containers[0], new);
         assert_eq!([new.outdated, containers[1].outdated], [false, true]);
-        self.phase("cache", "Outdated").await;
+        self.wait_for_phase("cache", "Outdated").await;
 
         // A master that the kubelet restarts comes back as a replica, in a new incarnation.
-        ask(&new, "REPLICAOF NO ONE").await.unwrap();
+        run_command(&new, "REPLICAOF NO ONE").await.unwrap();
         self.cluster.kubelet.kill("cache-0").await;
-        let revived = self.running(&new.incarnation).await;
+        let revived = self.wait_running(&new.incarnation).await;
         assert_eq!(
-            ask(&revived, "DEL kept").await.unwrap_err().code(),
+            run_command(&revived, "DEL kept").await.unwrap_err().code(),
             Some("READONLY")
         );
         // Applying the same description again changes nothing.
@@ -288,38 +288,41 @@ impl Test {
     async fn only_a_lower_count_deletes_data(&self) {
         let admin = &self.cluster.admin;
         self.perform(30, apply("cache", 1, 6380)).await.unwrap();
-        admin.until_gone("persistentvolumeclaims/data-cache-1").await;
-        let old = self.running("").await;
+        admin.wait_until_gone("persistentvolumeclaims/data-cache-1").await;
+        let old = self.wait_running("").await;
         admin
             .patch("statefulsets/cache", json!({ "spec": { "replicas": 0 } }))
             .await
             .unwrap();
         admin
-            .until("the count's repair", "statefulsets/cache", |set| {
+            .wait_until("the count's repair", "statefulsets/cache", |set| {
                 set["spec"]["replicas"] == 1
             })
             .await;
         admin.delete("statefulsets/cache", json!({})).await.unwrap();
         let set = admin
-            .until("a new StatefulSet", "statefulsets/cache", Value::is_object)
+            .wait_until("a new StatefulSet", "statefulsets/cache", Value::is_object)
             .await;
         let is_new = |pod: &Value| pod["metadata"]["ownerReferences"][0]["uid"] == set["metadata"]["uid"];
-        admin.until("its Pod", "pods/cache-0", is_new).await;
-        let new = self.running(&old.incarnation).await;
-        assert_eq!(ask(&new, "EXISTS kept").await.unwrap(), redis::Value::Int(1));
+        admin.wait_until("its Pod", "pods/cache-0", is_new).await;
+        let new = self.wait_running(&old.incarnation).await;
+        assert_eq!(
+            run_command(&new, "EXISTS kept").await.unwrap(),
+            redis::Value::Int(1)
+        );
     }
 
-    async fn a_strangers_object_is_left_alone(&self) {
+    async fn a_foreign_object_is_left_alone(&self) {
         let service = json!({ "metadata": { "name": "shop" }, "spec": { "ports": [{ "port": 80 }] } });
         let service = self.cluster.admin.post("services", service).await.unwrap();
         self.perform(40, apply("shop", 1, 6379)).await.unwrap();
-        let resource = self.phase("shop", "Failed").await;
+        let resource = self.wait_for_phase("shop", "Failed").await;
         assert!(
-            text(&resource["status"]["problem"]).contains("the Service shop exists"),
+            as_text(&resource["status"]["problem"]).contains("the Service shop exists"),
             "{resource}"
         );
         self.perform(41, remove("shop")).await.unwrap();
-        self.cluster.admin.until_gone("redoubtworkloads/shop").await;
+        self.cluster.admin.wait_until_gone("redoubtworkloads/shop").await;
         assert_eq!(self.cluster.admin.get("services/shop").await, Ok(service));
     }
 
@@ -344,7 +347,9 @@ impl Test {
 
         self.perform(52, apply("cache", 1, 6379)).await.unwrap();
         assert_eq!(
-            ask(&self.running("").await, "EXISTS kept").await.unwrap(),
+            run_command(&self.wait_running("").await, "EXISTS kept")
+                .await
+                .unwrap(),
             redis::Value::Int(0)
         );
     }
@@ -358,31 +363,37 @@ impl Test {
 
     /// Returns the first observation that succeeds. Each observation has one try, which may time out on an overloaded machine.
     async fn observe(&self) -> Vec<Deployed> {
-        eventually("an observation", PATIENCE, || self.site.observe()).await
+        eventually("an observation", WAIT_TIMEOUT, || self.site.observe()).await
     }
 
     async fn containers(&self) -> Vec<Container> {
         self.observe().await.remove(0).containers
     }
 
-    /// Waits until the first container answers commands and has an incarnation other than `former`.
-    async fn running(&self, former: &str) -> Container {
-        let look = async || {
+    /// Waits until the first container answers commands and has an incarnation other than `old_incarnation`.
+    async fn wait_running(&self, old_incarnation: &str) -> Container {
+        let check_first_container = async || {
             let first = self.containers().await.remove(0);
-            let is_new = first.status == Status::Running && first.incarnation != former;
-            (is_new && ask(&first, "DBSIZE").await.is_ok(), first)
+            let is_new = first.status == Status::Running && first.incarnation != old_incarnation;
+            (is_new && run_command(&first, "DBSIZE").await.is_ok(), first)
         };
-        until("a running server", look, |(answers, _)| *answers).await.1
+        wait_until("a running server", check_first_container, |(is_serving, _)| {
+            *is_serving
+        })
+        .await
+        .1
     }
 
-    async fn phase(&self, workload: &str, phase: &str) -> Value {
-        let (what, path) = (
+    async fn wait_for_phase(&self, workload: &str, phase: &str) -> Value {
+        let (description, path) = (
             format!("the phase {phase}"),
             format!("redoubtworkloads/{workload}"),
         );
         self.cluster
             .admin
-            .until(&what, &path, |resource| resource["status"]["phase"] == phase)
+            .wait_until(&description, &path, |resource| {
+                resource["status"]["phase"] == phase
+            })
             .await
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn start() {
         loop {
             let (length, client) = socket.recv_from(&mut query).unwrap();
             // The client's Pod may be gone.
-            drop(socket.send_to(&answer(&query[..length]), client));
+            drop(socket.send_to(&response(&query[..length]), client));
         }
     });
 }
@@ -62,7 +62,7 @@ fn look_up(name: &str) -> Option<Ipv4Addr> {
 }
 
 /// Builds the response to a query, in the format of RFC 1035, section 4.1.
-fn answer(query: &[u8]) -> Vec<u8> {
+fn response(query: &[u8]) -> Vec<u8> {
     let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
     while query[at] != 0 {
         let end = at + 1 + usize::from(query[at]);
@@ -72,8 +72,8 @@ fn answer(query: &[u8]) -> Vec<u8> {
     let found = look_up(&labels.join("."));
     let record = found.filter(|_| query[at + 1..at + 3] == TYPE_A);
     let code = if found.is_some() { 0 } else { 3 };
-    let mut answer = query[..at + 5].to_vec();
-    answer[2..HEADER_BYTES].copy_from_slice(&[
+    let mut response = query[..at + 5].to_vec();
+    response[2..HEADER_BYTES].copy_from_slice(&[
         0x85,
         0x80 | code,
         0,
@@ -87,8 +87,8 @@ fn answer(query: &[u8]) -> Vec<u8> {
     ]);
     if let Some(ip) = record {
         // The record has a pointer to the question's name, type A, class IN, a TTL of 0, and a data length of four bytes.
-        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
-        answer.extend(ip.octets());
+        response.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4]);
+        response.extend(ip.octets());
     }
-    answer
+    response
 }

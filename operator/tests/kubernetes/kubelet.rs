@@ -1,9 +1,9 @@
 //! A small kubelet, which is also the scheduler. It runs all Pods on one node and reports their status. A test can make it kill a Pod,
 //! freeze a Pod, or simulate a power cut.
 
-use super::client::{Answer, Client};
+use super::client::{ApiResult, Client};
 use super::pod::Pod;
-use super::{POLL_PAUSE, each, output, text};
+use super::{POLL_PAUSE, array_items, as_text, output};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -82,8 +82,8 @@ impl Pods {
             return;
         };
         self.by_uid
-            .retain(|uid, _| each(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
-        for object in each(&list["items"]) {
+            .retain(|uid, _| array_items(&list["items"]).any(|object| object["metadata"]["uid"] == *uid));
+        for object in array_items(&list["items"]) {
             // After an error, the next round tries again. Objects are often deleted or changed meanwhile, so such errors are not worth
             // logging.
             if let Err((code, message)) = self.sync_pod(object).await
@@ -94,9 +94,9 @@ impl Pods {
         }
     }
 
-    async fn sync_pod(&mut self, object: &Value) -> Answer<()> {
+    async fn sync_pod(&mut self, object: &Value) -> ApiResult<()> {
         let (api, metadata) = (&self.node.api, &object["metadata"]);
-        let (uid, name) = (text(&metadata["uid"]), text(&metadata["name"]));
+        let (uid, name) = (as_text(&metadata["uid"]), as_text(&metadata["name"]));
         if metadata["deletionTimestamp"].is_string() {
             if self.by_uid.get_mut(uid).is_none_or(Pod::terminate) {
                 let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } });
@@ -114,13 +114,14 @@ impl Pods {
             self.last_host += 1;
         }
         let pod = self.by_uid.get_mut(uid).unwrap();
-        let status = pod.tend();
+        let status = pod.sync_containers();
         if status != pod.reported {
             let patch = json!({ "metadata": { "uid": uid }, "status": status });
             api.patch(&format!("pods/{name}/status"), patch).await?;
             pod.reported = status;
         }
-        for volume in each(&object["spec"]["volumes"]).filter(|volume| volume["configMap"].is_object()) {
+        for volume in array_items(&object["spec"]["volumes"]).filter(|volume| volume["configMap"].is_object())
+        {
             super::volume::prepare(&self.node, object, volume).await?;
         }
         Ok(())

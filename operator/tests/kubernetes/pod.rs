@@ -3,11 +3,11 @@
 //!
 //! The Pod has an IPv4 and an IPv6 address. Its hosts file lists both under its own name, and it finds all other names by DNS.
 
-use super::client::Answer;
+use super::client::ApiResult;
 use super::cluster::GATE_PORT;
 use super::kubelet::Node;
 use super::probe::Probe;
-use super::{dns, each, shell, spawn, text, volume};
+use super::{array_items, as_text, dns, shell, spawn, volume};
 use crate::lab::output_of;
 use redoubt_tests::binary;
 use rustix::process::{Pid, Signal, kill_process};
@@ -57,8 +57,8 @@ struct Container {
 }
 
 impl Pod {
-    pub(super) async fn start(node: &Node, object: &Value, host: u8) -> Answer<Pod> {
-        let (name, spec) = (text(&object["metadata"]["name"]), &object["spec"]);
+    pub(super) async fn start(node: &Node, object: &Value, host: u8) -> ApiResult<Pod> {
+        let (name, spec) = (as_text(&object["metadata"]["name"]), &object["spec"]);
         let (ip, link) = (
             format!("10.78.{}.{host}", node.number),
             format!("{}{host}", node.cluster),
@@ -69,12 +69,14 @@ impl Pod {
         let hosts =
             format!("127.0.0.1 localhost\n::1 localhost\n{ip} {full_name} {name}\n{ipv6} {full_name} {name}");
         let mut containers = Vec::new();
-        for container in each(&spec["initContainers"]).chain(each(&spec["containers"])) {
+        for container in array_items(&spec["initContainers"]).chain(array_items(&spec["containers"])) {
             containers.push(Container {
                 spec: container.clone(),
                 script: script(node, object, container, &hosts).await?,
                 variables: variables(node, object, container, &ip).await?,
-                log: node.dir.join(format!("{name}.{}.log", text(&container["name"]))),
+                log: node
+                    .dir
+                    .join(format!("{name}.{}.log", as_text(&container["name"]))),
                 child: None,
                 probes: None,
                 restarts: 0,
@@ -102,11 +104,11 @@ impl Pod {
     }
 
     /// Starts the processes that should run, and returns the Pod's status.
-    pub(super) fn tend(&mut self) -> Value {
+    pub(super) fn sync_containers(&mut self) -> Value {
         let (mut statuses, mut phase) = (Vec::new(), "Running");
         let mut is_ready = !self.is_lost;
         for container in &mut self.containers {
-            let has_image = !text(&container.spec["image"]).ends_with(":missing");
+            let has_image = !as_text(&container.spec["image"]).ends_with(":missing");
             if container.child.is_none() && has_image && !self.is_lost {
                 container.start(&self.link, &self.ip);
             }
@@ -196,8 +198,8 @@ impl Container {
                 part.replace(&format!("$({name})"), value)
             })
         };
-        let words = each(&self.spec["command"])
-            .map(|word| Vec::from_iter(text(word).split("$$").map(expand)).join("$"));
+        let words = array_items(&self.spec["command"])
+            .map(|word| Vec::from_iter(as_text(word).split("$$").map(expand)).join("$"));
         self.child = Some(spawn(self.enter(namespace).args(words), &self.log));
         self.probes = Some([Probe::readiness(ip, &self.spec), Probe::liveness(ip, &self.spec)]);
     }
@@ -231,7 +233,7 @@ fn server_dir() -> PathBuf {
         .unwrap()
 }
 
-async fn script(node: &Node, pod: &Value, container: &Value, hosts: &str) -> Answer<String> {
+async fn script(node: &Node, pod: &Value, container: &Value, hosts: &str) -> ApiResult<String> {
     let user = &pod["spec"]["securityContext"]["runAsUser"];
     let mut script = format!(
         "mkdir -p /run/root; mount -t tmpfs -o mode=755 root /run/root; cd /run/root {IMAGE}
@@ -244,11 +246,11 @@ async fn script(node: &Node, pod: &Value, container: &Value, hosts: &str) -> Ans
     if !tools.starts_with("/usr") {
         script += &format!("mkdir -p .{tools:?}; mount --bind {tools:?} .{tools:?}\n");
     }
-    for mount in each(&container["volumeMounts"]) {
-        let volume = each(&pod["spec"]["volumes"]).find(|volume| volume["name"] == mount["name"]);
+    for mount in array_items(&container["volumeMounts"]) {
+        let volume = array_items(&pod["spec"]["volumes"]).find(|volume| volume["name"] == mount["name"]);
         let source = volume::prepare(node, pod, volume.unwrap()).await?;
         let source = source.join(mount["subPath"].as_str().unwrap_or_default());
-        let target = text(&mount["mountPath"]);
+        let target = as_text(&mount["mountPath"]);
         let mode = if mount["readOnly"] == true { "ro" } else { "rw" };
         script += &format!(
             "install -d -o {user} {source:?} .{target}; mount -o bind,{mode} {source:?} .{target}\n"
@@ -263,8 +265,8 @@ async fn variables(
     pod: &Value,
     container: &Value,
     ip: &str,
-) -> Answer<BTreeMap<String, String>> {
-    let given = [
+) -> ApiResult<BTreeMap<String, String>> {
+    let defaults = [
         (
             "PATH",
             &*format!("/programs:{}:/usr/local/bin:/usr/bin", server_dir().display()),
@@ -276,8 +278,8 @@ async fn variables(
         ("REDOUBT_NODE_EDITLOG_BYTES", "4MiB"),
         ("REDOUBT_NODE_RESERVE_BYTES", "4MiB"),
     ];
-    let mut variables = BTreeMap::from(given.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    for variable in each(&container["env"]) {
+    let mut variables = BTreeMap::from(defaults.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    for variable in array_items(&container["env"]) {
         let key = &variable["valueFrom"]["configMapKeyRef"];
         let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
             Some("status.podIP") => json!(ip),
@@ -286,11 +288,11 @@ async fn variables(
             None if key.is_null() => variable["value"].clone(),
             None => node
                 .api
-                .get(&format!("configmaps/{}", text(&key["name"])))
-                .await?["data"][text(&key["key"])]
+                .get(&format!("configmaps/{}", as_text(&key["name"])))
+                .await?["data"][as_text(&key["key"])]
             .take(),
         };
-        variables.insert(text(&variable["name"]).to_owned(), text(&value).to_owned());
+        variables.insert(as_text(&variable["name"]).to_owned(), as_text(&value).to_owned());
     }
     Ok(variables)
 }

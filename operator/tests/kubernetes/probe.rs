@@ -1,6 +1,6 @@
 //! One probe of a running container, with the delay, period, timeout and thresholds that its Pod asks for.
 
-use super::each;
+use super::array_items;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,19 +26,19 @@ impl Probe {
         *self.0.borrow()
     }
 
-    fn start(ip: &str, container: &Value, kind: &str, at_first: bool) -> Probe {
+    fn start(ip: &str, container: &Value, kind: &str, passes_at_first: bool) -> Probe {
         let probe = &container[kind];
-        let (verdict, receiver) = watch::channel(at_first || probe.is_null());
+        let (result_sender, receiver) = watch::channel(passes_at_first || probe.is_null());
         if let Some(action) = probe.get("httpGet").or(probe.get("tcpSocket")) {
-            let port = each(&container["ports"]).find(|port| port["name"] == action["port"]);
+            let port = array_items(&container["ports"]).find(|port| port["name"] == action["port"]);
             let address = format!("{ip}:{}", port.unwrap()["containerPort"]);
-            tokio::spawn(keep_probing(address, probe.clone(), verdict));
+            tokio::spawn(keep_probing(address, probe.clone(), result_sender));
         }
         Probe(receiver)
     }
 }
 
-async fn keep_probing(address: String, probe: Value, verdict: watch::Sender<bool>) {
+async fn keep_probing(address: String, probe: Value, result_sender: watch::Sender<bool>) {
     // The API server fills in a default for every field except the initial delay.
     let number = |key: &str| probe[key].as_u64().unwrap_or(0);
     let seconds = |key| Duration::from_secs(number(key));
@@ -48,14 +48,14 @@ async fn keep_probing(address: String, probe: Value, verdict: watch::Sender<bool
     );
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let (mut last, mut in_a_row) = (false, 0);
-    while !verdict.is_closed() {
+    while !result_sender.is_closed() {
         ticks.tick().await;
-        let tried = timeout(
+        let attempt = timeout(
             seconds("timeoutSeconds"),
-            ask(&address, probe["httpGet"]["path"].as_str()),
+            probe_once(&address, probe["httpGet"]["path"].as_str()),
         )
         .await;
-        let passed = matches!(tried, Ok(Ok(true)));
+        let passed = matches!(attempt, Ok(Ok(true)));
         in_a_row = if passed == last { in_a_row + 1 } else { 1 };
         last = passed;
         if in_a_row
@@ -65,18 +65,18 @@ async fn keep_probing(address: String, probe: Value, verdict: watch::Sender<bool
                 "failureThreshold"
             })
         {
-            verdict.send_replace(passed);
+            result_sender.send_replace(passed);
         }
     }
 }
 
-async fn ask(address: &str, path: Option<&str>) -> std::io::Result<bool> {
+async fn probe_once(address: &str, path: Option<&str>) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
     let Some(path) = path else { return Ok(true) };
     stream
         .write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())
         .await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer.split(' ').nth(1) == Some("200"))
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response.split(' ').nth(1) == Some("200"))
 }

@@ -21,10 +21,10 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) async fn between(from: &str, to: String) -> Relay {
-        Relay::listen(from, move |mut near| {
+        Relay::listen(from, move |mut client_stream| {
             let to = to.clone();
             async move {
-                copy_bidirectional(&mut near, &mut connect(&to).await?)
+                copy_bidirectional(&mut client_stream, &mut connect(&to).await?)
                     .await
                     .map(drop)
             }
@@ -34,8 +34,15 @@ impl Relay {
 
     /// Opens a port on loopback that forwards connections to the ready endpoints of a Service, in round-robin order.
     pub(super) async fn to_service(api: &Client, service: &'static str) -> Relay {
-        let (api, turns) = (api.clone(), AtomicUsize::new(0));
-        let relay = move |near| serve(near, api.clone(), service, turns.fetch_add(1, Ordering::Relaxed));
+        let (api, connection_count) = (api.clone(), AtomicUsize::new(0));
+        let relay = move |client_stream| {
+            serve(
+                client_stream,
+                api.clone(),
+                service,
+                connection_count.fetch_add(1, Ordering::Relaxed),
+            )
+        };
         Relay::listen("127.0.0.1:0", relay).await
     }
 
@@ -54,9 +61,9 @@ impl Relay {
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             loop {
-                let (near, _) = listener.accept().await.unwrap();
-                near.set_nodelay(true).unwrap();
-                connections.spawn(relay(near));
+                let (client_stream, _) = listener.accept().await.unwrap();
+                client_stream.set_nodelay(true).unwrap();
+                connections.spawn(relay(client_stream));
             }
         });
         Relay { port, task }
@@ -69,19 +76,24 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn serve(mut near: TcpStream, api: Client, service: &str, turn: usize) -> io::Result<()> {
+async fn serve(
+    mut client_stream: TcpStream,
+    api: Client,
+    service: &str,
+    connection_number: usize,
+) -> io::Result<()> {
     sleep(LATENCY).await;
     let endpoints = api.endpoints(service).await.unwrap_or_default();
-    let endpoint = endpoints.iter().cycle().nth(turn);
-    let mut far = connect(endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
+    let endpoint = endpoints.iter().cycle().nth(connection_number);
+    let mut server_stream = connect(endpoint.ok_or(io::ErrorKind::ConnectionRefused)?).await?;
     let (mut request, mut reply) = ([0; 4096], [0; 4096]);
     loop {
         let (bytes, to) = tokio::select! {
             biased;
-            read = far.read(&mut reply) => (&reply[..read?], &mut near),
-            read = timeout(CLIENT_TIMEOUT, near.read(&mut request)) => {
+            read = server_stream.read(&mut reply) => (&reply[..read?], &mut client_stream),
+            read = timeout(CLIENT_TIMEOUT, client_stream.read(&mut request)) => {
                 sleep(LATENCY).await;
-                (&request[..read??], &mut far)
+                (&request[..read??], &mut server_stream)
             }
         };
         if bytes.is_empty() {

@@ -1,7 +1,7 @@
 //! A release of the Helm chart. The keys in its Secrets have the names that cert-manager uses.
 
 use super::cluster::Cluster;
-use super::{command, dns, each, shell, text, until};
+use super::{array_items, as_text, command, dns, shell, wait_until};
 use serde_json::Value;
 use std::path::PathBuf;
 
@@ -55,30 +55,30 @@ impl Release {
     }
 
     /// Waits until all Pods of a StatefulSet are up to date and ready.
-    pub(super) async fn rolled_out(&self, name: &str) {
+    pub(super) async fn wait_for_roll_out(&self, name: &str) {
         let is_done = |set: &Value| {
             let (status, count) = (&set["status"], &set["spec"]["replicas"]);
             status["observedGeneration"] == set["metadata"]["generation"]
                 && status["currentRevision"] == status["updateRevision"]
                 && [&status["updatedReplicas"], &status["readyReplicas"]] == [count; 2]
         };
-        let (what, path) = (format!("the roll-out of {name}"), format!("statefulsets/{name}"));
-        self.cluster.admin.until(&what, &path, is_done).await;
+        let (description, path) = (format!("the roll-out of {name}"), format!("statefulsets/{name}"));
+        self.cluster.admin.wait_until(&description, &path, is_done).await;
     }
 
     /// Waits until the only Job has succeeded, and returns its name.
-    pub(super) async fn finished_job(&self) -> String {
+    pub(super) async fn wait_for_job(&self) -> String {
         let jobs = async || {
             let list = self.cluster.admin.get("jobs").await.unwrap();
             let state = |job: &Value| {
                 (
-                    text(&job["metadata"]["name"]).to_owned(),
+                    as_text(&job["metadata"]["name"]).to_owned(),
                     job["status"]["succeeded"] == 1,
                 )
             };
-            Vec::from_iter(each(&list["items"]).map(state))
+            Vec::from_iter(array_items(&list["items"]).map(state))
         };
-        let mut jobs = until("the Job's end", jobs, |jobs| matches!(jobs[..], [(_, true)])).await;
+        let mut jobs = wait_until("the Job's end", jobs, |jobs| matches!(jobs[..], [(_, true)])).await;
         jobs.remove(0).0
     }
 }

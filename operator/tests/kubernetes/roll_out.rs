@@ -2,9 +2,9 @@
 
 use super::relay::Relay;
 use super::release::Release;
-use super::{dns, each, enter, shell, until};
-use crate::lab::{PATIENCE, Plan, setting};
-use redoubt_tests::{Tokens, connect};
+use super::{array_items, dns, enter_network, shell, wait_until};
+use crate::lab::{Plan, WAIT_TIMEOUT, number_from_env};
+use redoubt_tests::{TokenWriters, connect};
 use serde_json::{Value, json};
 use std::fs;
 use std::time::Duration;
@@ -30,13 +30,13 @@ sed 's/ca.pem/ca.crt/; s/cert.pem/tls.crt/; s/key.pem/tls.key/' packaging/kubern
 /// Takes three minutes: each of three nodes waits for the DNS cache, one after the other.
 #[tokio::test]
 async fn a_roll_out_and_a_drain_hardly_stop_writes() {
-    let Some(dir) = enter().await else { return };
+    let Some(dir) = enter_network().await else { return };
     let release = Release::prepare(dir).await;
     let admin = &release.cluster.admin;
     release.helm("--wait").await;
     fs::write(release.dir.join("declaration.toml"), declaration(0, &[])).unwrap();
     shell(&release.dir, OPERATOR).await;
-    operator_settles(&release, "after=0s").await;
+    wait_for_operator(&release, "after=0s").await;
 
     let mut runs = Vec::new();
     for (service, journal) in SERVICES.into_iter().zip(["default", "orders"]) {
@@ -53,11 +53,11 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
             .await
             .unwrap();
         // Each client measures its own pauses.
-        let clients = ["a", "b", "c"].map(|name| Tokens::start(relay.port, 1, name));
+        let clients = ["a", "b", "c"].map(|name| TokenWriters::start(relay.port, 1, name));
         runs.push((service, relay, clients));
     }
 
-    let cache = setting("KUBE_DNS_SECONDS", 30);
+    let cache = number_from_env("KUBE_DNS_SECONDS", 30);
     dns::cache_for(Duration::from_secs(cache));
     let arguments = SLOW_LOAD
         .map(|(name, value)| format!("--{name},{value}"))
@@ -70,13 +70,13 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
     let data = json!({ "data": { "declaration.toml": declaration(cache, &SLOW_LOAD) } });
     admin.patch("configmaps/redoubt-operator", data).await.unwrap();
     let chart_cells = async {
-        release.rolled_out("redoubt-cells").await;
+        release.wait_for_roll_out("redoubt-cells").await;
         // The roll-out has replaced cell 0 last, so cell 1 serves.
         for pod in ["redoubt-cells-0", "redoubt-cells-1"] {
             evict(&release, pod).await;
         }
         admin
-            .until(
+            .wait_until(
                 "the end of the evicted Pod",
                 "statefulsets/redoubt-cells",
                 |set| set["status"]["readyReplicas"] == 1,
@@ -86,15 +86,15 @@ async fn a_roll_out_and_a_drain_hardly_stop_writes() {
     let probe = format!("after={cache}s");
     tokio::join!(
         chart_cells,
-        operator_settles(&release, &probe),
-        release.rolled_out("redoubt-journal")
+        wait_for_operator(&release, &probe),
+        release.wait_for_roll_out("redoubt-journal")
     );
 
-    let limit = Duration::from_millis(setting("KUBE_PAUSE_MS", 10_000));
+    let limit = Duration::from_millis(number_from_env("KUBE_PAUSE_MS", 10_000));
     let mut longest = Duration::ZERO;
     for (service, relay, clients) in runs {
         for client in clients {
-            client.progress(20, PATIENCE).await;
+            client.wait_for_progress(20, WAIT_TIMEOUT).await;
             let outcome = client.stop().await;
             let (count, pause) = (outcome.acked_count(), outcome.outage);
             println!("{service}: {count} writes acknowledged; the longest pause was {pause:.2?}");
@@ -126,30 +126,30 @@ fn declaration(dns_cache_seconds: u64, settings: &[(&str, &str)]) -> String {
 }
 
 /// Waits until the readiness path of both Pods of `orders` ends with `probe`, and the operator has nothing left to do.
-async fn operator_settles(release: &Release, probe: &str) {
+async fn wait_for_operator(release: &Release, probe: &str) {
     let is_new = |pod: &Value| {
         let path = &pod["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"];
         path.as_str().is_some_and(|path| path.ends_with(probe))
     };
-    let are_new = |list: &Value| each(&list["items"]).filter(|pod| is_new(pod)).count() == 2;
+    let are_new = |list: &Value| array_items(&list["items"]).filter(|pod| is_new(pod)).count() == 2;
     let pods = "pods?labelSelector=redoubt.io/workload=orders";
     release
         .cluster
         .admin
-        .until("the operator's Pods", pods, are_new)
+        .wait_until("the operator's Pods", pods, are_new)
         .await;
     let is_ready = |resource: &Value| resource["status"]["phase"] == "Ready";
     release
         .cluster
         .admin
-        .until("their readiness", "redoubtworkloads/orders", is_ready)
+        .wait_until("their readiness", "redoubtworkloads/orders", is_ready)
         .await;
     let plan = async || {
         let line = "redoubt-operator plan --output json";
         let json = release.cluster.kubelet.exec("redoubt-operator", line).await;
         json.map(|json| serde_json::from_str::<Plan>(&json).expect(&json))
     };
-    until("the declared state", plan, |plan| {
+    wait_until("the declared state", plan, |plan| {
         plan.as_ref().is_ok_and(|plan| plan.settled)
     })
     .await
@@ -161,7 +161,7 @@ async fn evict(release: &Release, pod: &str) {
     let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
     let path = format!("pods/{pod}/eviction");
     let attempt = async || release.cluster.admin.post(&path, eviction.clone()).await;
-    until(&format!("the eviction of {pod}"), attempt, Result::is_ok)
+    wait_until(&format!("the eviction of {pod}"), attempt, Result::is_ok)
         .await
         .unwrap();
 }

@@ -4,11 +4,11 @@
 
 use super::cluster::Cluster;
 use super::relay::Relay;
-use super::{REPOSITORY, dns, each, enter, shell, text, until};
-use crate::lab::{Event, PATIENCE, Plan, setting};
+use super::{REPOSITORY, array_items, as_text, dns, enter_network, shell, wait_until};
+use crate::lab::{Event, Plan, WAIT_TIMEOUT, number_from_env};
 use redis::AsyncCommands;
 use redis::aio::MultiplexedConnection;
-use redoubt_tests::{Server, Tokens, exec, try_query};
+use redoubt_tests::{Server, TokenWriters, exec, try_query};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
@@ -25,8 +25,8 @@ const SECTIONS: [&str; 4] = [
 ];
 
 #[tokio::test]
-async fn design_1_shown_3_instances_fail_over_between_two_kubernetes_clusters() {
-    let Some(dir) = enter().await else { return };
+async fn instances_fail_over_between_two_kubernetes_clusters() {
+    let Some(dir) = enter_network().await else { return };
     let (east, west) = tokio::join!(Cluster::start(&dir, "east", 1), Cluster::start(&dir, "west", 2));
     let page = fs::read_to_string(format!("{REPOSITORY}/docs/kubernetes.md")).unwrap();
     let mut test = Test {
@@ -38,12 +38,13 @@ async fn design_1_shown_3_instances_fail_over_between_two_kubernetes_clusters() 
     test.the_guide_starts_both_instances().await;
 
     let service = Relay::to_service(&test.west.admin, "orders").await;
-    let clients = Tokens::start(service.port, 2, "west");
-    clients.progress(20, PATIENCE).await;
+    let clients = TokenWriters::start(service.port, 2, "west");
+    clients.wait_for_progress(20, WAIT_TIMEOUT).await;
     test.killed_and_hung_pods_come_back(&clients).await;
     test.the_west_takes_over_from_the_lost_east(&clients).await;
     test.drift_is_repaired_across_broken_watches().await;
-    test.an_api_server_is_away(&clients).await;
+    test.clients_are_served_while_an_api_server_is_down(&clients)
+        .await;
     test.new_settings_replace_the_pods(&clients).await;
 
     let outcome = clients.stop().await;
@@ -81,13 +82,13 @@ impl Test {
         let declaration = blocks(&self.page, "toml declaration").replace("peer-domain", &short_cache);
         let declaration = SHORT_WAITS.to_owned() + &declaration;
         fs::write(self.dir.join("declaration.toml"), declaration).unwrap();
-        self.follow("Prepare the clusters").await;
-        self.follow("Start the journal").await;
+        self.run_section("Prepare the clusters").await;
+        self.run_section("Start the journal").await;
         self.west
             .admin
-            .until("the first resource", "redoubtworkloads/orders", Value::is_object)
+            .wait_until("the first resource", "redoubtworkloads/orders", Value::is_object)
             .await;
-        self.settled().await;
+        self.wait_settled().await;
         let without_ages = |table: &str| {
             Vec::from_iter(
                 table
@@ -95,17 +96,17 @@ impl Test {
                     .map(|row| row.rsplit_once(' ').unwrap().0.to_owned()),
             )
         };
-        let shown = without_ages(&blocks(&self.page, "text"));
-        until(
+        let documented_table = without_ages(&blocks(&self.page, "text"));
+        wait_until(
             "the page's table",
-            async || self.follow("Use the instances").await,
-            |table| without_ages(table) == shown,
+            async || self.run_section("Use the instances").await,
+            |table| without_ages(table) == documented_table,
         )
         .await;
         let protects = |budget: &Value| budget["status"]["currentHealthy"] == 1;
         self.east
             .admin
-            .until(
+            .wait_until(
                 "a budget that covers the Pod",
                 "poddisruptionbudgets/orders",
                 protects,
@@ -114,26 +115,26 @@ impl Test {
         self.count_in_cache(1).await;
     }
 
-    async fn killed_and_hung_pods_come_back(&self, clients: &Tokens) {
+    async fn killed_and_hung_pods_come_back(&self, clients: &TokenWriters) {
         self.east.kubelet.kill("orders-0").await;
         self.west.kubelet.kill(OPERATOR).await;
-        clients.progress(20, PATIENCE).await;
-        self.settled().await;
+        clients.wait_for_progress(20, WAIT_TIMEOUT).await;
+        self.wait_settled().await;
 
         let hung = uid(&self.east, "orders-0").await;
         self.east.kubelet.hang("orders-0").await;
-        clients.progress(20, PATIENCE).await;
+        clients.wait_for_progress(20, WAIT_TIMEOUT).await;
         self.east
             .admin
-            .until("the hung Pod's replacement", "pods/orders-0", |pod| {
+            .wait_until("the hung Pod's replacement", "pods/orders-0", |pod| {
                 pod["metadata"]["uid"] != hung
             })
             .await;
-        self.settled().await;
+        self.wait_settled().await;
         self.assert_event("orders", "restart").await;
     }
 
-    async fn the_west_takes_over_from_the_lost_east(&self, clients: &Tokens) {
+    async fn the_west_takes_over_from_the_lost_east(&self, clients: &TokenWriters) {
         let pods = ["orders-0", "cache-0", "redoubt-east-journal-0"];
         self.count_in_cache(2).await;
         for pod in pods {
@@ -141,7 +142,7 @@ impl Test {
         }
         self.plan_until("masters in the west", |plan| has_masters(plan, "west-0"))
             .await;
-        clients.progress(20, PATIENCE).await;
+        clients.wait_for_progress(20, WAIT_TIMEOUT).await;
         let count: u32 = self
             .connect(&self.west, "cache")
             .await
@@ -158,10 +159,10 @@ impl Test {
                 .await
                 .unwrap();
         }
-        self.settled().await;
+        self.wait_settled().await;
         self.count_in_cache(4).await;
         let endpoints = async || self.west.admin.endpoints("cache").await.unwrap();
-        until("no route to the replica", endpoints, Vec::is_empty).await;
+        wait_until("no route to the replica", endpoints, Vec::is_empty).await;
         self.assert_event("orders", "failover").await;
         self.assert_event("cache", "failover").await;
     }
@@ -176,18 +177,19 @@ impl Test {
             .patch("poddisruptionbudgets/orders?fieldManager=someone", edit)
             .await
             .unwrap();
-        self.logged("east: the watch of poddisruptionbudgets broke").await;
+        self.wait_for_log("east: the watch of poddisruptionbudgets broke")
+            .await;
         self.east.open_gate().await;
         let is_repaired = |budget: &Value| budget["spec"]["maxUnavailable"] == 1;
         let budget = self
             .east
             .admin
-            .until("the budget's repair", "poddisruptionbudgets/orders", is_repaired)
+            .wait_until("the budget's repair", "poddisruptionbudgets/orders", is_repaired)
             .await;
         assert_eq!(budget["metadata"]["annotations"]["team"], "data");
     }
 
-    async fn an_api_server_is_away(&mut self, clients: &Tokens) {
+    async fn clients_are_served_while_an_api_server_is_down(&mut self, clients: &TokenWriters) {
         let pods = async |east: &Cluster| [uid(east, "orders-0").await, uid(east, "cache-0").await];
         let before = pods(&self.east).await;
         let mut cache = self.connect(&self.east, "cache").await;
@@ -199,7 +201,7 @@ impl Test {
             .await
             .unwrap();
         self.east.kill_control_plane().await;
-        let away = tokio::time::sleep(Duration::from_secs(setting("KUBE_AWAY_SECONDS", 5)));
+        let outage = tokio::time::sleep(Duration::from_secs(number_from_env("KUBE_AWAY_SECONDS", 5)));
 
         self.west
             .admin
@@ -208,7 +210,7 @@ impl Test {
             .unwrap();
         self.west
             .admin
-            .until(
+            .wait_until(
                 "a repair in the other cluster",
                 "poddisruptionbudgets/orders",
                 Value::is_object,
@@ -218,36 +220,37 @@ impl Test {
             json!(plan.notes).to_string().contains("API server")
         })
         .await;
-        away.await;
-        clients.progress(20, PATIENCE).await;
+        outage.await;
+        clients.wait_for_progress(20, WAIT_TIMEOUT).await;
         assert_eq!(cache.incr("count", 1).await, Ok(5));
 
         self.east.start_control_plane().await;
         self.east.open_gate().await;
-        self.logged("east: the watch of services has expired (410)").await;
+        self.wait_for_log("east: the watch of services has expired (410)")
+            .await;
         self.east
             .admin
-            .until("the Service's repair", "services/orders", Value::is_object)
+            .wait_until("the Service's repair", "services/orders", Value::is_object)
             .await;
-        self.settled().await;
+        self.wait_settled().await;
         assert_eq!(pods(&self.east).await, before);
         self.count_in_cache(6).await;
     }
 
-    async fn new_settings_replace_the_pods(&self, clients: &Tokens) {
+    async fn new_settings_replace_the_pods(&self, clients: &TokenWriters) {
         self.redeclare("peer-domain", "# peer-domain").await;
         for cluster in [&self.west, &self.east] {
             let is_new = |pod: &Value| {
-                each(&pod["spec"]["containers"][0]["command"])
+                array_items(&pod["spec"]["containers"][0]["command"])
                     .any(|word| word == "--advertise=$(POD_IP):6379")
             };
             cluster
                 .admin
-                .until("a Pod with the new settings", "pods/orders-0", is_new)
+                .wait_until("a Pod with the new settings", "pods/orders-0", is_new)
                 .await;
         }
-        self.settled().await;
-        clients.progress(20, PATIENCE).await;
+        self.wait_settled().await;
+        clients.wait_for_progress(20, WAIT_TIMEOUT).await;
     }
 
     async fn deletion_leaves_only_the_bases(&self) {
@@ -285,17 +288,17 @@ impl Test {
         )
     }
 
-    async fn follow(&self, heading: &str) -> String {
+    async fn run_section(&self, heading: &str) -> String {
         shell(&self.dir, &self.commands(heading)).await
     }
 
     async fn redeclare(&self, old: &str, new: &str) {
         let file = self.dir.join("declaration.toml");
         fs::write(&file, fs::read_to_string(&file).unwrap().replace(old, new)).unwrap();
-        self.follow("Change the declaration").await;
+        self.run_section("Change the declaration").await;
     }
 
-    async fn plan_until(&self, what: &str, condition: impl Fn(&Plan) -> bool) {
+    async fn plan_until(&self, description: &str, condition: impl Fn(&Plan) -> bool) {
         let plan = async || {
             let json = self
                 .west
@@ -304,12 +307,12 @@ impl Test {
                 .await;
             json.map(|json| serde_json::from_str::<Plan>(&json).expect(&json))
         };
-        until(what, plan, |plan| plan.as_ref().is_ok_and(&condition))
+        wait_until(description, plan, |plan| plan.as_ref().is_ok_and(&condition))
             .await
             .unwrap();
     }
 
-    async fn settled(&self) {
+    async fn wait_settled(&self) {
         self.plan_until("the declared state", |plan| {
             plan.settled && has_masters(plan, "east-0")
         })
@@ -327,8 +330,8 @@ impl Test {
             let event: Event = serde_json::from_str(line).expect(line);
             event.subject == subject && event.kind == kind && event.result == "done"
         };
-        let what = format!("the event {kind} of {subject}");
-        until(&what, events, |events| {
+        let description = format!("the event {kind} of {subject}");
+        wait_until(&description, events, |events| {
             events.as_ref().is_ok_and(|events| events.lines().any(is_wanted))
         })
         .await
@@ -339,8 +342,8 @@ impl Test {
         shell(&self.west.dir, "cat *.operator.log").await
     }
 
-    async fn logged(&self, message: &str) {
-        until(
+    async fn wait_for_log(&self, message: &str) {
+        wait_until(
             message,
             async || self.operator_log().await,
             |log| log.contains(message),
@@ -351,9 +354,9 @@ impl Test {
     /// Connects to the endpoint of an instance's Service.
     async fn connect(&self, cluster: &Cluster, instance: &str) -> MultiplexedConnection {
         let pod = cluster.admin.get(&format!("pods/{instance}-0")).await.unwrap();
-        let host = format!("{}:", text(&pod["status"]["podIP"]));
+        let host = format!("{}:", as_text(&pod["status"]["podIP"]));
         let endpoints = async || cluster.admin.endpoints(instance).await.unwrap();
-        let found = until(&format!("an endpoint of {instance}"), endpoints, |found| {
+        let found = wait_until(&format!("an endpoint of {instance}"), endpoints, |found| {
             found.len() == 1 && found[0].starts_with(&host)
         })
         .await;
@@ -369,7 +372,7 @@ impl Test {
     async fn count_in_cache(&self, expected: u32) {
         let mut cache = self.connect(&self.east, "cache").await;
         assert_eq!(cache.incr("count", 1).await, Ok(expected));
-        let replicas = try_query(&mut cache, ("WAIT", 1, PATIENCE.as_millis() as u64)).await;
+        let replicas = try_query(&mut cache, ("WAIT", 1, WAIT_TIMEOUT.as_millis() as u64)).await;
         assert_eq!(replicas, Ok(1));
     }
 
@@ -385,7 +388,7 @@ impl Test {
             .west
             .dir
             .join("volumes")
-            .join(text(&claim["metadata"]["uid"]));
+            .join(as_text(&claim["metadata"]["uid"]));
         let base = shell(&volume, &format!("ls {instance}*.rdb")).await;
         Server::start(&["--dir", volume.to_str().unwrap(), "--dbfilename", base.trim()]).await
     }
@@ -401,8 +404,8 @@ async fn uid(cluster: &Cluster, pod: &str) -> Value {
 
 /// Returns the text of all Markdown code blocks that are marked with `language`.
 fn blocks(markdown: &str, language: &str) -> String {
-    let fenced = markdown.split("```").skip(1).step_by(2);
-    fenced
+    let code_blocks = markdown.split("```").skip(1).step_by(2);
+    code_blocks
         .filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'))
         .collect()
 }

@@ -1,8 +1,8 @@
 //! Provides a Pod's volumes as directories.
 
-use super::client::Answer;
+use super::client::ApiResult;
 use super::kubelet::Node;
-use super::{each, text};
+use super::{array_items, as_text};
 use k8s_openapi::ByteString;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,8 +10,12 @@ use std::fs;
 use std::path::PathBuf;
 
 /// Creates or updates a volume, and returns its directory. A claim's directory is named after its UID, so a new claim is empty.
-pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<PathBuf> {
-    let mut id = format!("{}-{}", text(&pod["metadata"]["uid"]), text(&volume["name"]));
+pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> ApiResult<PathBuf> {
+    let mut id = format!(
+        "{}-{}",
+        as_text(&pod["metadata"]["uid"]),
+        as_text(&volume["name"])
+    );
     let mut files: Vec<(String, Vec<u8>)> = Vec::new();
     let entries = |object: Value| object["data"].as_object().cloned().into_iter().flatten();
     if let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() {
@@ -22,17 +26,17 @@ pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<
                 .patch(&format!("persistentvolumeclaims/{name}/status"), bound)
                 .await?;
         }
-        id = text(&claim["metadata"]["uid"]).to_owned();
+        id = as_text(&claim["metadata"]["uid"]).to_owned();
     } else if let Some(name) = volume["configMap"]["name"].as_str() {
         let map = node.api.get(&format!("configmaps/{name}")).await?;
-        files.extend(entries(map).map(|(key, value)| (key, text(&value).into())));
+        files.extend(entries(map).map(|(key, value)| (key, as_text(&value).into())));
     } else if let Some(name) = volume["secret"]["secretName"].as_str() {
         let secret = node.api.get(&format!("secrets/{name}")).await?;
         let decode = |value: &Value| ByteString::deserialize(value).map(|bytes| bytes.0);
-        for item in each(&volume["secret"]["items"]) {
-            let content = decode(&secret["data"][text(&item["key"])]);
+        for item in array_items(&volume["secret"]["items"]) {
+            let content = decode(&secret["data"][as_text(&item["key"])]);
             files.push((
-                text(&item["path"]).to_owned(),
+                as_text(&item["path"]).to_owned(),
                 content.unwrap_or_else(|_| panic!("{name} lacks {item}")),
             ));
         }
@@ -42,11 +46,11 @@ pub(super) async fn prepare(node: &Node, pod: &Value, volume: &Value) -> Answer<
     } else if volume["projected"].is_object() {
         let account = node
             .api
-            .as_account(text(&pod["spec"]["serviceAccountName"]))
+            .as_account(as_text(&pod["spec"]["serviceAccountName"]))
             .await?;
         files.push(("token".into(), account.token.into()));
         files.push(("ca.crt".into(), fs::read(node.dir.join("cert.pem")).unwrap()));
-        files.push(("namespace".into(), text(&pod["metadata"]["namespace"]).into()));
+        files.push(("namespace".into(), as_text(&pod["metadata"]["namespace"]).into()));
     } else {
         assert!(volume["emptyDir"].is_object(), "unknown volume {volume}");
     }

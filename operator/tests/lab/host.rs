@@ -1,6 +1,6 @@
 //! A host of the lab. A test can connect from it, read its addresses and cause faults on it.
 
-use super::{PATIENCE, output_of, script};
+use super::{WAIT_TIMEOUT, output_of, script};
 use redis::aio::MultiplexedConnection;
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -52,13 +52,13 @@ impl Host {
     }
 
     /// Returns the host's IPv4 address with `port`, as `IP:PORT`.
-    pub(crate) fn at(self, port: u16) -> String {
+    pub(crate) fn address(self, port: u16) -> String {
         format!("{}:{port}", self.ip())
     }
 
     /// Where its agent listens.
     pub(crate) fn agent_address(self) -> String {
-        self.at(7500)
+        self.address(7500)
     }
 
     /// A command that runs on this host.
@@ -70,7 +70,7 @@ impl Host {
 
     /// Runs `ip` with these words on this host, and returns its output.
     pub(crate) fn run_ip(self, words: &str) -> String {
-        self.inside(|| output_of(Command::new("ip").args(words.split_whitespace())))
+        self.run_in_network(|| output_of(Command::new("ip").args(words.split_whitespace())))
     }
 
     /// Moves the calling thread into this host's network.
@@ -80,7 +80,7 @@ impl Host {
     }
 
     /// Runs `work` in this host's network. A socket that `work` opens stays in that network.
-    pub(crate) fn inside<T: Send>(self, work: impl FnOnce() -> T + Send) -> T {
+    pub(crate) fn run_in_network<T: Send>(self, work: impl FnOnce() -> T + Send) -> T {
         thread::scope(|scope| {
             let worker = scope.spawn(|| {
                 self.enter();
@@ -93,18 +93,18 @@ impl Host {
     /// Connects from this host to `IP:PORT`.
     pub(crate) async fn tcp(self, address: &str) -> io::Result<TcpStream> {
         let address: SocketAddr = address.parse().expect(address);
-        let socket = self.inside(|| match address {
+        let socket = self.run_in_network(|| match address {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
         })?;
-        tokio::time::timeout(PATIENCE / 10, socket.connect(address)).await?
+        tokio::time::timeout(WAIT_TIMEOUT / 10, socket.connect(address)).await?
     }
 
     /// Connects from this host to a Redis server or a proxy. Its requests time out after 20 s.
     pub(crate) async fn connect(self, address: &str) -> redis::RedisResult<MultiplexedConnection> {
         let stream = self.tcp(address).await?;
         let login = redis::RedisConnectionInfo::default();
-        let config = redis::AsyncConnectionConfig::new().set_response_timeout(PATIENCE / 3);
+        let config = redis::AsyncConnectionConfig::new().set_response_timeout(WAIT_TIMEOUT / 3);
         let (connection, driver) = MultiplexedConnection::new_with_config(&login, stream, config).await?;
         tokio::spawn(driver);
         Ok(connection)
@@ -112,12 +112,14 @@ impl Host {
 
     /// Returns the addresses on the host's interface as `IP/PREFIX`, without the host's two fixed addresses.
     pub(crate) fn virtual_ips(self) -> Vec<String> {
-        let own = [format!("{}/24", self.ip()), format!("{}/64", self.ipv6())];
+        let fixed_addresses = [format!("{}/24", self.ip()), format!("{}/64", self.ipv6())];
         let listing = self.run_ip("-oneline address show dev eth0 scope global");
         let addresses = listing
             .lines()
             .map(|line| line.split_whitespace().nth(3).unwrap().to_owned());
-        addresses.filter(|address| !own.contains(address)).collect()
+        addresses
+            .filter(|address| !fixed_addresses.contains(address))
+            .collect()
     }
 
     /// Looks up `ip` in this host's neighbour cache, and returns the host that has the cached MAC address.
@@ -127,7 +129,7 @@ impl Host {
     }
 
     /// Simulates a pulled cable: the host's interface loses the carrier.
-    pub(crate) fn cut_off(self) {
+    pub(crate) fn unplug(self) {
         script(&["cut", self.name]);
     }
 
@@ -136,7 +138,7 @@ impl Host {
         script(&["silence", self.name]);
     }
 
-    /// Undoes `cut_off` and `silence`, and plugs in a host that was killed.
+    /// Undoes `unplug` and `silence`, and plugs in a host that was killed.
     pub(crate) fn heal(self) {
         script(&["heal", self.name]);
     }
@@ -153,7 +155,7 @@ impl Host {
     /// Simulates a power cut: its processes and virtual IPs disappear, and no peer is notified. To boot the host, `heal` it and start its
     /// agent.
     pub(crate) fn kill(self) {
-        self.cut_off();
+        self.unplug();
         self.freeze();
         while !self.pids().is_empty() {
             self.signal_all(Signal::KILL);

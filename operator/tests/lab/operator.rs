@@ -1,6 +1,6 @@
 //! Writes the operator's files, starts operators, and reads their plan and events.
 
-use super::{EAST, Host, Lab, PATIENCE, Process, WEST};
+use super::{EAST, Host, Lab, Process, WAIT_TIMEOUT, WEST};
 use redoubt_tests::{binary, eventually};
 use serde::Deserialize;
 use serde_json::Value;
@@ -65,7 +65,7 @@ impl Lab {
         let table = |(name, host): &(&str, Host)| {
             format!(
                 "[members.{name}]\nhost = \"{host}\"\naddress = \"{}\"\n",
-                host.at(7100)
+                host.address(7100)
             )
         };
         self.write("members.toml", &members.iter().map(table).collect::<String>());
@@ -98,11 +98,11 @@ impl Lab {
     }
 
     /// Runs a subcommand of the operator. Returns its output, or its errors if it fails.
-    pub(crate) async fn ask_operator(&self, args: &[&str]) -> Result<String, String> {
+    pub(crate) async fn run_operator_command(&self, args: &[&str]) -> Result<String, String> {
         let mut command = tokio::process::Command::new(binary("redoubt-operator"));
         self.add_operator_flags("test", command.as_std_mut());
         let running = command.args(args).kill_on_drop(true).output();
-        let output = tokio::time::timeout(PATIENCE, running)
+        let output = tokio::time::timeout(WAIT_TIMEOUT, running)
             .await
             .expect("the command ends")
             .unwrap();
@@ -113,13 +113,13 @@ impl Lab {
     }
 
     pub(crate) async fn plan(&self) -> Result<Plan, String> {
-        let json = self.ask_operator(&["plan", "--output", "json"]).await?;
+        let json = self.run_operator_command(&["plan", "--output", "json"]).await?;
         Ok(serde_json::from_str(&json).expect(&json))
     }
 
     /// Waits for a plan that meets the condition.
-    pub(crate) async fn plan_until(&self, what: &str, condition: impl Fn(&Plan) -> bool) -> Plan {
-        eventually(what, PATIENCE, || async {
+    pub(crate) async fn plan_until(&self, description: &str, condition: impl Fn(&Plan) -> bool) -> Plan {
+        eventually(description, WAIT_TIMEOUT, || async {
             match self.plan().await {
                 Ok(plan) if condition(&plan) => Ok(plan),
                 other => {
@@ -138,8 +138,8 @@ impl Lab {
 
     /// Returns the operator's events. It retries until the journal answers.
     pub(crate) async fn events(&self) -> Vec<Event> {
-        let ask = || self.ask_operator(&["events", "--output", "json"]);
-        let lines = eventually("a list of events", PATIENCE, ask).await;
+        let list_events = || self.run_operator_command(&["events", "--output", "json"]);
+        let lines = eventually("a list of events", WAIT_TIMEOUT, list_events).await;
         lines
             .lines()
             .map(|line| serde_json::from_str(line).expect(line))

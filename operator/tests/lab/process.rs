@@ -1,6 +1,6 @@
 //! Starts agents and other programs on hosts, and finds the processes that agents have started.
 
-use super::{Host, Lab, PATIENCE};
+use super::{Host, Lab, WAIT_TIMEOUT};
 use redoubt_tests::{binary, eventually};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
@@ -60,7 +60,7 @@ impl Lab {
         let find = || async { Process::find(pid_file.clone()).ok_or("no process") };
         Process {
             supervisor: Some(supervisor.pid),
-            ..eventually("the agent's start", PATIENCE, find).await
+            ..eventually("the agent's start", WAIT_TIMEOUT, find).await
         }
     }
 
@@ -69,7 +69,7 @@ impl Lab {
         command.args(["--name", host.name, "--listen", &address, "--allow-plaintext"]);
         command.arg("--dir").arg(self.agent_dir(host)).args(flags);
         let agent = self.spawn(&format!("agent-{host}"), &mut command);
-        eventually("the agent's start", PATIENCE, || {
+        eventually("the agent's start", WAIT_TIMEOUT, || {
             assert!(agent.is_running(), "the agent of {host} has ended");
             host.tcp(&address)
         })
@@ -132,18 +132,18 @@ impl Process {
     /// Sends SIGKILL, and waits for the end.
     pub(crate) async fn kill(&self) {
         self.signal(Signal::KILL);
-        self.ended().await;
+        self.wait_for_exit().await;
     }
 
     /// Sends SIGTERM, and waits for the end.
     pub(crate) async fn stop(&self) {
         self.signal(Signal::TERM);
-        self.ended().await;
+        self.wait_for_exit().await;
     }
 
     /// Waits until the process and its supervisor have ended.
-    pub(crate) async fn ended(&self) {
-        eventually("the end of a process", PATIENCE, || async {
+    pub(crate) async fn wait_for_exit(&self) {
+        eventually("the end of a process", WAIT_TIMEOUT, || async {
             let is_supervised = self.supervisor.is_some_and(|pid| test_kill_process(pid).is_ok());
             match self.is_running() || is_supervised {
                 true => Err(format!("{self:?} runs")),

@@ -2,10 +2,10 @@
 //! `MEMBER_EDITS` sets the number of edits, and `MEMBER_SEED` selects them.
 
 use super::service::{self, Voter, Writer};
-use super::{file_name, is_settled, quorum, watch};
-use crate::lab::{A1, CLIENT, HOSTS, Host, Lab, PATIENCE, Process, clusters, setting};
+use super::{file_name, is_settled, plan_until, quorum};
+use crate::lab::{A1, CLIENT, HOSTS, Host, Lab, Process, WAIT_TIMEOUT, clusters, number_from_env};
 use redoubt_members::{Plan, Quorum, Service};
-use redoubt_tests::{Dice, eventually};
+use redoubt_tests::{Random, eventually};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,13 +16,13 @@ const PORTS: [u16; 2] = [2380, 2390];
 const WRITE_PAUSE: Duration = Duration::from_millis(50);
 
 #[tokio::test]
-async fn design_3_the_journal_loses_no_write_in_random_edits_with_crashes() {
+async fn the_journal_loses_no_write_in_random_edits_with_crashes() {
     let Some(lab) = Lab::enter() else { return };
     edit_under_writes(lab, Service::Journal).await;
 }
 
 #[tokio::test]
-async fn design_3_etcd_loses_no_write_in_random_edits_with_crashes() {
+async fn etcd_loses_no_write_in_random_edits_with_crashes() {
     let Some(lab) = Lab::enter() else { return };
     // The operator needs a journal for its lease.
     lab.write_members(&[("journal-1", A1)]);
@@ -63,7 +63,7 @@ struct Entry {
 struct Run {
     lab: Lab,
     service: Service,
-    dice: Dice,
+    random: Random,
     entries: Vec<Entry>,
     agents: BTreeMap<Host, Process>,
     operator: Process,
@@ -74,16 +74,19 @@ struct Run {
 }
 
 async fn edit_under_writes(lab: Lab, service: Service) {
-    let (edits, seed) = (setting("MEMBER_EDITS", 3), setting("MEMBER_SEED", 1));
+    let (edits, seed) = (
+        number_from_env("MEMBER_EDITS", 3),
+        number_from_env("MEMBER_SEED", 1),
+    );
     println!("MEMBER_EDITS={edits} MEMBER_SEED={seed}");
-    let mut run = Run::start(lab, service, Dice::new(seed, service as u64)).await;
-    run.pass_some_steps().await;
+    let mut run = Run::start(lab, service, Random::new(seed, service as u64)).await;
+    run.wait_for_some_steps().await;
     run.crash_operator().await;
     run.settle(false).await;
 
     let endpoint = |host: Host, port| match service {
-        Service::Journal => host.at(port),
-        Service::Etcd => format!("http://{}", host.at(port - 1)),
+        Service::Journal => host.address(port),
+        Service::Etcd => format!("http://{}", host.address(port - 1)),
     };
     let endpoints = HOSTS.map(|host| PORTS.map(|port| endpoint(host, port))).concat();
     let mut writer = Writer::new(service, &run.observer.endpoints(), endpoints).await;
@@ -98,7 +101,7 @@ async fn edit_under_writes(lab: Lab, service: Service) {
     let editing = async {
         for round in 1..=edits {
             run.round(round, &acknowledged).await;
-            another_write(&acknowledged).await;
+            wait_for_next_write(&acknowledged).await;
         }
     };
     tokio::select! {
@@ -117,14 +120,14 @@ async fn edit_under_writes(lab: Lab, service: Service) {
 }
 
 /// Waits for a write that begins after the call.
-async fn another_write(acknowledged: &Cell<u64>) {
+async fn wait_for_next_write(acknowledged: &Cell<u64>) {
     let under_way = acknowledged.get() + 1;
     let check = || async { (acknowledged.get() > under_way).then_some(()).ok_or("none") };
-    eventually("another write", PATIENCE, check).await;
+    eventually("another write", WAIT_TIMEOUT, check).await;
 }
 
 impl Run {
-    async fn start(lab: Lab, service: Service, dice: Dice) -> Run {
+    async fn start(lab: Lab, service: Service, random: Random) -> Run {
         let mut agents = BTreeMap::new();
         for host in HOSTS {
             agents.insert(host, lab.start_agent(host, &[]).await);
@@ -143,7 +146,7 @@ impl Run {
             observer: quorum(&lab, service, &HOSTS),
             lab,
             service,
-            dice,
+            random,
             entries,
             agents,
             voters: Vec::new(),
@@ -166,9 +169,9 @@ impl Run {
         if before.len() > 3 || !matches!(edit, Edit::Rename | Edit::Port) {
             crashes.extend([Crash::Wipe; 2]);
         }
-        let crash = self.dice.pick(&crashes);
-        let (old, is_edited) = (self.dice.pick(&before), self.dice.roll(2) == 0);
-        let plan = self.pass_some_steps().await;
+        let crash = self.random.pick(&crashes);
+        let (old, is_edited) = (self.random.pick(&before), self.random.below(2) == 0);
+        let plan = self.wait_for_some_steps().await;
         let victim = if is_edited && self.process(&edited).is_some() {
             edited
         } else {
@@ -187,7 +190,7 @@ impl Run {
         if crash == Crash::Undo {
             // The members may match the old file while the dead operator's last request is still being committed, so wait for a later
             // write.
-            another_write(acknowledged).await;
+            wait_for_next_write(acknowledged).await;
         }
         self.settle(crash == Crash::Undo).await;
         println!(
@@ -209,13 +212,13 @@ impl Run {
         let mut free = HOSTS.to_vec();
         free.retain(|host| self.entries.iter().all(|entry| entry.host != *host));
         let (edit, host, name) = (
-            self.dice.pick(&edits),
-            self.dice.pick(&free),
+            self.random.pick(&edits),
+            self.random.pick(&free),
             format!("member-{round}"),
         );
         let old = self
             .entries
-            .swap_remove(self.dice.roll(self.entries.len() as u64) as usize);
+            .swap_remove(self.random.below(self.entries.len() as u64) as usize);
         let mut new = old.clone();
         match edit {
             Edit::Add | Edit::Swap => (new.name, new.host) = (name, host),
@@ -232,9 +235,9 @@ impl Run {
     }
 
     /// Waits until the plan has changed a random number of times, and returns it.
-    async fn pass_some_steps(&mut self) -> String {
-        let (mut changes, mut last) = (1 + self.dice.roll(5), Plan::Settled);
-        let plan = watch(&mut self.observer, |plan| {
+    async fn wait_for_some_steps(&mut self) -> String {
+        let (mut changes, mut last) = (1 + self.random.below(5), Plan::Settled);
+        let plan = plan_until(&mut self.observer, |plan| {
             changes -= u64::from(std::mem::replace(&mut last, plan.clone()) != *plan);
             changes == 0 || is_settled(plan)
         });
@@ -259,7 +262,7 @@ impl Run {
             let voter = self
                 .voters
                 .iter()
-                .find(|voter| voter.address == host.at(victim.port));
+                .find(|voter| voter.address == host.address(victim.port));
             self.wiped
                 .push(voter.map(|voter| voter.id.clone()).unwrap_or_default());
         }
@@ -286,7 +289,7 @@ impl Run {
         let mut listed: Vec<_> = self
             .entries
             .iter()
-            .map(|entry| (entry.name.clone(), entry.host.at(entry.port)))
+            .map(|entry| (entry.name.clone(), entry.host.address(entry.port)))
             .collect();
         listed.sort();
         let mut found = self.settled_voters().await;
@@ -303,7 +306,7 @@ impl Run {
     }
 
     async fn settled_voters(&mut self) -> Vec<(String, String)> {
-        watch(&mut self.observer, is_settled).await;
+        plan_until(&mut self.observer, is_settled).await;
         self.voters = service::voters(self.service, &self.observer.endpoints()).await;
         let voters = self.voters.iter().cloned();
         voters.map(|voter| (voter.name, voter.address)).collect()
@@ -327,13 +330,13 @@ fn write_file(lab: &Lab, service: Service, entries: &[Entry]) {
     {
         text += &format!(
             "[members.{name}]\nhost = '{host}'\naddress = '{}'\n",
-            host.at(*port)
+            host.address(*port)
         );
         text += &match service {
             Service::Journal => format!("settings.merge-at-files = {}\n", 10 + setting),
             Service::Etcd => format!(
                 "client = '{}'\nsettings.max-txn-ops = {}\n",
-                host.at(port - 1),
+                host.address(port - 1),
                 128 + setting
             ),
         };

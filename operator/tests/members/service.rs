@@ -1,6 +1,6 @@
 //! A client for the journal and for etcd that shares no code with the operator. It lists the voters, writes numbers, and reads them back.
 
-use crate::lab::PATIENCE;
+use crate::lab::WAIT_TIMEOUT;
 use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
 use redoubt_env::Env;
 use redoubt_members::Service;
@@ -30,7 +30,7 @@ pub(super) async fn voters(service: Service, endpoints: &[String]) -> Vec<Voter>
         };
         members.ok_or("no answer, or a learner")
     };
-    let mut voters = eventually("a list of voters", PATIENCE, list).await;
+    let mut voters = eventually("a list of voters", WAIT_TIMEOUT, list).await;
     voters.sort();
     voters
 }
@@ -43,9 +43,9 @@ async fn journal_voters(endpoints: &[String]) -> Option<Vec<Voter>> {
         .find(|status| {
             !status.standings.is_empty() && status.description.as_ref().is_some_and(|d| d.confirmed)
         })?;
-    let voters = leader.standings.into_iter().map(|standing| {
-        let member = standing.member;
-        standing.votes.then(|| Voter {
+    let voters = leader.standings.into_iter().map(|member_state| {
+        let member = member_state.member;
+        member_state.votes.then(|| Voter {
             name: member.name,
             address: member.address,
             id: member.node.to_string(),
@@ -83,11 +83,11 @@ impl Writer {
         }
         let client = journal(voters, JOURNAL);
         client
-            .create_journal(client.journal(), Quota::default(), PATIENCE)
+            .create_journal(client.journal(), Quota::default(), WAIT_TIMEOUT)
             .await
             .unwrap();
         let acquire = || client.acquire(HolderId::new(1).unwrap(), "test", DEADLINE, DEADLINE);
-        let grant = eventually("the writer's lease", PATIENCE, acquire).await;
+        let grant = eventually("the writer's lease", WAIT_TIMEOUT, acquire).await;
         let (epoch, at, replid) = (grant.epoch, grant.position.tail, ReplId::from_random([2; 20]));
         let session = Session {
             epoch,
@@ -95,15 +95,15 @@ impl Writer {
             at,
             server: "redis 7.0.15".into(),
         };
-        client.record_session(&session, PATIENCE).await.unwrap();
+        client.record_session(&session, WAIT_TIMEOUT).await.unwrap();
         let step = LineageStep {
             replid,
             from: at,
             epoch: Some(epoch),
         };
-        client.record_lineage(&step, PATIENCE).await.unwrap();
+        client.record_lineage(&step, WAIT_TIMEOUT).await.unwrap();
         let client = journal(&endpoints, JOURNAL);
-        client.describe(PATIENCE).await.unwrap();
+        client.describe(WAIT_TIMEOUT).await.unwrap();
         Writer::Journal(client.appender(AppendStart {
             epoch,
             replid,
@@ -145,7 +145,7 @@ pub(super) async fn numbers(service: Service, endpoint: &str) -> BTreeSet<u64> {
                 json!({"key": "AA==", "range_end": "AA==", "keys_only": true}),
             )
         };
-        let range = eventually("a read of all keys", PATIENCE, all).await;
+        let range = eventually("a read of all keys", WAIT_TIMEOUT, all).await;
         let pairs = range["kvs"].as_array().unwrap().iter();
         return pairs
             .map(|pair| pair["key"].as_str().unwrap().parse().unwrap())
@@ -156,7 +156,7 @@ pub(super) async fn numbers(service: Service, endpoint: &str) -> BTreeSet<u64> {
         String::new(),
     );
     loop {
-        match tokio::time::timeout(PATIENCE, tailer.next())
+        match tokio::time::timeout(WAIT_TIMEOUT, tailer.next())
             .await
             .unwrap()
             .unwrap()

@@ -14,25 +14,25 @@ pub(super) async fn start_cell(lab: &Lab, host: Host, agent_flags: &[&str]) -> P
     let server = format!("--port 7201 --replicaof 127.0.0.1 7301 --dbfilename {host}.rdb");
     let proxy = format!(
         "{shared} --listen [::]:6379 --advertise {} --upstream 127.0.0.1:7201 --lease-ms {} --aside-dir aside-{host}",
-        host.at(6379),
+        host.address(6379),
         LEASE.as_millis()
     );
     start(lab, host, "replay", binary("redoubt-replay"), &replay);
     start(lab, host, "server", REDIS_SERVER, &server);
     start(lab, host, "proxy", binary("redoubt-proxy"), &proxy);
-    reply(&host.at(6379), "SET started yes").await;
+    reply(&host.address(6379), "SET started yes").await;
     start_agent(lab, host, agent_flags).await
 }
 
 async fn start_agent(lab: &Lab, host: Host, flags: &[&str]) -> Process {
-    let shared = [&following("journal:default"), "--endpoints", ENDPOINTS];
+    let shared = [&virtual_ip_flag("journal:default"), "--endpoints", ENDPOINTS];
     lab.start_agent(host, &[&shared, flags].concat()).await
 }
 
-pub(super) async fn writer_is(host: Host) {
+pub(super) async fn wait_for_writer(host: Host) {
     let client = client();
-    eventually("a takeover", PATIENCE, || async {
-        match client.describe(PATIENCE).await.unwrap().writer.holder_name {
+    eventually("a takeover", WAIT_TIMEOUT, || async {
+        match client.describe(WAIT_TIMEOUT).await.unwrap().writer.holder_name {
             name if name == host.name => Ok(()),
             name => Err(name),
         }
@@ -41,48 +41,48 @@ pub(super) async fn writer_is(host: Host) {
 }
 
 #[tokio::test]
-async fn design_2_the_address_follows_the_writer() {
+async fn the_address_follows_the_writer() {
     let Some(lab) = Lab::enter() else { return };
     start_journal(&lab).await;
     start_cell(&lab, A1, &[]).await;
     start_cell(&lab, A2, &[]).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     reply(ADDRESSES[0], "SET key value").await;
     assert_eq!(reply(ADDRESSES[1], "GET key").await, "value");
 
     let client = client();
-    eventually("a fit standby", PATIENCE, || {
-        client.hand_over(Some("a2"), PATIENCE)
+    eventually("a fit standby", WAIT_TIMEOUT, || {
+        client.hand_over(Some("a2"), WAIT_TIMEOUT)
     })
     .await;
-    writer_is(A2).await;
-    held_by(&[A2], "a handover").await;
-    announced_by(A2).await;
+    wait_for_writer(A2).await;
+    wait_until_held_by(&[A2], "a handover").await;
+    wait_for_announcement(A2).await;
 
     // The connections from a2 to the nodes stay open, but no packet arrives on them.
     A2.silence();
-    writer_is(A1).await;
-    held_by(&[A1], "a takeover from a silent host").await;
-    announced_by(A1).await;
+    wait_for_writer(A1).await;
+    wait_until_held_by(&[A1], "a takeover from a silent host").await;
+    wait_for_announcement(A1).await;
     for address in ADDRESSES {
         assert_eq!(reply(address, "GET key").await, "value");
     }
 }
 
 #[tokio::test]
-async fn design_2_the_address_stays_until_another_may_have_taken_over() {
+async fn the_address_stays_until_another_host_may_have_taken_over() {
     let Some(lab) = Lab::enter() else { return };
     raise_priority();
     let nodes = start_journal(&lab).await;
     start_cell(&lab, A1, &[]).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     let monitor = Monitor::start(&lab, A1).await;
     let mut connection = CLIENT.connect(ADDRESSES[0]).await.unwrap();
 
-    let leader = client().describe(PATIENCE).await.unwrap().leader;
+    let leader = client().describe(WAIT_TIMEOUT).await.unwrap().leader;
     let leader = WEST
         .into_iter()
-        .find(|host| Some(host.at(7100)) == leader)
+        .find(|host| Some(host.address(7100)) == leader)
         .unwrap();
     leader.freeze();
     let (written, ()) = tokio::join!(call(&mut connection, "SET key value"), tokio::time::sleep(LEASE));
@@ -95,25 +95,25 @@ async fn design_2_the_address_stays_until_another_may_have_taken_over() {
     for host in WEST {
         start_node(&lab, host);
     }
-    writer_is(A1).await;
+    wait_for_writer(A1).await;
     assert_eq!(call(&mut connection, "GET key").await.unwrap(), "value");
     monitor.assert_nothing_was_removed();
 
     // One node still names a1 as the writer. But a1 can't reach the other two nodes, and they could appoint another writer.
     let others = || WEST.into_iter().filter(|host| *host != B1);
     others().for_each(Host::silence);
-    held_by(&[], "the loss of a majority, with a lease of 3 s").await;
+    wait_until_held_by(&[], "the loss of a majority, with a lease of 3 s").await;
     others().for_each(Host::heal);
-    held_by(&[A1], "its return").await;
+    wait_until_held_by(&[A1], "its return").await;
 }
 
 #[tokio::test]
-async fn design_2_a_client_at_the_wrong_host_is_never_served_old_data() {
+async fn a_client_at_the_wrong_host_is_never_served_old_data() {
     let Some(lab) = Lab::enter() else { return };
     start_journal(&lab).await;
     let agent = start_cell(&lab, A1, &["--leave-addresses"]).await;
     start_cell(&lab, A2, &[]).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     // The worst case: the address can't leave a1, and the client ignores announcements.
     agent.stop().await;
     point_client_at(A1, "permanent");
@@ -122,9 +122,9 @@ async fn design_2_a_client_at_the_wrong_host_is_never_served_old_data() {
 
     // The client still reaches a1, which can't learn that it was replaced.
     A1.run_ip("route add blackhole 10.77.0.20/30");
-    writer_is(A2).await;
-    held_by(&[A1, A2], "a takeover during maintenance").await;
-    reply(&A2.at(6379), "SET key new").await;
+    wait_for_writer(A2).await;
+    wait_until_held_by(&[A1, A2], "a takeover during maintenance").await;
+    reply(&A2.address(6379), "SET key new").await;
     let mut server = A1.connect("127.0.0.1:7201").await.unwrap();
     assert_eq!(call(&mut server, "GET key").await.unwrap(), "old");
     let later = async { call(&mut CLIENT.connect(ADDRESSES[1]).await?, "GET key").await };
@@ -143,5 +143,5 @@ async fn design_2_a_client_at_the_wrong_host_is_never_served_old_data() {
     }
     assert_eq!(CLIENT.neighbour(IPS[0]), Some(A1));
     start_agent(&lab, A1, &[]).await;
-    held_by(&[A2], "the end of maintenance").await;
+    wait_until_held_by(&[A2], "the end of maintenance").await;
 }

@@ -1,8 +1,8 @@
 //! Tests that no client of the virtual IP hangs in a planned handover. `VIP_HANDOVERS` sets the number of handovers.
 
-use super::cells::{start_cell, writer_is};
+use super::cells::{start_cell, wait_for_writer};
 use super::*;
-use crate::lab::{A1, A2, setting};
+use crate::lab::{A1, A2, number_from_env};
 use std::io;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
@@ -16,12 +16,12 @@ const GOAL: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
 
 /// The longest time between two replies to a client, since the test last read and reset it.
-type Pause = watch::Sender<Duration>;
+type LongestPause = watch::Sender<Duration>;
 
 /// Starts a client that reconnects whenever its connection breaks. It sends `request` on each connection, and again after each reply if
 /// `repeats` is set.
-fn start_client(address: &'static str, request: &'static str, repeats: bool) -> Pause {
-    let pause = Pause::default();
+fn start_client(address: &'static str, request: &'static str, repeats: bool) -> LongestPause {
+    let pause = LongestPause::default();
     let longest = pause.clone();
     tokio::spawn(async move {
         let mut last = Instant::now();
@@ -50,11 +50,11 @@ fn start_client(address: &'static str, request: &'static str, repeats: bool) -> 
 }
 
 /// Waits for each client's next reply, and returns the longest pause.
-async fn longest_pause(clients: &[Pause]) -> Duration {
+async fn longest_pause(clients: &[LongestPause]) -> Duration {
     let mut longest = Duration::ZERO;
     for client in clients {
-        let answered = timeout(HANG, client.subscribe().changed()).await;
-        answered.expect("a client hangs").unwrap();
+        let next_reply = timeout(HANG, client.subscribe().changed()).await;
+        next_reply.expect("a client hangs").unwrap();
         longest = longest.max(client.send_replace(Duration::ZERO));
     }
     longest
@@ -62,13 +62,13 @@ async fn longest_pause(clients: &[Pause]) -> Duration {
 
 /// Takes about 10 s: it starts a cluster, and each handover waits until the former master is a standby that can take over again.
 #[tokio::test]
-async fn design_2_no_client_hangs_in_a_planned_handover() {
+async fn no_client_hangs_in_a_planned_handover() {
     let Some(lab) = Lab::enter() else { return };
     raise_priority();
     start_journal(&lab).await;
     start_cell(&lab, A1, &[]).await;
     start_cell(&lab, A2, &[]).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     let writers = ADDRESSES.repeat(WRITERS_PER_ADDRESS).into_iter();
     let writers = Vec::from_iter(writers.map(|address| start_client(address, "INCR count\r\n", true)));
     // Subscribers send nothing, so they notice a lost connection only if the old host resets it.
@@ -79,16 +79,16 @@ async fn design_2_no_client_hangs_in_a_planned_handover() {
     for next in [A2, A1]
         .into_iter()
         .cycle()
-        .take(setting("VIP_HANDOVERS", 3) as usize)
+        .take(number_from_env("VIP_HANDOVERS", 3) as usize)
     {
-        eventually("a fit standby", PATIENCE, || {
-            client.hand_over(Some(next.name), PATIENCE)
+        eventually("a fit standby", WAIT_TIMEOUT, || {
+            client.hand_over(Some(next.name), WAIT_TIMEOUT)
         })
         .await;
-        writer_is(next).await;
-        held_by(&[next], "a handover").await;
+        wait_for_writer(next).await;
+        wait_until_held_by(&[next], "a handover").await;
         let publish = async {
-            let mut publisher = CLIENT.connect(&next.at(6379)).await.unwrap();
+            let mut publisher = CLIENT.connect(&next.address(6379)).await.unwrap();
             while call(&mut publisher, "PUBLISH news hello").await.is_ok() {
                 sleep(RECONNECT_PAUSE).await;
             }

@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// The Sentinel runs on a1, so that it still answers the agent while a1's link is down.
 const SENTINEL: &str = "--sentinels=127.0.0.1:26379";
 
-async fn metrics_show(sample: &str) {
-    eventually(sample, PATIENCE, || async {
+async fn wait_for_metric(sample: &str) {
+    eventually(sample, WAIT_TIMEOUT, || async {
         let (mut stream, mut page) = (A1.tcp("127.0.0.1:9100").await?, String::new());
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
         stream.read_to_string(&mut page).await?;
@@ -33,49 +33,49 @@ fn release_on_a_read_only_disk(lab: &Lab) {
 }
 
 #[tokio::test]
-async fn design_2_announcements_repeat_and_a_dead_link_holds_nothing() {
+async fn announcements_repeat_and_a_dead_link_loses_the_address() {
     let Some(lab) = Lab::enter() else { return };
     start_sentinel(&lab, A1, A1, "");
     let flags = [
-        &following("sentinel:orders"),
+        &virtual_ip_flag("sentinel:orders"),
         SENTINEL,
         "--metrics=127.0.0.1:9100",
     ];
     lab.start_agent(A1, &flags).await;
-    held_by(&[A1], "the start").await;
-    metrics_show(r#"redoubt_agent_virtual_ip_held{name="orders",address="fd77::100"} 1"#).await;
+    wait_until_held_by(&[A1], "the start").await;
+    wait_for_metric(r#"redoubt_agent_virtual_ip_held{name="orders",address="fd77::100"} 1"#).await;
     point_client_at(A2, "reachable");
-    announced_by(A1).await;
+    wait_for_announcement(A1).await;
 
-    A1.cut_off();
-    held_by(&[], "a pulled cable").await;
-    metrics_show(r#"virtual_ip_held{name="orders",address="10.77.0.100"} 0"#).await;
-    metrics_show(r#"virtual_ip_failing{name="orders",address="10.77.0.100"} 1"#).await;
-    metrics_show(r#"virtual_ip_verdict{name="orders",address="10.77.0.100",verdict="here"} 1"#).await;
+    A1.unplug();
+    wait_until_held_by(&[], "a pulled cable").await;
+    wait_for_metric(r#"virtual_ip_held{name="orders",address="10.77.0.100"} 0"#).await;
+    wait_for_metric(r#"virtual_ip_failing{name="orders",address="10.77.0.100"} 1"#).await;
+    wait_for_metric(r#"virtual_ip_verdict{name="orders",address="10.77.0.100",verdict="here"} 1"#).await;
     point_client_at(A2, "reachable");
     A1.heal();
-    announced_by(A1).await;
+    wait_for_announcement(A1).await;
 
     A1.freeze();
-    held_by(&[], "a hung agent").await;
+    wait_until_held_by(&[], "a hung agent").await;
     point_client_at(A2, "reachable");
     A1.thaw();
-    announced_by(A1).await;
+    wait_for_announcement(A1).await;
 }
 
 #[tokio::test]
-async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
+async fn only_a_stop_for_maintenance_leaves_the_address_in_place() {
     let Some(lab) = Lab::enter() else { return };
     raise_priority();
     start_sentinel(&lab, A1, A1, "");
-    let flags = [&following("sentinel:orders"), SENTINEL, "--leave-addresses"];
+    let flags = [&virtual_ip_flag("sentinel:orders"), SENTINEL, "--leave-addresses"];
     let agent = lab.start_agent(A1, &flags[..2]).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     agent.stop().await;
     assert!(A1.virtual_ips().is_empty(), "a clean stop removes them");
 
     let agent = lab.start_supervised_agent(A1, &flags).await;
-    held_by(&[A1], "a restart").await;
+    wait_until_held_by(&[A1], "a restart").await;
     let monitor = Monitor::start(&lab, A1).await;
     // `release-addresses` must not remove the addresses of a running agent.
     release_on_a_read_only_disk(&lab);
@@ -83,45 +83,45 @@ async fn design_2_only_a_stop_for_maintenance_leaves_the_address() {
     tokio::time::sleep(LONGER_THAN_A_LIFETIME).await;
     let agent = lab.start_supervised_agent(A1, &flags).await;
     point_client_at(A2, "reachable");
-    announced_by(A1).await;
+    wait_for_announcement(A1).await;
     monitor.assert_nothing_was_removed();
     agent.kill().await;
     assert!(A1.virtual_ips().is_empty(), "the supervisor removes them");
 
     let agent = lab.start_agent(A1, &flags).await;
-    held_by(&[A1], "a restart").await;
+    wait_until_held_by(&[A1], "a restart").await;
     agent.signal(rustix::process::Signal::KILL);
     release_on_a_read_only_disk(&lab);
     assert!(A1.virtual_ips().is_empty(), "a release just after a kill works");
-    agent.ended().await;
+    agent.wait_for_exit().await;
 
     let agent = lab.start_agent(A1, &flags).await;
-    held_by(&[A1], "a restart").await;
+    wait_until_held_by(&[A1], "a restart").await;
     agent.stop().await;
     lab.start_agent(A1, &[]).await;
-    held_by(&[], "a restart without the addresses").await;
+    wait_until_held_by(&[], "a restart without the addresses").await;
 }
 
 #[tokio::test]
-async fn design_2_the_hosts_own_addresses_and_connections_are_left_alone() {
+async fn the_hosts_own_addresses_and_connections_are_left_alone() {
     let Some(lab) = Lab::enter() else { return };
     start_sentinel(&lab, A1, A1, "");
     A1.run_ip("route add default via 10.77.0.254");
     let listing = || A1.run_ip("-oneline address show scope global") + &A1.run_ip("route");
     let before = listing();
     let mistakes = "--virtual-ip=sentinel:orders=10.77.0.11/24,sentinel:unknown=fd77::11/64";
-    let flags = [&following("sentinel:orders"), SENTINEL, mistakes];
+    let flags = [&virtual_ip_flag("sentinel:orders"), SENTINEL, mistakes];
     let agent = lab.start_supervised_agent(A1, &flags).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     // These peers share a longer prefix with the virtual IP than with the host's own address. The kernel must still choose the host's own
     // address as the source.
-    for (peer, own) in [
+    for (peer, host_ip) in [
         ("10.77.0.101", A1.ip()),
         ("10.78.0.1", A1.ip()),
         ("fd77::101", A1.ipv6()),
     ] {
         let route = A1.run_ip(&format!("route get {peer}"));
-        assert!(route.contains(&format!("src {own} ")), "{route}");
+        assert!(route.contains(&format!("src {host_ip} ")), "{route}");
     }
     agent.stop().await;
     assert_eq!(listing(), before);
@@ -129,18 +129,18 @@ async fn design_2_the_hosts_own_addresses_and_connections_are_left_alone() {
 }
 
 #[tokio::test]
-async fn design_2_only_the_connections_on_the_address_are_reset() {
+async fn only_the_connections_on_the_address_are_reset() {
     let Some(lab) = Lab::enter() else { return };
     raise_priority();
     start_sentinel(&lab, A1, A1, "");
-    let flags = [&following("sentinel:orders"), SENTINEL];
+    let flags = [&virtual_ip_flag("sentinel:orders"), SENTINEL];
     let agent = lab.start_agent(A1, &flags).await;
-    held_by(&[A1], "the start").await;
+    wait_until_held_by(&[A1], "the start").await;
     // A dual-stack listener shows its IPv4 connections under mapped addresses.
     let _listeners =
-        ["[::]:1", "10.77.0.100:2"].map(|at| A1.inside(|| std::net::TcpListener::bind(at).unwrap()));
+        ["[::]:1", "10.77.0.100:2"].map(|at| A1.run_in_network(|| std::net::TcpListener::bind(at).unwrap()));
     let connect = async |address| CLIENT.tcp(address).await.unwrap();
-    let own = [connect("10.77.0.11:1").await, connect("[fd77::11]:1").await];
+    let host_connections = [connect("10.77.0.11:1").await, connect("[fd77::11]:1").await];
     let mut clients = Vec::new();
     // Open so many connections that the kernel needs several datagrams to list their sockets.
     for address in ["10.77.0.100:1", "[fd77::100]:1", "10.77.0.100:2"].repeat(50) {
@@ -148,13 +148,15 @@ async fn design_2_only_the_connections_on_the_address_are_reset() {
     }
     agent.stop().await;
     for mut client in clients {
-        let read = tokio::time::timeout(PATIENCE, client.read_u8()).await.unwrap();
+        let read = tokio::time::timeout(WAIT_TIMEOUT, client.read_u8())
+            .await
+            .unwrap();
         assert_eq!(read.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
     }
-    for connection in own {
+    for connection in host_connections {
         assert!(connection.take_error().unwrap().is_none());
     }
     lab.start_agent(A1, &flags).await;
-    held_by(&[A1], "a restart").await;
+    wait_until_held_by(&[A1], "a restart").await;
     connect("10.77.0.100:2").await;
 }

@@ -41,7 +41,7 @@ fn apply(kind: Kind) -> Action {
 }
 
 #[tokio::test]
-async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
+async fn a_cells_address_is_added_and_removed_with_its_workload() {
     let Some(lab) = Lab::enter() else { return };
     raise_priority();
     let nodes = start_journal(&lab).await;
@@ -53,12 +53,12 @@ async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
         replay: Default::default(),
     };
     perform(A1, 1, apply(Kind::Cell(cell))).await;
-    held_by(&[A1], "the deployment").await;
+    wait_until_held_by(&[A1], "the deployment").await;
     reply(ADDRESSES[0], "SET key value").await;
 
     agent.kill().await;
     lab.start_agent(A1, &[]).await;
-    held_by(&[A1], "a crash of the agent").await;
+    wait_until_held_by(&[A1], "a crash of the agent").await;
     assert_eq!(reply(ADDRESSES[1], "GET key").await, "value");
 
     // The nodes restart and listen, but these locks keep their named journals closed.
@@ -70,7 +70,7 @@ async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
         env.files().lock_dir(&journals).unwrap()
     });
     for node in WEST.map(|host| start_node(&lab, host)) {
-        until("a closed copy", || {
+        wait_until("a closed copy", || {
             node.log().contains("no named journal can be opened yet")
         })
         .await;
@@ -80,11 +80,11 @@ async fn design_2_a_cells_address_comes_and_goes_with_its_workload() {
 
     let workload = "orders".to_owned();
     perform(A1, 2, Action::Remove { workload }).await;
-    held_by(&[], "the removal").await;
+    wait_until_held_by(&[], "the removal").await;
 }
 
 #[tokio::test]
-async fn design_2_a_plain_servers_address_follows_the_operators_store() {
+async fn a_plain_servers_address_follows_the_operators_store() {
     let Some(lab) = Lab::enter() else { return };
     start_journal(&lab).await;
     for host in [A1, A2] {
@@ -92,13 +92,13 @@ async fn design_2_a_plain_servers_address_follows_the_operators_store() {
         perform(host, 1, apply(Kind::Plain(server()))).await;
     }
     let (env, nodes) = (Env::real(), client());
-    let lease = eventually("the lease", PATIENCE, || {
-        Lease::acquire(&env, &nodes, "test", PATIENCE)
+    let lease = eventually("the lease", WAIT_TIMEOUT, || {
+        Lease::acquire(&env, &nodes, "test", WAIT_TIMEOUT)
     })
     .await;
     let appoint = |host: Host| lease.commit(vec![(master_key("orders"), Some(host.to_string()))]);
     appoint(A1).await.unwrap();
-    held_by(&[A1], "the first appointment").await;
+    wait_until_held_by(&[A1], "the first appointment").await;
     for address in ADDRESSES {
         assert!(reply(address, "INFO server").await.contains("tcp_port:6379"));
     }
@@ -106,21 +106,21 @@ async fn design_2_a_plain_servers_address_follows_the_operators_store() {
     let monitor = Monitor::start(&lab, A1).await;
     A1.silence();
     B1.silence();
-    held_by(&[], "the loss of the master's host and a node").await;
+    wait_until_held_by(&[], "the loss of the master's host and a node").await;
     appoint(A2).await.unwrap();
-    held_by(&[A2], "the second appointment").await;
-    announced_by(A2).await;
+    wait_until_held_by(&[A2], "the second appointment").await;
+    wait_for_announcement(A2).await;
 
     // The former master's agent must not act on its old copy of the store.
     let log = || std::fs::read_to_string(lab.dir().join("agent-a1.log")).unwrap();
     let (logged, changes) = (log().len(), monitor.0.log().matches(IPS[0]).count());
     A1.heal();
-    until("the news on a1", || log()[logged..].contains("elsewhere")).await;
+    wait_until("the news on a1", || log()[logged..].contains("elsewhere")).await;
     assert_eq!(monitor.0.log().matches(IPS[0]).count(), changes);
 }
 
 #[tokio::test]
-async fn design_2_the_master_moves_to_a_host_that_can_hold_the_address() {
+async fn the_master_moves_to_a_host_that_can_hold_the_address() {
     let Some(lab) = Lab::enter() else { return };
     for host in [A1, A3] {
         lab.start_agent(host, &[]).await;
@@ -150,5 +150,5 @@ async fn design_2_the_master_moves_to_a_host_that_can_hold_the_address() {
 
     let master = Host::named(plan.master("orders").unwrap());
     master.run_ip(&format!("address delete {}/64 dev eth0", master.ipv6()));
-    held_by(&[if master == A1 { A3 } else { A1 }], "the loss of IPv6").await;
+    wait_until_held_by(&[if master == A1 { A3 } else { A1 }], "the loss of IPv6").await;
 }

@@ -8,7 +8,7 @@ mod sentinel;
 mod store;
 
 use crate::Settings;
-use crate::decide::{Verdict, tally};
+use crate::decide::{MasterLocation, count_votes};
 use crate::network::Network;
 use journal::WriterWatch;
 use redoubt_env::Env;
@@ -23,14 +23,14 @@ pub struct Authority {
     /// The `host:port` of every journal node or Sentinel. Majorities are counted among these.
     pub voters: Voters,
     /// The question that the voters are asked.
-    pub question: Question,
+    pub question: MasterQuery,
 }
 
 type Voters = BTreeSet<String>;
 
 /// How the voters decide whether the master is on this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum MasterQuery {
     /// The master is here if the writer of this journal has the host's name.
     Writer(JournalName),
     /// The master is here if the Sentinels report one of the host's own addresses for the master with this name.
@@ -42,12 +42,12 @@ pub enum Question {
 /// The authorities that are being polled.
 #[derive(Default)]
 pub(crate) struct Watches {
-    groups: BTreeMap<Voters, Group>,
+    by_voters: BTreeMap<Voters, VoterWatches>,
 }
 
 /// The polls of one set of voters, for all questions.
 #[derive(Default)]
-struct Group {
+struct VoterWatches {
     writers: BTreeMap<JournalName, WriterWatch>,
     sentinels: BTreeMap<String, SentinelWatch>,
     store: Option<StoreWatch>,
@@ -55,29 +55,29 @@ struct Group {
 
 impl Watches {
     /// Polls exactly these authorities from now on. An authority that was already polled keeps its connections and responses.
-    pub(crate) fn set<'a>(
+    pub(crate) fn set_authorities<'a>(
         &mut self,
         env: &Env,
         settings: &Settings,
         authorities: impl Iterator<Item = &'a Authority>,
     ) {
-        let mut before = std::mem::take(&mut self.groups);
+        let mut previous = std::mem::take(&mut self.by_voters);
         let (host, password) = (&settings.host, settings.sentinel_password.as_deref());
         for Authority { voters, question } in authorities {
-            let old = before.entry(voters.clone()).or_default();
-            let new = self.groups.entry(voters.clone()).or_default();
+            let old = previous.entry(voters.clone()).or_default();
+            let new = self.by_voters.entry(voters.clone()).or_default();
             match question {
-                Question::Writer(journal) => {
+                MasterQuery::Writer(journal) => {
                     let start = || WriterWatch::start(env, voters, journal, host);
                     let watch = || old.writers.remove(journal).unwrap_or_else(start);
                     new.writers.entry(journal.clone()).or_insert_with(watch);
                 }
-                Question::Sentinel(master) => {
+                MasterQuery::Sentinel(master) => {
                     let start = || SentinelWatch::start(env, voters, master, password);
                     let watch = || old.sentinels.remove(master).unwrap_or_else(start);
                     new.sentinels.entry(master.clone()).or_insert_with(watch);
                 }
-                Question::Store(_) => {
+                MasterQuery::Store(_) => {
                     let start = || StoreWatch::start(env, voters, host);
                     let watch = || old.store.take().unwrap_or_else(start);
                     new.store.get_or_insert_with(watch);
@@ -87,14 +87,19 @@ impl Watches {
     }
 
     /// Counts the latest votes of an authority's voters, and returns the result.
-    pub(crate) fn verdict(&mut self, authority: &Authority, network: &Network, now: BootTime) -> Verdict {
-        let votes = self.groups.get_mut(&authority.voters).and_then(|group| {
+    pub(crate) fn master_location(
+        &mut self,
+        authority: &Authority,
+        network: &Network,
+        now: BootTime,
+    ) -> MasterLocation {
+        let votes = self.by_voters.get_mut(&authority.voters).and_then(|watches| {
             Some(match &authority.question {
-                Question::Writer(journal) => group.writers.get_mut(journal)?.votes(now),
-                Question::Sentinel(master) => group.sentinels.get(master)?.votes(network, now),
-                Question::Store(key) => group.store.as_ref()?.votes(key, now),
+                MasterQuery::Writer(journal) => watches.writers.get_mut(journal)?.votes(now),
+                MasterQuery::Sentinel(master) => watches.sentinels.get(master)?.votes(network, now),
+                MasterQuery::Store(key) => watches.store.as_ref()?.votes(key, now),
             })
         });
-        tally(&votes.unwrap_or_default())
+        count_votes(&votes.unwrap_or_default())
     }
 }

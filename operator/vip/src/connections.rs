@@ -58,7 +58,7 @@ impl Socket {
 /// Resets every connection whose local address is `ip`, and returns their number.
 pub(crate) fn reset(ip: IpAddr) -> io::Result<usize> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let mut diag = Diag {
+    let mut diag = DiagSocket {
         netlink: socket(
             AddressFamily::Netlink,
             SockType::Raw,
@@ -87,12 +87,12 @@ pub(crate) fn reset(ip: IpAddr) -> io::Result<usize> {
     Ok(count)
 }
 
-struct Diag {
+struct DiagSocket {
     netlink: OwnedFd,
     buffer: Vec<u8>,
 }
 
-impl Diag {
+impl DiagSocket {
     /// Sends one request, and returns the sockets that the response lists.
     fn call(&mut self, kind: u16, flags: i32, socket: &Socket) -> Result<Vec<Socket>, Errno> {
         let fields: &[&[u8]] = &[

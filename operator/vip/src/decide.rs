@@ -15,8 +15,8 @@
 //! After a cell's handover, the old host keeps the address for a short time, the *overlap*, without announcing it. Without the overlap, a
 //! client could connect while no host has the address, and TCP repeats a lost SYN only after a second.
 
-use crate::authority::Question;
-use crate::limits::{ANNOUNCE_EVERY, ANSWER_LIFE_MIN, OVERLAP, TALLY_EVERY};
+use crate::authority::MasterQuery;
+use crate::limits::{ANNOUNCE_EVERY, COUNT_VOTES_EVERY, OVERLAP, RESPONSE_LIFETIME_MIN};
 use redoubt_types::BootTime;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ pub(crate) enum Vote {
 
 /// Where the master is, according to all votes together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum MasterLocation {
     /// This host serves.
     Here,
     /// Another host serves.
@@ -59,13 +59,13 @@ pub(crate) enum Decision {
 
 /// The inputs of the decision about one address.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Situation {
-    pub(crate) verdict: Verdict,
+pub(crate) struct AddressState {
+    pub(crate) master_location: MasterLocation,
     /// Whether the host has a working interface for the address.
     pub(crate) has_link: bool,
     /// Whether that interface has the address now.
     pub(crate) is_present: bool,
-    pub(crate) announced: Option<BootTime>,
+    pub(crate) announced_at: Option<BootTime>,
     /// When the overlap ends, as computed by [`overlap_end`].
     pub(crate) overlap_end: Option<BootTime>,
 }
@@ -73,71 +73,73 @@ pub(crate) struct Situation {
 /// Whether a voter's response still counts. A response expires early enough that the next count of the votes notices it within the lease.
 ///
 /// The age is measured from the time of the request. So a response that waited in a socket while the host was suspended counts as old.
-pub(crate) fn is_recent(asked: BootTime, now: BootTime, lease: Duration) -> bool {
-    now.since(asked) < lease.saturating_sub(TALLY_EVERY).max(ANSWER_LIFE_MIN)
+pub(crate) fn is_recent(requested_at: BootTime, now: BootTime, lease: Duration) -> bool {
+    now.since(requested_at) < lease.saturating_sub(COUNT_VOTES_EVERY).max(RESPONSE_LIFETIME_MIN)
 }
 
 /// Adds up the votes of all voters.
-pub(crate) fn tally(votes: &[Vote]) -> Verdict {
+pub(crate) fn count_votes(votes: &[Vote]) -> MasterLocation {
     let count = |wanted| votes.iter().filter(|vote| **vote == wanted).count();
     let (here, elsewhere) = (count(Vote::Here), count(Vote::Elsewhere));
     let majority = votes.len() / 2 + 1;
     if here >= majority {
-        Verdict::Here
+        MasterLocation::Here
     } else if elsewhere > here {
-        Verdict::Elsewhere
+        MasterLocation::Elsewhere
     } else if votes.is_empty() || elsewhere + count(Vote::Silent) >= majority {
-        Verdict::CutOff
+        MasterLocation::CutOff
     } else {
-        Verdict::Undecided
+        MasterLocation::Undecided
     }
 }
 
-/// Returns when the overlap with the address's next holder ends. `last` is this function's result in the previous round. An overlap is
+/// Returns when the overlap with the address's next holder ends. `previous_end` is this function's result in the previous round. An overlap is
 /// cancelled only if the master returns to this host.
 pub(crate) fn overlap_end(
-    question: &Question,
-    last: Option<BootTime>,
-    verdict: Verdict,
+    question: &MasterQuery,
+    previous_end: Option<BootTime>,
+    master_location: MasterLocation,
     now: BootTime,
 ) -> Option<BootTime> {
     // Without a journal, nothing excludes a former master. It would accept writes during an overlap, and those writes would be lost.
-    if !matches!(question, Question::Writer(_)) {
+    if !matches!(question, MasterQuery::Writer(_)) {
         return None;
     }
-    match verdict {
-        Verdict::Here => None,
-        Verdict::Elsewhere => last.or(Some(now.plus(OVERLAP))),
-        Verdict::Undecided | Verdict::CutOff => last,
+    match master_location {
+        MasterLocation::Here => None,
+        MasterLocation::Elsewhere => previous_end.or(Some(now.plus(OVERLAP))),
+        MasterLocation::Undecided | MasterLocation::CutOff => previous_end,
     }
 }
 
-pub(crate) fn decide(situation: Situation, now: BootTime) -> Decision {
-    let is_due = situation
-        .announced
+pub(crate) fn decide(state: AddressState, now: BootTime) -> Decision {
+    let is_due = state
+        .announced_at
         .is_none_or(|at| now.since(at) >= ANNOUNCE_EVERY);
-    match situation.verdict {
-        _ if !situation.has_link => Decision::Drop,
-        Verdict::Here if is_due || !situation.is_present => Decision::Announce,
-        Verdict::Elsewhere | Verdict::Undecided if situation.overlap_end.is_some_and(|end| now >= end) => {
+    match state.master_location {
+        _ if !state.has_link => Decision::Drop,
+        MasterLocation::Here if is_due || !state.is_present => Decision::Announce,
+        MasterLocation::Elsewhere | MasterLocation::Undecided
+            if state.overlap_end.is_some_and(|end| now >= end) =>
+        {
             Decision::Drop
         }
-        Verdict::Elsewhere if situation.overlap_end.is_some() && situation.is_present => Decision::Keep,
+        MasterLocation::Elsewhere if state.overlap_end.is_some() && state.is_present => Decision::Keep,
         // `Undecided` also occurs just after the keeper has started. The keeper must not announce an address that it merely found on the
         // host.
-        Verdict::Here | Verdict::Undecided if situation.is_present => Decision::Keep,
+        MasterLocation::Here | MasterLocation::Undecided if state.is_present => Decision::Keep,
         _ => Decision::Drop,
     }
 }
 
-impl Verdict {
+impl MasterLocation {
     /// Its name in logs and metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Verdict::Here => "here",
-            Verdict::Elsewhere => "elsewhere",
-            Verdict::Undecided => "undecided",
-            Verdict::CutOff => "cut-off",
+            MasterLocation::Here => "here",
+            MasterLocation::Elsewhere => "elsewhere",
+            MasterLocation::Undecided => "undecided",
+            MasterLocation::CutOff => "cut-off",
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::Authority;
 use crate::kernel::{Kernel, Mark};
 use redoubt_env::{Env, Task};
 use redoubt_metrics::{Page, Value};
-use rounds::{Report, Rounds};
+use rounds::{AddressReport, KeeperLoop};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
@@ -43,7 +43,7 @@ pub struct Settings {
 /// Keeps the virtual IPs of a host. If the keeper is dropped, the addresses expire.
 pub struct Keeper {
     wanted: watch::Sender<Vec<VirtualIp>>,
-    reports: watch::Receiver<BTreeMap<IpAddr, Report>>,
+    reports: watch::Receiver<BTreeMap<IpAddr, AddressReport>>,
     task: Task<()>,
 }
 
@@ -55,7 +55,7 @@ impl Keeper {
     pub fn start(env: &Env, settings: Settings) -> io::Result<Keeper> {
         let (wanted, changes) = watch::channel(Vec::new());
         let (reporter, reports) = watch::channel(BTreeMap::new());
-        let task = env.spawn(Rounds::new(env, settings, reporter)?.run(changes));
+        let task = env.spawn(KeeperLoop::new(env, settings, reporter)?.run(changes));
         Ok(Keeper {
             wanted,
             reports,
@@ -81,14 +81,14 @@ impl Keeper {
 }
 
 /// Reads the state of a [`Keeper`].
-pub struct Metrics(watch::Receiver<BTreeMap<IpAddr, Report>>);
+pub struct Metrics(watch::Receiver<BTreeMap<IpAddr, AddressReport>>);
 
 impl Metrics {
     /// Returns the reason why an address of `instance` does not work on this host, or would not work if the master moved here.
     pub fn problem(&self, instance: &str) -> Option<String> {
         let reports = self.0.borrow();
-        let mut own = reports.iter().filter(|(_, report)| report.instance == instance);
-        own.find_map(|(ip, report)| Some(format!("{ip}: {}", report.problem.as_ref()?)))
+        let mut instance_reports = reports.iter().filter(|(_, report)| report.instance == instance);
+        instance_reports.find_map(|(ip, report)| Some(format!("{ip}: {}", report.problem.as_ref()?)))
     }
 
     /// Adds the state of each virtual IP to `page`.
@@ -118,7 +118,7 @@ impl Metrics {
             "virtual_ip_verdict",
             "Where the master is, as far as this host can tell",
             labelled.map(|(mut labels, report)| {
-                labels.push(("verdict", report.verdict.name().to_owned()));
+                labels.push(("verdict", report.master_location.name().to_owned()));
                 (labels, Value::Whole(1))
             }),
         );
@@ -134,7 +134,7 @@ pub async fn release(env: &Env, mark: Mark) -> io::Result<()> {
     let network = kernel.read().await?;
     for address in &network.marked {
         if !address.is_permanent {
-            kernel.give_up(address, &network).await?;
+            kernel.reset_and_remove(address, &network).await?;
         }
     }
     Ok(())

@@ -5,7 +5,7 @@
 //! the host's own address too.
 
 use crate::limits::LIFETIME_SECONDS;
-use crate::network::{Assigned, Link, Network};
+use crate::network::{InterfaceAddress, Link, Network};
 use crate::{connections, frames};
 use futures_util::TryStreamExt;
 use nix::libc::{ARPHRD_ETHER, EADDRNOTAVAIL};
@@ -69,9 +69,9 @@ impl Kernel {
                 .attributes
                 .contains(&AddressAttribute::RoutePriority(self.mark.0))
             {
-                network.marked.extend(assigned(&message));
+                network.marked.extend(parse_address(&message));
             } else {
-                network.own.extend(assigned(&message));
+                network.unmarked.extend(parse_address(&message));
             }
         }
         Ok(network)
@@ -116,7 +116,11 @@ impl Kernel {
     }
 
     /// Resets the connections on a marked address, and then removes the address. The kernel could not send the resets afterwards.
-    pub(crate) async fn give_up(&self, address: &Assigned, network: &Network) -> io::Result<()> {
+    pub(crate) async fn reset_and_remove(
+        &self,
+        address: &InterfaceAddress,
+        network: &Network,
+    ) -> io::Result<()> {
         let ip = address.ip;
         if network.can_reset(address) {
             match connections::reset(ip) {
@@ -204,7 +208,7 @@ impl Kernel {
     }
 }
 
-fn assigned(message: &AddressMessage) -> Option<Assigned> {
+fn parse_address(message: &AddressMessage) -> Option<InterfaceAddress> {
     // Prefer `Local`. If both attributes exist, `Address` may be the peer's address.
     let ip = message
         .attributes
@@ -216,7 +220,7 @@ fn assigned(message: &AddressMessage) -> Option<Assigned> {
         })?;
     let header = &message.header;
     let avoided = AddressHeaderFlags::Tentative | AddressHeaderFlags::Deprecated;
-    Some(Assigned {
+    Some(InterfaceAddress {
         link: header.index,
         ip,
         prefix: header.prefix_len,
@@ -237,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn design_2_the_mark_is_the_same_in_every_version() {
+    fn the_mark_is_the_same_in_every_version() {
         assert_eq!(Mark::of(b"123456789"), Mark(0x52cb_f439));
     }
 }

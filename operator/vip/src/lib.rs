@@ -21,6 +21,6 @@ mod kernel;
 
 mod limits;
 
-pub use authority::{Authority, Question};
+pub use authority::{Authority, MasterQuery};
 pub use keeper::{Keeper, Metrics, Settings, VirtualIp, release};
 pub use kernel::Mark;

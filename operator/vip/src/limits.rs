@@ -4,18 +4,18 @@ use std::time::Duration;
 
 /// How often each voter (a journal node or a Sentinel) is polled. The polls of different voters are staggered, so the first report of a
 /// change arrives sooner than this.
-pub(crate) const ASK_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const POLL_EVERY: Duration = Duration::from_millis(500);
 /// A connection that gives no response for this long is replaced, because it may be half-open.
-pub(crate) const ASK_DEADLINE: Duration = Duration::from_secs(1);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A voter's response counts for at least this long, however short the lease is.
-pub(crate) const ANSWER_LIFE_MIN: Duration = ASK_EVERY.saturating_mul(2);
+pub(crate) const RESPONSE_LIFETIME_MIN: Duration = POLL_EVERY.saturating_mul(2);
 /// How long a change of the operator's store may stay unread. This is long enough for an election.
 pub(crate) const UNREAD_MAX: Duration = Duration::from_secs(5);
 /// The longest reply of a Sentinel.
 pub(crate) const REPLY_BYTES_MAX: usize = 4096;
 
 /// How often the votes are counted. Counting needs no I/O.
-pub(crate) const TALLY_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const COUNT_VOTES_EVERY: Duration = Duration::from_millis(100);
 /// How often the interfaces are read and the addresses renewed.
 pub(crate) const RENEW_EVERY: Duration = Duration::from_millis(500);
 /// The kernel removes an address this long after its last renewal.
@@ -28,4 +28,4 @@ pub(crate) const ANNOUNCE_EVERY: Duration = Duration::from_secs(1);
 pub(crate) const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 /// How long an address stays after the voters have named another host. That host needs one poll and one count of the votes before it
 /// announces the address.
-pub(crate) const OVERLAP: Duration = ASK_EVERY.saturating_add(TALLY_EVERY.saturating_mul(2));
+pub(crate) const OVERLAP: Duration = POLL_EVERY.saturating_add(COUNT_VOTES_EVERY.saturating_mul(2));

@@ -13,7 +13,7 @@ pub(crate) struct Link {
 
 /// An address on an interface.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Assigned {
+pub(crate) struct InterfaceAddress {
     pub(crate) link: u32,
     pub(crate) ip: IpAddr,
     pub(crate) prefix: u8,
@@ -27,22 +27,22 @@ pub(crate) struct Assigned {
 pub(crate) struct Network {
     pub(crate) links: Vec<Link>,
     /// The addresses with this keeper's mark.
-    pub(crate) marked: Vec<Assigned>,
+    pub(crate) marked: Vec<InterfaceAddress>,
     /// All other addresses.
-    pub(crate) own: Vec<Assigned>,
+    pub(crate) unmarked: Vec<InterfaceAddress>,
 }
 
 impl Network {
-    pub(crate) fn is_own(&self, ip: IpAddr) -> bool {
-        self.own.iter().any(|own| own.ip == ip)
+    pub(crate) fn has_unmarked(&self, ip: IpAddr) -> bool {
+        self.unmarked.iter().any(|unmarked| unmarked.ip == ip)
     }
 
     /// Whether the connections on a marked address should be reset when it is removed. There are two reasons not to reset them:
     ///
     /// - The host also has the address without the mark, so the connections continue.
     /// - The link is down. A reset can't reach the clients, and the connections may resume when the link returns.
-    pub(crate) fn can_reset(&self, address: &Assigned) -> bool {
-        !self.is_own(address.ip)
+    pub(crate) fn can_reset(&self, address: &InterfaceAddress) -> bool {
+        !self.has_unmarked(address.ip)
             && self
                 .links
                 .iter()
@@ -56,17 +56,23 @@ impl Network {
         if ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() {
             return Err("it is not a unicast address of a network".to_owned());
         }
-        if self.is_own(ip) {
+        if self.has_unmarked(ip) {
             return Err("it is one of the host's own addresses".to_owned());
         }
-        let candidates = self.own.iter().filter(|own| own.is_preferred).filter_map(|own| {
-            let link = self.links.iter().find(|link| link.index == own.link)?;
-            let common = common_bits(ip, own.ip)?;
-            let fits = interface.map_or(common >= prefix.min(own.prefix).into(), |name| name == link.name);
-            fits.then_some((link, common >= own.prefix.into(), own.prefix))
-        });
+        let candidates = self
+            .unmarked
+            .iter()
+            .filter(|unmarked| unmarked.is_preferred)
+            .filter_map(|unmarked| {
+                let link = self.links.iter().find(|link| link.index == unmarked.link)?;
+                let common = common_bits(ip, unmarked.ip)?;
+                let fits = interface.map_or(common >= prefix.min(unmarked.prefix).into(), |name| {
+                    name == link.name
+                });
+                fits.then_some((link, common >= unmarked.prefix.into(), unmarked.prefix))
+            });
         // As in routing, the narrowest network that holds the address wins.
-        let best = candidates.max_by_key(|&(link, holds, prefix)| (holds, prefix, link.is_up));
+        let best = candidates.max_by_key(|&(link, contains_ip, prefix)| (contains_ip, prefix, link.is_up));
         match (best, interface) {
             (Some((link, ..)), _) if link.is_up => Ok(link.index),
             (Some((link, ..)), _) => Err(format!("the interface {} is down", link.name)),
@@ -90,13 +96,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn design_2_rows_of_interfaces() {
+    fn a_virtual_ip_goes_to_the_interface_of_its_network() {
         let link = |index| Link {
             index,
             name: format!("eth{index}"),
             is_up: index != 3,
         };
-        let own = |link, ip: &str, prefix| Assigned {
+        let unmarked = |link, ip: &str, prefix| InterfaceAddress {
             link,
             ip: ip.parse().unwrap(),
             prefix,
@@ -105,18 +111,21 @@ mod tests {
         };
         let network = Network {
             links: (1..=3).map(link).collect(),
-            marked: vec![own(1, "192.0.2.1", 32)],
-            own: vec![
-                own(1, "10.0.0.1", 8),
-                own(1, "fd00::1", 128),
-                own(2, "10.2.0.1", 24),
-                own(2, "fe80::1", 64),
-                own(3, "10.3.0.1", 24),
+            marked: vec![unmarked(1, "192.0.2.1", 32)],
+            unmarked: vec![
+                unmarked(1, "10.0.0.1", 8),
+                unmarked(1, "fd00::1", 128),
+                unmarked(2, "10.2.0.1", 24),
+                unmarked(2, "fe80::1", 64),
+                unmarked(3, "10.3.0.1", 24),
             ],
         };
-        assert!(network.can_reset(&own(1, "192.0.2.1", 32)));
-        assert!(!network.can_reset(&own(1, "10.2.0.1", 32)), "the host's own");
-        assert!(!network.can_reset(&own(3, "10.3.0.9", 32)), "the link is down");
+        assert!(network.can_reset(&unmarked(1, "192.0.2.1", 32)));
+        assert!(!network.can_reset(&unmarked(1, "10.2.0.1", 32)), "the host's own");
+        assert!(
+            !network.can_reset(&unmarked(3, "10.3.0.9", 32)),
+            "the link is down"
+        );
         let rows = [
             ("10.9.0.9", 24, None, Ok(1)),
             ("10.9.0.9", 8, None, Ok(1)),

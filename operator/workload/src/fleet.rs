@@ -14,7 +14,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The result of the latest poll of a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum PollResult {
     /// The site answered with these workloads.
     Seen(Arc<[Deployed]>),
     /// The site has not answered recently, for the given reason. Its workloads may still be running.
@@ -22,17 +22,17 @@ pub enum Sight {
 }
 
 /// The result of the latest poll of each site, by name.
-pub type Sights = BTreeMap<String, Sight>;
+pub type PollResults = BTreeMap<String, PollResult>;
 
 /// The set of all sites. All clones share the same set.
 #[derive(Clone)]
 pub struct Fleet {
     env: Env,
-    sites: watch::Sender<BTreeMap<String, Polled>>,
+    sites: watch::Sender<BTreeMap<String, PolledSite>>,
 }
 
 #[derive(Clone)]
-struct Polled {
+struct PolledSite {
     site: Arc<dyn Site>,
     poller: Poller<Arc<[Deployed]>>,
 }
@@ -48,12 +48,12 @@ impl Fleet {
 
     /// Adds or replaces a site, and begins to poll it.
     pub fn insert(&self, name: &str, site: Arc<dyn Site>) {
-        let asked = Arc::clone(&site);
+        let site_to_poll = Arc::clone(&site);
         let poller = Poller::start(&self.env, POLL_PAUSE, move || {
-            let site = Arc::clone(&asked);
+            let site = Arc::clone(&site_to_poll);
             async move { Ok(site.observe().await?.into()) }
         });
-        let polled = Polled { site, poller };
+        let polled = PolledSite { site, poller };
         self.sites
             .send_modify(|sites| drop(sites.insert(name.to_owned(), polled)));
     }
@@ -78,14 +78,14 @@ impl Fleet {
     }
 
     /// Returns each site's latest response to a request that was sent at `since` or later. See [`Poller::latest`].
-    pub async fn look(&self, since: BootTime) -> Sights {
+    pub async fn latest_results(&self, since: BootTime) -> PollResults {
         let sites = self.sites.borrow().clone();
-        let looks = sites.into_iter().map(|(name, polled)| async move {
+        let pending_results = sites.into_iter().map(|(name, polled)| async move {
             match polled.poller.latest(since).await {
-                Ok(deployed) => (name, Sight::Seen(deployed)),
-                Err(failure) => (name, Sight::Silent(failure.to_string())),
+                Ok(deployed) => (name, PollResult::Seen(deployed)),
+                Err(failure) => (name, PollResult::Silent(failure.to_string())),
             }
         });
-        join_all(looks).await.into_iter().collect()
+        join_all(pending_results).await.into_iter().collect()
     }
 }

@@ -8,7 +8,7 @@ mod site;
 mod spec;
 mod toml_file;
 
-pub use fleet::{Fleet, Sight, Sights};
+pub use fleet::{Fleet, PollResult, PollResults};
 pub use poller::{ANSWER_LIFE, Poller};
 pub use site::{Action, Container, Deployed, Site, Status, Token};
 pub use spec::{Address, Cell, Etcd, Kind, Node, Server, Settings, Workload, check_name, master_key};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// How long after sending a request [`Poller::latest`] still waits for the response. All calls share this time.
-const WAIT: Duration = Duration::from_millis(300);
+const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(300);
 /// How long a response stays valid after it has arrived.
 pub const ANSWER_LIFE: Duration = Duration::from_secs(3);
 
@@ -18,46 +18,46 @@ pub struct Poller<T> {
     env: Env,
     latest: watch::Receiver<Option<Poll<T>>>,
     /// The time at which the pending request was sent, if there is one.
-    open_since: watch::Receiver<Option<BootTime>>,
-    hurry: Arc<Notify>,
+    pending_since: watch::Receiver<Option<BootTime>>,
+    poll_now: Arc<Notify>,
     _polling: Arc<Task<()>>,
 }
 
 struct Poll<T> {
-    asked: BootTime,
-    answered: BootTime,
-    answer: Result<T, Failure>,
+    requested_at: BootTime,
+    responded_at: BootTime,
+    response: Result<T, Failure>,
 }
 
 impl<T: Clone + Send + Sync + 'static> Poller<T> {
-    /// Calls `ask` for ever, with `pause` between two calls.
-    pub fn start<A>(env: &Env, pause: Duration, mut ask: impl FnMut() -> A + Send + 'static) -> Self
+    /// Calls `request` for ever, with `pause` between two calls.
+    pub fn start<A>(env: &Env, pause: Duration, mut request: impl FnMut() -> A + Send + 'static) -> Self
     where
         A: Future<Output = Result<T, Failure>> + Send,
     {
         let (sender, latest) = watch::channel(None);
-        let (opened, open_since) = watch::channel(None);
-        let hurry = Arc::new(Notify::new());
-        let (clock, hurried) = (env.clone(), Arc::clone(&hurry));
+        let (pending_sender, pending_since) = watch::channel(None);
+        let poll_now = Arc::new(Notify::new());
+        let (clock, poll_now_signal) = (env.clone(), Arc::clone(&poll_now));
         let polling = env.spawn(async move {
             loop {
-                let asked = clock.now();
-                opened.send_replace(Some(asked));
-                let answer = ask().await;
-                opened.send_replace(None);
+                let requested_at = clock.now();
+                pending_sender.send_replace(Some(requested_at));
+                let response = request().await;
+                pending_sender.send_replace(None);
                 sender.send_replace(Some(Poll {
-                    asked,
-                    answered: clock.now(),
-                    answer,
+                    requested_at,
+                    responded_at: clock.now(),
+                    response,
                 }));
-                let _ = clock.timeout(pause, hurried.notified()).await;
+                let _ = clock.timeout(pause, poll_now_signal.notified()).await;
             }
         });
         Poller {
             env: env.clone(),
             latest,
-            open_since,
-            hurry,
+            pending_since,
+            poll_now,
             _polling: Arc::new(polling),
         }
     }
@@ -76,24 +76,24 @@ impl<T: Clone + Send + Sync + 'static> Poller<T> {
     pub async fn latest(&self, since: BootTime) -> Result<T, Failure> {
         let is_new = |poll: &Option<Poll<T>>| {
             poll.as_ref()
-                .is_some_and(|poll| poll.asked >= since || poll.answer.is_err())
+                .is_some_and(|poll| poll.requested_at >= since || poll.response.is_err())
         };
         let mut latest = self.latest.clone();
         if !is_new(&latest.borrow()) {
-            self.hurry.notify_one();
+            self.poll_now.notify_one();
         }
         let waited = self
-            .open_since
+            .pending_since
             .borrow()
-            .map_or(Duration::ZERO, |asked| self.env.now().since(asked));
+            .map_or(Duration::ZERO, |requested_at| self.env.now().since(requested_at));
         if let Ok(Ok(poll)) = self
             .env
-            .timeout(WAIT.saturating_sub(waited), latest.wait_for(is_new))
+            .timeout(RESPONSE_WAIT_MAX.saturating_sub(waited), latest.wait_for(is_new))
             .await
             && let Some(poll) = poll.as_ref()
-            && (poll.answer.is_err() || self.env.now().since(poll.answered) < ANSWER_LIFE)
+            && (poll.response.is_err() || self.env.now().since(poll.responded_at) < ANSWER_LIFE)
         {
-            return poll.answer.clone();
+            return poll.response.clone();
         }
         Err(Failure::Transient("no recent answer".to_owned()))
     }

@@ -1,13 +1,13 @@
 //! Moves an [`RdbReader`] through the stages of a file, and adds each field and key to its summary.
 
-use super::{RdbReader, Stage, Stop, known};
-use crate::digest::{Digest, Sip};
+use super::{RdbReader, ReadFailure, Stage, is_supported};
+use crate::digest::{Digest, FieldHasher};
 use crate::error::{Fault, RdbError};
-use crate::item::Watch;
+use crate::item::ItemObserver;
 use crate::lexer::Input;
 use crate::name::KeyName;
 use crate::summary::{KeySeen, Kind, Magic, Summary};
-use crate::value::{Found, ModuleData, Value};
+use crate::value::{ModuleData, Value, ValueDigests};
 use redoubt_types::{Db, Offset, ReplId};
 
 /// The tag that is hashed first for each kind of item whose digest is added to the dataset's digest.
@@ -33,7 +33,7 @@ pub(crate) mod opcode {
     pub(crate) const SELECTDB: u8 = 254;
     pub(crate) const EOF: u8 = 255;
     /// Bytes from this value on are opcodes, and lower ones are types. Redis uses 243 and above, and Valkey 9 also uses 242.
-    pub(super) const LEAST: u8 = 242;
+    pub(super) const LOWEST: u8 = 242;
 }
 
 /// From this version on a file ends with a checksum.
@@ -41,22 +41,26 @@ const CHECKSUM_SINCE: u32 = 5;
 
 impl RdbReader {
     /// Consumes input until it or the file ends.
-    pub(super) fn advance(&mut self, input: &mut Input<'_>, watch: &mut dyn Watch) -> Result<(), Stop> {
+    pub(super) fn advance(
+        &mut self,
+        input: &mut Input<'_>,
+        watch: &mut dyn ItemObserver,
+    ) -> Result<(), ReadFailure> {
         let begin = input.rest();
-        let before = input.taken();
+        let before = input.consumed();
         let mut result = Ok(true);
         while matches!(result, Ok(true)) && !matches!(self.stage, Stage::Crc | Stage::End) {
             result = self.step(input, watch);
         }
         // The checksum covers all bytes before it.
-        self.crc.update(&begin[..input.taken() - before]);
+        self.crc.update(&begin[..input.consumed() - before]);
         result?;
         if let Stage::Crc = self.stage
             && let Some(stored) = self.lexer.fixed(input).map(u64::from_le_bytes)
         {
             let computed = self.crc.finalize();
             if stored != 0 && stored != computed {
-                return Err(Stop::Error(RdbError::WrongCrc { stored, computed }));
+                return Err(ReadFailure::Error(RdbError::WrongCrc { stored, computed }));
             }
             self.summary.checksummed = stored != 0;
             self.stage = Stage::End;
@@ -65,22 +69,22 @@ impl RdbReader {
     }
 
     /// Reads one primitive, or the available part of a value. Returns `false` if it needs more input.
-    fn step(&mut self, input: &mut Input<'_>, watch: &mut dyn Watch) -> Result<bool, Stop> {
+    fn step(&mut self, input: &mut Input<'_>, watch: &mut dyn ItemObserver) -> Result<bool, ReadFailure> {
         match &mut self.stage {
             Stage::Magic => {
                 let Some(magic) = self.lexer.fixed::<9>(input) else {
                     return Ok(false);
                 };
-                self.take_magic(magic)?;
+                self.check_magic(magic)?;
             }
             Stage::Opcode => {
                 let Some(byte) = self.lexer.byte(input) else {
                     return Ok(false);
                 };
-                self.stage = self.begin(byte, watch)?;
+                self.stage = self.stage_after_type_byte(byte, watch)?;
             }
             Stage::AuxName => {
-                let Some(name) = self.lexer.whole(input)? else {
+                let Some(name) = self.lexer.whole_string(input)? else {
                     return Ok(false);
                 };
                 self.aux.clear();
@@ -89,10 +93,10 @@ impl RdbReader {
                 self.stage = Stage::AuxValue;
             }
             Stage::AuxValue => {
-                let Some(value) = self.lexer.whole(input)? else {
+                let Some(value) = self.lexer.whole_string(input)? else {
                     return Ok(false);
                 };
-                take_aux(&mut self.summary, &self.aux, value)?;
+                record_aux_field(&mut self.summary, &self.aux, value)?;
                 self.stage = Stage::Opcode;
             }
             Stage::SelectDb => {
@@ -132,17 +136,17 @@ impl RdbReader {
                 self.expires_at_ms = Some(i64::from(at_s) * 1000);
                 self.stage = Stage::Opcode;
             }
-            Stage::Function(sip) => {
+            Stage::Function(hasher) => {
                 let before = input.rest();
-                let ended = self.lexer.string(input, sip)?;
+                let ended = self.lexer.string(input, hasher)?;
                 watch.raw(&before[..before.len() - input.rest().len()])?;
                 if !ended {
                     return Ok(false);
                 }
                 watch.function()?;
                 self.summary.functions += 1;
-                self.summary.digest = self.summary.digest.and(sip.finish());
-                self.summary.meaning = self.summary.meaning.and(sip.finish());
+                self.summary.digest = self.summary.digest.and(hasher.finish());
+                self.summary.meaning = self.summary.meaning.and(hasher.finish());
                 self.stage = Stage::Opcode;
             }
             Stage::ModuleAux(data) => {
@@ -150,11 +154,11 @@ impl RdbReader {
                     return Ok(false);
                 };
                 watch.module_aux();
-                let mut sip = Sip::new(tag::MODULE_AUX);
-                sip.digest(found.written);
+                let mut hasher = FieldHasher::new(tag::MODULE_AUX);
+                hasher.digest(found.written);
                 let summary = &mut self.summary;
-                summary.digest = summary.digest.and(sip.finish());
-                summary.unread.digest = summary.unread.digest.and(sip.finish());
+                summary.digest = summary.digest.and(hasher.finish());
+                summary.unread.digest = summary.unread.digest.and(hasher.finish());
                 self.stage = Stage::Opcode;
             }
             Stage::KeyMetaCount | Stage::KeyMetaClass(_) | Stage::KeyMeta(..) => {
@@ -166,7 +170,7 @@ impl RdbReader {
                 return Ok(ended?);
             }
             Stage::KeyName => {
-                let Some(key) = self.lexer.whole(input)? else {
+                let Some(key) = self.lexer.whole_string(input)? else {
                     return Ok(false);
                 };
                 self.key.clear();
@@ -179,8 +183,8 @@ impl RdbReader {
                 let before = input.rest();
                 let ended = match value.advance(&mut self.lexer, input) {
                     Err(Fault::Empty) => {
-                        self.begin_key();
-                        watch.nothing();
+                        self.take_key_attributes();
+                        watch.empty_value();
                         self.stage = Stage::Opcode;
                         return Ok(true);
                     }
@@ -198,7 +202,7 @@ impl RdbReader {
         Ok(true)
     }
 
-    fn take_magic(&mut self, bytes: [u8; 9]) -> Result<(), Stop> {
+    fn check_magic(&mut self, bytes: [u8; 9]) -> Result<(), ReadFailure> {
         let (magic, digits) = match &bytes {
             [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (Magic::Redis, &digits[..]),
             [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (Magic::Valkey, &digits[..]),
@@ -209,10 +213,10 @@ impl RdbReader {
         });
         let Some(version) = version.filter(|_| !digits.is_empty()) else {
             let found = bytes.escape_ascii().to_string();
-            return Err(Stop::Error(RdbError::NotAnRdb { found }));
+            return Err(ReadFailure::Error(RdbError::NotAnRdb { found }));
         };
-        if !known(magic, version) {
-            return Err(Stop::Error(RdbError::UnknownVersion { magic, version }));
+        if !is_supported(magic, version) {
+            return Err(ReadFailure::Error(RdbError::UnknownVersion { magic, version }));
         }
         self.summary.magic = magic;
         self.summary.version = version;
@@ -221,15 +225,15 @@ impl RdbReader {
     }
 
     /// Returns the stage that follows an opcode or a type.
-    fn begin(&mut self, byte: u8, watch: &mut dyn Watch) -> Result<Stage, Fault> {
-        let of_key = matches!(
+    fn stage_after_type_byte(&mut self, byte: u8, watch: &mut dyn ItemObserver) -> Result<Stage, Fault> {
+        let belongs_to_key = matches!(
             byte,
             opcode::IDLE | opcode::FREQ | opcode::EXPIRETIME | opcode::EXPIRETIME_MS | opcode::KEY_META
         );
-        if byte >= opcode::LEAST && !of_key && self.expires_at_ms.is_some() {
+        if byte >= opcode::LOWEST && !belongs_to_key && self.expires_at_ms.is_some() {
             return Err(Fault::Broken("an expiry belongs to no key"));
         }
-        if byte >= opcode::LEAST && self.key_meta.is_some() {
+        if byte >= opcode::LOWEST && self.key_meta.is_some() {
             return Err(Fault::Broken("what modules keep of a key belongs to none"));
         }
         Ok(match byte {
@@ -240,7 +244,7 @@ impl RdbReader {
                 Stage::KeyMetaCount
             }
             opcode::SLOT_INFO => Stage::Skip(3),
-            opcode::FUNCTION2 => Stage::Function(Sip::new(tag::FUNCTION)),
+            opcode::FUNCTION2 => Stage::Function(FieldHasher::new(tag::FUNCTION)),
             opcode::MODULE_AUX => Stage::ModuleAux(ModuleData::new()),
             opcode::IDLE => Stage::Skip(1),
             opcode::FREQ => Stage::Freq,
@@ -251,7 +255,7 @@ impl RdbReader {
             opcode::SELECTDB => Stage::SelectDb,
             opcode::EOF if self.summary.version < CHECKSUM_SINCE => Stage::End,
             opcode::EOF => Stage::Crc,
-            opcode if opcode >= opcode::LEAST => return Err(Fault::UnknownOpcode(opcode)),
+            opcode if opcode >= opcode::LOWEST => return Err(Fault::UnknownOpcode(opcode)),
             type_byte => {
                 // Refuse an unknown type before its key's name is read.
                 Value::new(type_byte, self.summary.magic, self.summary.version)?;
@@ -270,7 +274,7 @@ impl RdbReader {
                 let Some(class) = self.lexer.fixed(input) else {
                     return Ok(false);
                 };
-                self.stage = Stage::KeyMeta(left, ModuleData::of_key(class));
+                self.stage = Stage::KeyMeta(left, ModuleData::for_key_metadata(class));
                 return Ok(true);
             }
             Stage::KeyMeta(left, data) => data.advance(&mut self.lexer, input)?.map(|found| {
@@ -291,32 +295,32 @@ impl RdbReader {
     }
 
     /// Takes the last key's expiry and module metadata, and resets them for the next key.
-    fn begin_key(&mut self) -> (Option<i64>, Option<Digest>, usize) {
+    fn take_key_attributes(&mut self) -> (Option<i64>, Option<Digest>, usize) {
         let metadata_bytes = std::mem::take(&mut self.key_meta_bytes);
         (self.expires_at_ms.take(), self.key_meta.take(), metadata_bytes)
     }
 
-    fn end_key(&mut self, kind: Kind, found: Found, watch: &mut dyn Watch) {
-        let (expires_at_ms, key_meta, metadata_bytes) = self.begin_key();
-        let of = |value: Option<Digest>| {
-            let mut sip = Sip::new(tag::KEY);
-            sip.number(self.db.get().into());
-            sip.str(&self.key);
-            sip.byte(kind.code());
-            sip.digest(value.unwrap_or(Digest::EMPTY));
-            sip.time(expires_at_ms);
-            sip
+    fn end_key(&mut self, kind: Kind, found: ValueDigests, watch: &mut dyn ItemObserver) {
+        let (expires_at_ms, key_meta, metadata_bytes) = self.take_key_attributes();
+        let key_hasher = |value: Option<Digest>| {
+            let mut hasher = FieldHasher::new(tag::KEY);
+            hasher.number(self.db.get().into());
+            hasher.str(&self.key);
+            hasher.byte(kind.code());
+            hasher.digest(value.unwrap_or(Digest::EMPTY));
+            hasher.time(expires_at_ms);
+            hasher
         };
-        let mut sip = of(Some(found.written));
+        let mut hasher = key_hasher(Some(found.written));
         if let Some(key_meta) = key_meta {
-            sip.digest(key_meta);
+            hasher.digest(key_meta);
         }
-        let digest = sip.finish();
+        let digest = hasher.finish();
         let as_written = found.meaning == Some(found.written) && key_meta.is_none();
         let meaning = if as_written {
             digest
         } else {
-            of(found.meaning).finish()
+            key_hasher(found.meaning).finish()
         };
         let is_read = found.meaning.is_some() && key_meta.is_none();
         let summary = &mut self.summary;
@@ -350,7 +354,7 @@ impl RdbReader {
     }
 }
 
-fn take_aux(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<(), Fault> {
+fn record_aux_field(summary: &mut Summary, name: &[u8], value: &[u8]) -> Result<(), Fault> {
     let number = || std::str::from_utf8(value).ok()?.parse::<i64>().ok();
     match name {
         b"redis-ver" | b"valkey-ver" => {

@@ -9,7 +9,7 @@
 //! | each element: index, tag, value | length; length; a string for tags 0 and 3, eight bytes for 1 (integer) and 2 (double) |
 
 use super::tag;
-use crate::digest::{Bag, Digest, Sip};
+use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 
@@ -29,9 +29,9 @@ enum Stage {
 pub(crate) struct Array {
     stage: Stage,
     left: u64,
-    whole: Sip,
-    element: Sip,
-    elements: Bag,
+    array_hasher: FieldHasher,
+    element: FieldHasher,
+    elements: UnorderedSum,
 }
 
 impl Array {
@@ -39,9 +39,9 @@ impl Array {
         Array {
             stage: Stage::Count,
             left: 0,
-            whole: Sip::new(tag::ARRAY),
-            element: Sip::new(tag::INDEXED),
-            elements: Bag::default(),
+            array_hasher: FieldHasher::new(tag::ARRAY),
+            element: FieldHasher::new(tag::INDEXED),
+            elements: UnorderedSum::default(),
         }
     }
 
@@ -54,8 +54,8 @@ impl Array {
         loop {
             let next = match self.stage {
                 Stage::Index if self.left == 0 => {
-                    self.elements.write_to(&mut self.whole);
-                    return Ok(Some(self.whole.finish()));
+                    self.elements.write_to(&mut self.array_hasher);
+                    return Ok(Some(self.array_hasher.finish()));
                 }
                 Stage::Text => lexer
                     .string(input, &mut self.element)?
@@ -66,7 +66,7 @@ impl Array {
                 }),
                 Stage::ElementEnd => {
                     self.elements.add(self.element.finish());
-                    self.element = Sip::new(tag::INDEXED);
+                    self.element = FieldHasher::new(tag::INDEXED);
                     self.left -= 1;
                     Some(Stage::Index)
                 }
@@ -88,7 +88,7 @@ impl Array {
             (Stage::HasCursor, 0) => Stage::Index,
             (Stage::HasCursor, 1) => Stage::Cursor,
             (Stage::Cursor, _) => {
-                self.whole.number(n);
+                self.array_hasher.number(n);
                 Stage::Index
             }
             (Stage::Index, _) => {

@@ -6,71 +6,80 @@ use crate::lexer::{Input, Lexer};
 use crate::listpack::{Item, Listpack};
 use crate::number::Decimal;
 
-const CUT: Fault = Fault::Broken("a hash does not end in its value");
-const NEVER: Fault = Fault::Broken("a field expires after the end of time");
+const TRUNCATED: Fault = Fault::Broken("a hash does not end in its value");
+const EXPIRY_OVERFLOW: Fault = Fault::Broken("a field expires after the end of time");
 
 /// A callback that receives a field's name, value and expiry.
-type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<i64>);
+type FieldCallback<'a> = &'a mut dyn FnMut(&[u8], &[u8], Option<i64>);
 
 /// Calls `each` for every field of the complete value `bytes`, whose type must have field expiries.
-pub(crate) fn each_field(type_byte: u8, magic: Magic, bytes: &[u8], each: Each<'_>) -> Result<(), Fault> {
+pub(crate) fn each_field(
+    type_byte: u8,
+    magic: Magic,
+    bytes: &[u8],
+    each: FieldCallback<'_>,
+) -> Result<(), Fault> {
     let (mut lexer, mut input) = (Lexer::default(), Input::new(bytes));
     match (magic, type_byte) {
-        (Magic::Valkey, 22) => times_behind(&mut lexer, &mut input, each),
-        (Magic::Redis, 22) => times_in_front(&mut lexer, &mut input, None, each),
+        (Magic::Valkey, 22) => read_with_trailing_expiry(&mut lexer, &mut input, each),
+        (Magic::Redis, 22) => read_with_leading_expiry(&mut lexer, &mut input, None, each),
         (Magic::Redis, 24) => {
-            let least_ms = lexer.millis(&mut input).ok_or(CUT)?;
-            times_in_front(&mut lexer, &mut input, Some(least_ms), each)
+            let earliest_ms = lexer.millis(&mut input).ok_or(TRUNCATED)?;
+            read_with_leading_expiry(&mut lexer, &mut input, Some(earliest_ms), each)
         }
         (Magic::Redis, 23 | 25) => {
             if type_byte == 25 {
-                lexer.millis(&mut input).ok_or(CUT)?;
+                lexer.millis(&mut input).ok_or(TRUNCATED)?;
             }
-            packed(lexer.whole(&mut input)?.ok_or(CUT)?, each)
+            read_listpack_fields(lexer.whole_string(&mut input)?.ok_or(TRUNCATED)?, each)
         }
         _ => Err(Fault::UnknownType(type_byte)),
     }
 }
 
-fn times_behind(lexer: &mut Lexer, input: &mut Input<'_>, each: Each<'_>) -> Result<(), Fault> {
-    for _ in 0..lexer.length(input)?.ok_or(CUT)? {
-        let name = lexer.whole(input)?.ok_or(CUT)?.to_vec();
-        let value = lexer.whole(input)?.ok_or(CUT)?.to_vec();
-        let time_ms = lexer.millis(input).ok_or(CUT)?;
+fn read_with_trailing_expiry(
+    lexer: &mut Lexer,
+    input: &mut Input<'_>,
+    each: FieldCallback<'_>,
+) -> Result<(), Fault> {
+    for _ in 0..lexer.length(input)?.ok_or(TRUNCATED)? {
+        let name = lexer.whole_string(input)?.ok_or(TRUNCATED)?.to_vec();
+        let value = lexer.whole_string(input)?.ok_or(TRUNCATED)?.to_vec();
+        let time_ms = lexer.millis(input).ok_or(TRUNCATED)?;
         each(&name, &value, (time_ms != -1).then_some(time_ms));
     }
     Ok(())
 }
 
-/// Reads fields that begin with their expiry. Without `least_ms`, the times are absolute. With it, a stored n means `least_ms` + n - 1.
-fn times_in_front(
+/// Reads fields that begin with their expiry. Without `earliest_ms`, the times are absolute. With it, a stored n means `earliest_ms` + n - 1.
+fn read_with_leading_expiry(
     lexer: &mut Lexer,
     input: &mut Input<'_>,
-    least_ms: Option<i64>,
-    each: Each<'_>,
+    earliest_ms: Option<i64>,
+    each: FieldCallback<'_>,
 ) -> Result<(), Fault> {
-    for _ in 0..lexer.length(input)?.ok_or(CUT)? {
-        let written = i64::try_from(lexer.length(input)?.ok_or(CUT)?).map_err(|_| NEVER)?;
-        let time_ms = match (written, least_ms) {
+    for _ in 0..lexer.length(input)?.ok_or(TRUNCATED)? {
+        let written = i64::try_from(lexer.length(input)?.ok_or(TRUNCATED)?).map_err(|_| EXPIRY_OVERFLOW)?;
+        let time_ms = match (written, earliest_ms) {
             (0, _) => None,
             (n, None) => Some(n),
-            (n, Some(least_ms)) => Some(least_ms.checked_add(n - 1).ok_or(NEVER)?),
+            (n, Some(earliest_ms)) => Some(earliest_ms.checked_add(n - 1).ok_or(EXPIRY_OVERFLOW)?),
         };
-        let name = lexer.whole(input)?.ok_or(CUT)?.to_vec();
-        let value = lexer.whole(input)?.ok_or(CUT)?;
+        let name = lexer.whole_string(input)?.ok_or(TRUNCATED)?.to_vec();
+        let value = lexer.whole_string(input)?.ok_or(TRUNCATED)?;
         each(&name, value, time_ms);
     }
     Ok(())
 }
 
-fn packed(bytes: &[u8], each: Each<'_>) -> Result<(), Fault> {
+fn read_listpack_fields(bytes: &[u8], each: FieldCallback<'_>) -> Result<(), Fault> {
     let mut items = Listpack::open(bytes)?;
     while let Some(name) = items.next() {
         let name = name?;
-        let value = items.next().ok_or(CUT)??;
-        let time_ms = items.next().ok_or(CUT)??.number().ok_or(CUT)?;
-        text(name, &mut |name| {
-            text(value, &mut |value| {
+        let value = items.next().ok_or(TRUNCATED)??;
+        let time_ms = items.next().ok_or(TRUNCATED)??.number().ok_or(TRUNCATED)?;
+        with_bytes(name, &mut |name| {
+            with_bytes(value, &mut |value| {
                 each(name, value, (time_ms != 0).then_some(time_ms))
             });
         });
@@ -79,7 +88,7 @@ fn packed(bytes: &[u8], each: Each<'_>) -> Result<(), Fault> {
 }
 
 /// Passes an element to `to` as a string.
-fn text(item: Item<'_>, to: &mut dyn FnMut(&[u8])) {
+fn with_bytes(item: Item<'_>, to: &mut dyn FnMut(&[u8])) {
     match item {
         Item::Bytes(bytes) => to(bytes),
         Item::Number(n) => to(Decimal::new(n).as_bytes()),

@@ -1,14 +1,14 @@
 //! Reads values whose elements are written one by one, such as those that a server keeps in a hash table.
 
-use super::{of_bag, score_bits, tag};
-use crate::digest::{Bag, Digest, Sip};
+use super::{score_bits, tag, unordered_digest};
+use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 use crate::number::score;
 
 /// The layout of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Shape {
+pub(super) enum ElementLayout {
     List,
     Set,
     Hash,
@@ -17,67 +17,69 @@ pub(super) enum Shape {
     /// Member, score as eight bytes.
     ZsetBinary,
     /// Expiry (0: none), field, value. With `relative`, the earliest expiry precedes all elements, and a stored n means that time + n - 1.
-    HashTimes {
+    HashLeadingExpiry {
         relative: bool,
     },
     /// Field, value, expiry as eight bytes (-1: none).
-    HashTimesBehind,
+    HashTrailingExpiry,
 }
 
 #[derive(Clone, Copy)]
 enum Stage {
-    Least,
+    EarliestExpiry,
     Count,
     Time,
     Name,
     Content,
-    TimeBehind,
+    TrailingExpiry,
     ScoreBytes,
     ScoreLength,
     ScoreText(usize),
 }
 
 /// A value whose elements are written one by one.
-pub(crate) struct Flat {
-    shape: Shape,
+pub(crate) struct FlatValue {
+    layout: ElementLayout,
     stage: Stage,
     left: u64,
-    least_ms: i64,
+    earliest_ms: i64,
     time_ms: Option<i64>,
     score: Vec<u8>,
     /// The hash of the current element, or of the whole list.
-    part: Sip,
-    bag: Bag,
+    part: FieldHasher,
+    parts: UnorderedSum,
 }
 
-impl Flat {
-    pub(super) fn new(shape: Shape) -> Flat {
-        let stage = match shape {
-            Shape::HashTimes { relative: true } => Stage::Least,
+impl FlatValue {
+    pub(super) fn new(layout: ElementLayout) -> FlatValue {
+        let stage = match layout {
+            ElementLayout::HashLeadingExpiry { relative: true } => Stage::EarliestExpiry,
             _ => Stage::Count,
         };
-        let tag = match shape {
-            Shape::List => tag::LIST,
-            Shape::Set => tag::MEMBER,
-            Shape::ZsetText | Shape::ZsetBinary => tag::SCORED,
-            Shape::Hash | Shape::HashTimes { .. } | Shape::HashTimesBehind => tag::FIELD,
+        let tag = match layout {
+            ElementLayout::List => tag::LIST,
+            ElementLayout::Set => tag::MEMBER,
+            ElementLayout::ZsetText | ElementLayout::ZsetBinary => tag::SCORED,
+            ElementLayout::Hash
+            | ElementLayout::HashLeadingExpiry { .. }
+            | ElementLayout::HashTrailingExpiry => tag::FIELD,
         };
-        Flat {
-            shape,
+        FlatValue {
+            layout,
             stage,
             left: 0,
-            least_ms: 0,
+            earliest_ms: 0,
             time_ms: None,
             score: Vec::new(),
-            part: Sip::new(tag),
-            bag: Bag::default(),
+            part: FieldHasher::new(tag),
+            parts: UnorderedSum::default(),
         }
     }
 
     /// Returns the first stage of an element.
-    fn first(&self) -> Stage {
-        match self.shape {
-            Shape::HashTimes { .. } => Stage::Time,
+    fn first_stage(&self) -> Stage {
+        match self.layout {
+            ElementLayout::HashLeadingExpiry { .. } => Stage::Time,
             _ => Stage::Name,
         }
     }
@@ -85,24 +87,24 @@ impl Flat {
     /// Ends an element. Returns the digest if it was the last.
     fn end_element(&mut self) -> Option<Digest> {
         self.left -= 1;
-        if self.shape == Shape::List {
-            self.bag.count += 1;
+        if self.layout == ElementLayout::List {
+            self.parts.count += 1;
             if self.left == 0 {
-                self.part.number(self.bag.count);
+                self.part.number(self.parts.count);
                 return Some(self.part.finish());
             }
         } else {
-            self.bag.add(self.part.finish());
+            self.parts.add(self.part.finish());
             if self.left == 0 {
-                return Some(of_bag(&self.bag));
+                return Some(unordered_digest(&self.parts));
             }
-            self.part = match self.shape {
-                Shape::Set => Sip::new(tag::MEMBER),
-                Shape::ZsetText | Shape::ZsetBinary => Sip::new(tag::SCORED),
-                _ => Sip::new(tag::FIELD),
+            self.part = match self.layout {
+                ElementLayout::Set => FieldHasher::new(tag::MEMBER),
+                ElementLayout::ZsetText | ElementLayout::ZsetBinary => FieldHasher::new(tag::SCORED),
+                _ => FieldHasher::new(tag::FIELD),
             };
         }
-        self.stage = self.first();
+        self.stage = self.first_stage();
         None
     }
 
@@ -120,16 +122,16 @@ impl Flat {
     }
 
     /// Decodes a field's expiry time.
-    fn time(&self, written: u64) -> Result<Option<i64>, Fault> {
-        let relative = self.shape == Shape::HashTimes { relative: true };
-        let beyond = match (written, relative) {
+    fn decode_expiry(&self, written: u64) -> Result<Option<i64>, Fault> {
+        let relative = self.layout == ElementLayout::HashLeadingExpiry { relative: true };
+        let delta_ms = match (written, relative) {
             (0, _) => return Ok(None),
             (n, true) => n - 1,
             (n, false) => n,
         };
-        let time_ms = i64::try_from(beyond)
+        let time_ms = i64::try_from(delta_ms)
             .ok()
-            .and_then(|n| self.least_ms.checked_add(n));
+            .and_then(|n| self.earliest_ms.checked_add(n));
         time_ms
             .map(Some)
             .ok_or(Fault::Broken("a field expires after the end of time"))
@@ -143,11 +145,11 @@ impl Flat {
     ) -> Result<Option<Digest>, Fault> {
         loop {
             let ended = match self.stage {
-                Stage::Least => {
-                    let Some(least_ms) = lexer.millis(input) else {
+                Stage::EarliestExpiry => {
+                    let Some(earliest_ms) = lexer.millis(input) else {
                         return Ok(None);
                     };
-                    self.least_ms = least_ms;
+                    self.earliest_ms = earliest_ms;
                     self.stage = Stage::Count;
                     None
                 }
@@ -159,14 +161,14 @@ impl Flat {
                         return Err(Fault::Empty);
                     }
                     self.left = count;
-                    self.stage = self.first();
+                    self.stage = self.first_stage();
                     None
                 }
                 Stage::Time => {
                     let Some(written) = lexer.length(input)? else {
                         return Ok(None);
                     };
-                    self.time_ms = self.time(written)?;
+                    self.time_ms = self.decode_expiry(written)?;
                     self.stage = Stage::Name;
                     None
                 }
@@ -174,13 +176,13 @@ impl Flat {
                     if !lexer.string(input, &mut self.part)? {
                         return Ok(None);
                     }
-                    self.stage = match self.shape {
-                        Shape::List | Shape::Set => match self.end_element() {
+                    self.stage = match self.layout {
+                        ElementLayout::List | ElementLayout::Set => match self.end_element() {
                             Some(digest) => return Ok(Some(digest)),
                             None => Stage::Name,
                         },
-                        Shape::ZsetText => Stage::ScoreLength,
-                        Shape::ZsetBinary => Stage::ScoreBytes,
+                        ElementLayout::ZsetText => Stage::ScoreLength,
+                        ElementLayout::ZsetBinary => Stage::ScoreBytes,
                         _ => Stage::Content,
                     };
                     None
@@ -189,14 +191,14 @@ impl Flat {
                     if !lexer.string(input, &mut self.part)? {
                         return Ok(None);
                     }
-                    if self.shape == Shape::HashTimesBehind {
-                        self.stage = Stage::TimeBehind;
+                    if self.layout == ElementLayout::HashTrailingExpiry {
+                        self.stage = Stage::TrailingExpiry;
                         None
                     } else {
                         self.end_field(self.time_ms)
                     }
                 }
-                Stage::TimeBehind => {
+                Stage::TrailingExpiry => {
                     let Some(time_ms) = lexer.millis(input) else {
                         return Ok(None);
                     };
@@ -221,7 +223,7 @@ impl Flat {
                 },
                 Stage::ScoreText(bytes) => {
                     self.score
-                        .extend_from_slice(input.up_to((bytes - self.score.len()) as u64));
+                        .extend_from_slice(input.take_up_to((bytes - self.score.len()) as u64));
                     if self.score.len() < bytes {
                         return Ok(None);
                     }

@@ -12,8 +12,8 @@
 //! | 8 | the cached count |
 //! | … | registers |
 
-use super::{Found, tag};
-use crate::digest::{Digest, Sip};
+use super::{ValueDigests, tag};
+use crate::digest::{Digest, FieldHasher};
 use crate::error::Fault;
 use crate::lexer::Sink;
 
@@ -26,42 +26,42 @@ const DENSE_BYTES: usize = HEAD_BYTES + REGISTERS * 6 / 8;
 const BYTES_MAX: usize = HEAD_BYTES + 2 * REGISTERS;
 
 /// Hashes a string, and also buffers it while it may be a HyperLogLog.
-pub(crate) struct Text {
-    sip: Sip,
+pub(crate) struct StringValue {
+    hasher: FieldHasher,
     held: Option<Vec<u8>>,
 }
 
-impl Text {
-    pub(super) fn new() -> Text {
-        Text {
-            sip: Sip::new(tag::STRING),
+impl StringValue {
+    pub(super) fn new() -> StringValue {
+        StringValue {
+            hasher: FieldHasher::new(tag::STRING),
             held: None,
         }
     }
 
     /// Returns the digests of the complete string.
-    pub(super) fn finish(&self) -> Found {
-        let written = self.sip.finish();
+    pub(super) fn finish(&self) -> ValueDigests {
+        let written = self.hasher.finish();
         let registers = self.held.as_deref().and_then(registers);
-        Found {
+        ValueDigests {
             written,
             meaning: Some(registers.unwrap_or(written)),
         }
     }
 }
 
-impl Sink for Text {
+impl Sink for StringValue {
     fn begin(&mut self, bytes: u64) -> Result<(), Fault> {
-        let may_be_one = (HEAD_BYTES as u64..=BYTES_MAX as u64).contains(&bytes);
-        self.held = may_be_one.then(Vec::new);
-        self.sip.begin(bytes)
+        let may_be_hll = (HEAD_BYTES as u64..=BYTES_MAX as u64).contains(&bytes);
+        self.held = may_be_hll.then(Vec::new);
+        self.hasher.begin(bytes)
     }
 
     fn piece(&mut self, bytes: &[u8]) {
-        self.sip.piece(bytes);
+        self.hasher.piece(bytes);
         if let Some(held) = &mut self.held {
-            let to_come = MAGIC.get(held.len()..).unwrap_or_default();
-            if to_come.iter().zip(bytes).all(|(want, byte)| want == byte) {
+            let rest_of_magic = MAGIC.get(held.len()..).unwrap_or_default();
+            if rest_of_magic.iter().zip(bytes).all(|(want, byte)| want == byte) {
                 held.extend_from_slice(bytes);
             } else {
                 self.held = None;
@@ -78,10 +78,10 @@ fn registers(bytes: &[u8]) -> Option<Digest> {
         (true, 1) => runs(rest)?,
         _ => return None,
     };
-    let mut sip = Sip::new(tag::HLL);
-    sip.raw(&head[5..8]);
-    sip.raw(&all);
-    Some(sip.finish())
+    let mut hasher = FieldHasher::new(tag::HLL);
+    hasher.raw(&head[5..8]);
+    hasher.raw(&all);
+    Some(hasher.finish())
 }
 
 /// Decodes the dense form, which packs four registers into three bytes, lowest bits first.
@@ -121,7 +121,7 @@ mod tests {
     use proptest::prelude::*;
 
     /// Encodes the registers `all` in the dense form, with a cached count.
-    fn written_out(all: &[u8], cached: u64) -> Vec<u8> {
+    fn encode_dense(all: &[u8], cached: u64) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &[0; 4], &cached.to_le_bytes()].concat();
         for four in all.chunks_exact(4) {
             let bits = four.iter().rev().fold(0_u32, |bits, r| bits << 6 | u32::from(*r));
@@ -130,12 +130,12 @@ mod tests {
         bytes
     }
 
-    /// Encodes the registers `all` in the sparse form, with runs no longer than `most`.
-    fn in_runs(all: &[u8], cached: u64, most: usize) -> Vec<u8> {
+    /// Encodes the registers `all` in the sparse form, with runs no longer than `run_max`.
+    fn encode_sparse(all: &[u8], cached: u64, run_max: usize) -> Vec<u8> {
         let mut bytes = [&MAGIC[..], &[1, 0, 0, 0], &cached.to_le_bytes()].concat();
         let mut rest = all;
         while let Some(&value) = rest.first() {
-            let same = rest.iter().take_while(|r| **r == value).count().min(most);
+            let same = rest.iter().take_while(|r| **r == value).count().min(run_max);
             let n = match value {
                 0 => same.min(16_384),
                 _ => same.min(4),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     fn meaning(bytes: &[u8], cut: usize) -> Digest {
-        let mut text = Text::new();
+        let mut text = StringValue::new();
         text.begin(bytes.len() as u64).unwrap();
         bytes.chunks(cut).for_each(|piece| text.piece(piece));
         text.finish().meaning.unwrap()
@@ -159,28 +159,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn registers_are_what_counts(
+        fn only_the_registers_affect_the_meaning(
             some in proptest::collection::btree_map(0..REGISTERS, 1_u8..=32, 1..60),
-            cached: u64, most in 1..300_usize, cut in 1..40_usize,
+            cached: u64, run_max in 1..300_usize, cut in 1..40_usize,
         ) {
             let mut all = vec![0; REGISTERS];
             for (at, value) in &some {
                 all[*at] = *value;
             }
-            let (dense, runs) = (written_out(&all, 0), in_runs(&all, cached, most));
+            let (dense, runs) = (encode_dense(&all, 0), encode_sparse(&all, cached, run_max));
             prop_assert_eq!(dense.len(), DENSE_BYTES);
             prop_assert_eq!(meaning(&dense, cut), meaning(&runs, cut + 7));
             all[*some.first_key_value().unwrap().0] ^= 63;
-            prop_assert_ne!(meaning(&dense, 100), meaning(&written_out(&all, 0), 100));
+            prop_assert_ne!(meaning(&dense, 100), meaning(&encode_dense(&all, 0), 100));
         }
     }
 
     #[test]
-    fn what_is_no_hyperloglog_is_its_bytes() {
-        let zeros = in_runs(&[0; REGISTERS], 0, REGISTERS);
+    fn any_other_string_is_hashed_by_its_bytes() {
+        let zeros = encode_sparse(&[0; REGISTERS], 0, REGISTERS);
         assert!(registers(&zeros).is_some());
-        let one_less = in_runs(&[0; REGISTERS - 1], 0, REGISTERS);
-        let one_more = in_runs(&[0; REGISTERS + 1], 0, REGISTERS);
+        let one_less = encode_sparse(&[0; REGISTERS - 1], 0, REGISTERS);
+        let one_more = encode_sparse(&[0; REGISTERS + 1], 0, REGISTERS);
         let unknown = [&b"HYLL\x02"[..], &zeros[5..]].concat();
         for bytes in [
             &one_less[..],
@@ -189,7 +189,7 @@ mod tests {
             &zeros[..16],
             b"HYLM 1234567890123",
         ] {
-            let mut text = Text::new();
+            let mut text = StringValue::new();
             text.begin(bytes.len() as u64).unwrap();
             text.piece(bytes);
             let found = text.finish();

@@ -4,8 +4,8 @@
 //! times.
 
 use super::vectorset::VectorSet;
-use super::{Found, tag};
-use crate::digest::{Digest, Sip};
+use super::{ValueDigests, tag};
+use crate::digest::{Digest, FieldHasher};
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer, Sink};
 
@@ -24,14 +24,14 @@ enum Stage {
 /// Data that a module has written: a value, metadata about a key, or global data.
 pub(crate) struct ModuleData {
     stage: Stage,
-    sip: Sip,
+    hasher: FieldHasher,
     vectors: Option<VectorSet>,
 }
 
 /// Passes a string to two hashes.
-struct Both<'a>(&'a mut Sip, &'a mut Sip);
+struct TeeSink<'a>(&'a mut FieldHasher, &'a mut FieldHasher);
 
-impl Sink for Both<'_> {
+impl Sink for TeeSink<'_> {
     fn begin(&mut self, bytes: u64) -> Result<(), Fault> {
         self.0.begin(bytes)?;
         self.1.begin(bytes)
@@ -44,7 +44,7 @@ impl Sink for Both<'_> {
 }
 
 /// Returns the name of a module's type, and the version of its encoding.
-fn module(id: u64) -> (String, u64) {
+fn decode_module_id(id: u64) -> (String, u64) {
     let letter = |n: u32| char::from(LETTERS[(id >> (10 + 6 * n) & 63) as usize]);
     ((0..9).rev().map(letter).collect(), id & 1023)
 }
@@ -53,23 +53,23 @@ impl ModuleData {
     pub(crate) fn new() -> ModuleData {
         ModuleData {
             stage: Stage::Module,
-            sip: Sip::new(tag::MODULE),
+            hasher: FieldHasher::new(tag::MODULE),
             vectors: None,
         }
     }
 
     /// Starts reading a module's metadata about a key. `class` is the four bytes that precede the metadata and name its class.
-    pub(crate) fn of_key(class: [u8; 4]) -> ModuleData {
+    pub(crate) fn for_key_metadata(class: [u8; 4]) -> ModuleData {
         let mut data = ModuleData {
             stage: Stage::Opcode,
             ..Self::new()
         };
-        data.sip.raw(&class);
+        data.hasher.raw(&class);
         data
     }
 
     fn number(&mut self, n: u64) {
-        self.sip.number(n);
+        self.hasher.number(n);
         if self.vectors.as_mut().is_some_and(|v| v.number(n).is_none()) {
             self.vectors = None;
         }
@@ -77,11 +77,11 @@ impl ModuleData {
 
     /// Reads a string. Returns `true` when it has ended.
     fn text(&mut self, lexer: &mut Lexer, input: &mut Input<'_>) -> Result<bool, Fault> {
-        let Some(own) = self.vectors.as_mut().and_then(VectorSet::text) else {
+        let Some(vector_hasher) = self.vectors.as_mut().and_then(VectorSet::text) else {
             self.vectors = None;
-            return lexer.string(input, &mut self.sip);
+            return lexer.string(input, &mut self.hasher);
         };
-        let ended = lexer.string(input, &mut Both(&mut self.sip, own))?;
+        let ended = lexer.string(input, &mut TeeSink(&mut self.hasher, vector_hasher))?;
         if let Some(vectors) = self.vectors.as_mut().filter(|_| ended) {
             vectors.text_ended();
         }
@@ -93,15 +93,15 @@ impl ModuleData {
         &mut self,
         lexer: &mut Lexer,
         input: &mut Input<'_>,
-    ) -> Result<Option<Found>, Fault> {
+    ) -> Result<Option<ValueDigests>, Fault> {
         loop {
             match self.stage {
                 Stage::Module => {
                     let Some(id) = lexer.length(input)? else {
                         return Ok(None);
                     };
-                    self.sip.number(id);
-                    let (name, encoding) = module(id);
+                    self.hasher.number(id);
+                    let (name, encoding) = decode_module_id(id);
                     if (&*name, encoding) == VectorSet::MODULE {
                         self.vectors = Some(VectorSet::new());
                     }
@@ -118,7 +118,7 @@ impl ModuleData {
                     let Some(opcode) = lexer.length(input)? else {
                         return Ok(None);
                     };
-                    self.sip.number(opcode);
+                    self.hasher.number(opcode);
                     self.stage = match opcode {
                         0 => return Ok(Some(self.end())),
                         1 | 2 => Stage::Number,
@@ -132,14 +132,14 @@ impl ModuleData {
                     let Some(bytes) = lexer.fixed::<4>(input) else {
                         return Ok(None);
                     };
-                    self.sip.raw(&bytes);
+                    self.hasher.raw(&bytes);
                     self.stage = Stage::Opcode;
                 }
                 Stage::Double => {
                     let Some(bytes) = lexer.fixed::<8>(input) else {
                         return Ok(None);
                     };
-                    self.sip.raw(&bytes);
+                    self.hasher.raw(&bytes);
                     self.stage = Stage::Opcode;
                 }
                 Stage::Text => {
@@ -152,9 +152,9 @@ impl ModuleData {
         }
     }
 
-    fn end(&self) -> Found {
-        let written: Digest = self.sip.finish();
-        Found {
+    fn end(&self) -> ValueDigests {
+        let written: Digest = self.hasher.finish();
+        ValueDigests {
             written,
             meaning: self.vectors.as_ref().and_then(VectorSet::finish),
         }
@@ -166,11 +166,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_module_is_named_in_its_number() {
+    fn a_module_id_holds_the_name_and_the_version() {
         // "vectorset" in six bits a letter.
         let id = VectorSet::MODULE.0.bytes().fold(0_u64, |id, letter| {
             id << 6 | LETTERS.iter().position(|l| *l == letter).unwrap() as u64
         });
-        assert_eq!(module(id << 10 | 7), ("vectorset".to_owned(), 7));
+        assert_eq!(decode_module_id(id << 10 | 7), ("vectorset".to_owned(), 7));
     }
 }

@@ -1,7 +1,7 @@
 //! Reads lists that consist of nodes (`quicklist.c`). A node is a packed list or, since Redis 7.0, one large plain element.
 
-use super::{Found, tag};
-use crate::digest::Sip;
+use super::{ValueDigests, tag};
+use crate::digest::FieldHasher;
 use crate::error::Fault;
 use crate::lexer::{Input, Lexer};
 use crate::listpack::{Item, Listpack};
@@ -16,33 +16,33 @@ enum Stage {
 }
 
 /// A list of nodes.
-pub(crate) struct Nodes {
+pub(crate) struct Quicklist {
     /// Whether all nodes are ziplists. In that format, no number before a node gives its kind.
     ziplists: bool,
     stage: Stage,
     left: u64,
-    sip: Sip,
+    hasher: FieldHasher,
     count: u64,
     /// Whether a node is inconsistent.
-    odd: bool,
+    is_inconsistent: bool,
 }
 
-impl Nodes {
+impl Quicklist {
     /// Starts a list in the format before Redis 7.0.
-    pub(super) fn ziplists() -> Nodes {
-        Nodes {
+    pub(super) fn ziplists() -> Quicklist {
+        Quicklist {
             ziplists: true,
             stage: Stage::Count,
             left: 0,
-            sip: Sip::new(tag::LIST),
+            hasher: FieldHasher::new(tag::LIST),
             count: 0,
-            odd: false,
+            is_inconsistent: false,
         }
     }
 
     /// Starts a list in the format of Redis 7.0 and later.
-    pub(super) fn listpacks() -> Nodes {
-        Nodes {
+    pub(super) fn listpacks() -> Quicklist {
+        Quicklist {
             ziplists: false,
             ..Self::ziplists()
         }
@@ -53,7 +53,7 @@ impl Nodes {
         &mut self,
         lexer: &mut Lexer,
         input: &mut Input<'_>,
-    ) -> Result<Option<Found>, Fault> {
+    ) -> Result<Option<ValueDigests>, Fault> {
         loop {
             match self.stage {
                 Stage::Count => {
@@ -65,11 +65,11 @@ impl Nodes {
                 }
                 Stage::Between if self.left == 0 && self.count == 0 => return Err(Fault::Empty),
                 Stage::Between if self.left == 0 => {
-                    self.sip.number(self.count);
-                    let written = self.sip.finish();
-                    return Ok(Some(Found {
+                    self.hasher.number(self.count);
+                    let written = self.hasher.finish();
+                    return Ok(Some(ValueDigests {
                         written,
-                        meaning: (!self.odd).then_some(written),
+                        meaning: (!self.is_inconsistent).then_some(written),
                     }));
                 }
                 Stage::Between if self.ziplists => self.stage = Stage::Packed,
@@ -82,27 +82,27 @@ impl Nodes {
                     }
                 }
                 Stage::Plain => {
-                    if !lexer.string(input, &mut self.sip)? {
+                    if !lexer.string(input, &mut self.hasher)? {
                         return Ok(None);
                     }
                     self.count += 1;
                     self.end_node();
                 }
                 Stage::Packed => {
-                    let Some(bytes) = lexer.whole(input)? else {
+                    let Some(bytes) = lexer.whole_string(input)? else {
                         return Ok(None);
                     };
-                    let taken = match self.ziplists {
-                        true => self.take(Ziplist::open(bytes)?),
-                        false => self.take(Listpack::open(bytes)?),
+                    let result = match self.ziplists {
+                        true => self.hash_elements(Ziplist::open(bytes)?),
+                        false => self.hash_elements(Listpack::open(bytes)?),
                     };
-                    match taken {
-                        Err(Fault::Odd(_)) => {
-                            self.odd = true;
-                            self.sip.str(bytes);
+                    match result {
+                        Err(Fault::Inconsistent(_)) => {
+                            self.is_inconsistent = true;
+                            self.hasher.str(bytes);
                             self.count += 1;
                         }
-                        taken => taken?,
+                        result => result?,
                     }
                     self.end_node();
                 }
@@ -115,9 +115,12 @@ impl Nodes {
         self.stage = Stage::Between;
     }
 
-    fn take<'a>(&mut self, items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<(), Fault> {
+    fn hash_elements<'a>(
+        &mut self,
+        items: impl Iterator<Item = Result<Item<'a>, Fault>>,
+    ) -> Result<(), Fault> {
         for item in items {
-            item?.write_to(&mut self.sip);
+            item?.write_to(&mut self.hasher);
             self.count += 1;
         }
         Ok(())

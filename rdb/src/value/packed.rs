@@ -1,7 +1,7 @@
 //! Reads small values that are packed into one string.
 
-use super::{Found, of_bag, score_bits, tag, unread};
-use crate::digest::{Bag, Digest, Sip};
+use super::{ValueDigests, score_bits, tag, uninterpreted, unordered_digest};
+use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
 use crate::intset;
 use crate::lexer::{Input, Lexer};
@@ -11,7 +11,7 @@ use crate::zipmap;
 
 /// The type and encoding of the string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum PackedEncoding {
     ListZiplist,
     SetIntset,
     SetListpack,
@@ -20,23 +20,26 @@ pub(super) enum Form {
     HashZipmap,
     HashZiplist,
     HashListpack,
-    /// Field, value and expiry (0: none) of each element. With `least`, the earliest expiry precedes the string. The reader skips that
+    /// Field, value and expiry (0: none) of each element. With `has_earliest`, the earliest expiry precedes the string. The reader skips that
     /// time, because the elements repeat it.
     HashListpackTimes {
-        least: bool,
+        has_earliest: bool,
     },
 }
 
 /// A value in one string.
-pub(crate) struct Packed {
-    form: Form,
-    least_to_come: bool,
+pub(crate) struct PackedValue {
+    encoding: PackedEncoding,
+    awaits_earliest_expiry: bool,
 }
 
-impl Packed {
-    pub(super) fn new(form: Form) -> Packed {
-        let least_to_come = form == Form::HashListpackTimes { least: true };
-        Packed { form, least_to_come }
+impl PackedValue {
+    pub(super) fn new(encoding: PackedEncoding) -> PackedValue {
+        let awaits_earliest_expiry = encoding == PackedEncoding::HashListpackTimes { has_earliest: true };
+        PackedValue {
+            encoding,
+            awaits_earliest_expiry,
+        }
     }
 
     /// Continues reading. Returns the digests once the value has ended.
@@ -44,98 +47,103 @@ impl Packed {
         &mut self,
         lexer: &mut Lexer,
         input: &mut Input<'_>,
-    ) -> Result<Option<Found>, Fault> {
-        if self.least_to_come {
+    ) -> Result<Option<ValueDigests>, Fault> {
+        if self.awaits_earliest_expiry {
             if lexer.millis(input).is_none() {
                 return Ok(None);
             }
-            self.least_to_come = false;
+            self.awaits_earliest_expiry = false;
         }
-        let Some(bytes) = lexer.whole(input)? else {
+        let Some(bytes) = lexer.whole_string(input)? else {
             return Ok(None);
         };
-        let digest = match self.form {
-            Form::ListZiplist => list(Ziplist::open(bytes)?),
-            Form::SetIntset => set(intset::members(bytes)?.map(|n| Ok(Item::Number(n)))),
-            Form::SetListpack => set(Listpack::open(bytes)?),
-            Form::ZsetZiplist => zset(Ziplist::open(bytes)?),
-            Form::ZsetListpack => zset(Listpack::open(bytes)?),
-            Form::HashZipmap => hash(zipmap::elements(bytes)?, false),
-            Form::HashZiplist => hash(Ziplist::open(bytes)?, false),
-            Form::HashListpack => hash(Listpack::open(bytes)?, false),
-            Form::HashListpackTimes { .. } => hash(Listpack::open(bytes)?, true),
+        let digest = match self.encoding {
+            PackedEncoding::ListZiplist => list(Ziplist::open(bytes)?),
+            PackedEncoding::SetIntset => set(intset::members(bytes)?.map(|n| Ok(Item::Number(n)))),
+            PackedEncoding::SetListpack => set(Listpack::open(bytes)?),
+            PackedEncoding::ZsetZiplist => zset(Ziplist::open(bytes)?),
+            PackedEncoding::ZsetListpack => zset(Listpack::open(bytes)?),
+            PackedEncoding::HashZipmap => hash(zipmap::elements(bytes)?, false),
+            PackedEncoding::HashZiplist => hash(Ziplist::open(bytes)?, false),
+            PackedEncoding::HashListpack => hash(Listpack::open(bytes)?, false),
+            PackedEncoding::HashListpackTimes { .. } => hash(Listpack::open(bytes)?, true),
         };
         match digest {
             Ok(digest) => Ok(Some(digest.into())),
-            Err(Fault::Odd(_)) => {
-                let mut sip = Sip::new(tag::UNREAD);
-                sip.str(bytes);
-                Ok(Some(unread(sip.finish())))
+            Err(Fault::Inconsistent(_)) => {
+                let mut hasher = FieldHasher::new(tag::UNREAD);
+                hasher.str(bytes);
+                Ok(Some(uninterpreted(hasher.finish())))
             }
             Err(fault) => Err(fault),
         }
     }
 }
 
-const ODD: Fault = Fault::Odd("a packed value has half an element");
+const HALF_ELEMENT: Fault = Fault::Inconsistent("a packed value has half an element");
 
 fn list<'a>(items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Digest, Fault> {
-    let (mut sip, mut count) = (Sip::new(tag::LIST), 0);
+    let (mut hasher, mut count) = (FieldHasher::new(tag::LIST), 0);
     for item in items {
-        item?.write_to(&mut sip);
+        item?.write_to(&mut hasher);
         count += 1;
     }
     if count == 0 {
         return Err(Fault::Empty);
     }
-    sip.number(count);
-    Ok(sip.finish())
+    hasher.number(count);
+    Ok(hasher.finish())
 }
 
 fn set<'a>(items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Digest, Fault> {
-    let mut bag = Bag::default();
+    let mut parts = UnorderedSum::default();
     for item in items {
-        let mut sip = Sip::new(tag::MEMBER);
-        item?.write_to(&mut sip);
-        bag.add(sip.finish());
+        let mut hasher = FieldHasher::new(tag::MEMBER);
+        item?.write_to(&mut hasher);
+        parts.add(hasher.finish());
     }
-    filled(bag)
+    digest_unless_empty(parts)
 }
 
 fn zset<'a>(mut items: impl Iterator<Item = Result<Item<'a>, Fault>>) -> Result<Digest, Fault> {
-    let mut bag = Bag::default();
+    let mut parts = UnorderedSum::default();
     while let Some(member) = items.next() {
-        let mut sip = Sip::new(tag::SCORED);
-        member?.write_to(&mut sip);
-        let score = items.next().ok_or(ODD)??.score();
-        sip.number(score_bits(score.ok_or(Fault::Odd("a score is no number"))?));
-        bag.add(sip.finish());
+        let mut hasher = FieldHasher::new(tag::SCORED);
+        member?.write_to(&mut hasher);
+        let score = items.next().ok_or(HALF_ELEMENT)??.score();
+        hasher.number(score_bits(
+            score.ok_or(Fault::Inconsistent("a score is no number"))?,
+        ));
+        parts.add(hasher.finish());
     }
-    filled(bag)
+    digest_unless_empty(parts)
 }
 
-fn hash<'a>(mut items: impl Iterator<Item = Result<Item<'a>, Fault>>, times: bool) -> Result<Digest, Fault> {
-    let mut bag = Bag::default();
+fn hash<'a>(
+    mut items: impl Iterator<Item = Result<Item<'a>, Fault>>,
+    has_expiries: bool,
+) -> Result<Digest, Fault> {
+    let mut parts = UnorderedSum::default();
     while let Some(field) = items.next() {
-        let mut sip = Sip::new(tag::FIELD);
-        field?.write_to(&mut sip);
-        items.next().ok_or(ODD)??.write_to(&mut sip);
+        let mut hasher = FieldHasher::new(tag::FIELD);
+        field?.write_to(&mut hasher);
+        items.next().ok_or(HALF_ELEMENT)??.write_to(&mut hasher);
         let mut time_ms = None;
-        if times {
-            let written = items.next().ok_or(ODD)??.number();
-            let written = written.ok_or(Fault::Odd("a field's expiry is no number"))?;
+        if has_expiries {
+            let written = items.next().ok_or(HALF_ELEMENT)??.number();
+            let written = written.ok_or(Fault::Inconsistent("a field's expiry is no number"))?;
             time_ms = (written != 0).then_some(written);
         }
-        sip.time(time_ms);
-        bag.add(sip.finish());
+        hasher.time(time_ms);
+        parts.add(hasher.finish());
     }
-    filled(bag)
+    digest_unless_empty(parts)
 }
 
-fn filled(bag: Bag) -> Result<Digest, Fault> {
-    if bag.count == 0 {
+fn digest_unless_empty(parts: UnorderedSum) -> Result<Digest, Fault> {
+    if parts.count == 0 {
         Err(Fault::Empty)
     } else {
-        Ok(of_bag(&bag))
+        Ok(unordered_digest(&parts))
     }
 }

@@ -23,10 +23,10 @@
 //!
 //! A stream from before Redis 7.0 has no first id, highest deleted id or counts, so it never equals a stream of a later server.
 
-use super::{Found, tag};
-use crate::digest::{Bag, Digest, Sip};
+use super::{ValueDigests, tag};
+use crate::digest::{Digest, FieldHasher, UnorderedSum};
 use crate::error::Fault;
-use crate::lexer::{Input, Lexer, Nowhere};
+use crate::lexer::{DiscardSink, Input, Lexer};
 use crate::listpack::{Item, Listpack};
 
 /// Milliseconds and sequence number.
@@ -38,9 +38,9 @@ enum Stage {
     NodeId,
     Node,
     Numbers(usize),
-    Groups,
-    GroupName,
-    GroupNumbers(usize),
+    ConsumerGroups,
+    ConsumerGroupName,
+    ConsumerGroupNumbers(usize),
     Pending,
     PendingId,
     PendingTime,
@@ -67,54 +67,54 @@ pub(crate) struct Stream {
     /// The version of the stream's encoding. 1: before Redis 7.0; 2: before 7.2; 3: before 8.6; 4: before 8.8; 5: since 8.8.
     version: u8,
     stage: Stage,
-    sip: Sip,
+    hasher: FieldHasher,
     node: Id,
     /// Whether a node is inconsistent.
-    odd: bool,
+    is_inconsistent: bool,
     nodes_left: u64,
-    groups_left: u64,
+    consumer_groups_left: u64,
     pending_left: u64,
     consumers_left: u64,
     owned_left: u64,
     released_left: u64,
     producers_left: u64,
     messages_left: u64,
-    groups: Bag,
-    replicated_groups: Bag,
-    group: Group,
-    consumer: Sip,
-    consumer_owned: Bag,
+    consumer_groups: UnorderedSum,
+    replicated_consumer_groups: UnorderedSum,
+    consumer_group: ConsumerGroup,
+    consumer: FieldHasher,
+    consumer_owned: UnorderedSum,
 }
 
 /// A consumer group that is being read.
-struct Group {
-    sip: Sip,
-    pending: Bag,
-    consumers: Bag,
+struct ConsumerGroup {
+    hasher: FieldHasher,
+    pending: UnorderedSum,
+    consumers: UnorderedSum,
     /// The hash of the name and the last id.
-    replicated: Sip,
-    pending_ids: Bag,
+    replicated: FieldHasher,
+    pending_ids: UnorderedSum,
     /// The consumers that have pending entries.
-    owners: Bag,
+    owners: UnorderedSum,
 }
 
-impl Group {
-    fn new() -> Group {
-        Group {
-            sip: Sip::new(tag::GROUP),
-            pending: Bag::default(),
-            consumers: Bag::default(),
-            replicated: Sip::new(tag::GROUP),
-            pending_ids: Bag::default(),
-            owners: Bag::default(),
+impl ConsumerGroup {
+    fn new() -> ConsumerGroup {
+        ConsumerGroup {
+            hasher: FieldHasher::new(tag::CONSUMER_GROUP),
+            pending: UnorderedSum::default(),
+            consumers: UnorderedSum::default(),
+            replicated: FieldHasher::new(tag::CONSUMER_GROUP),
+            pending_ids: UnorderedSum::default(),
+            owners: UnorderedSum::default(),
         }
     }
 }
 
-fn of_id(raw: [u8; 16]) -> Digest {
-    let mut sip = Sip::new(tag::OWNED);
-    sip.raw(&raw);
-    sip.finish()
+fn id_digest(raw: [u8; 16]) -> Digest {
+    let mut hasher = FieldHasher::new(tag::OWNED);
+    hasher.raw(&raw);
+    hasher.finish()
 }
 
 impl Stream {
@@ -122,32 +122,32 @@ impl Stream {
         Stream {
             version,
             stage: Stage::Nodes,
-            sip: Sip::new(tag::STREAM),
+            hasher: FieldHasher::new(tag::STREAM),
             node: (0, 0),
-            odd: false,
+            is_inconsistent: false,
             nodes_left: 0,
-            groups_left: 0,
+            consumer_groups_left: 0,
             pending_left: 0,
             consumers_left: 0,
             owned_left: 0,
             released_left: 0,
             producers_left: 0,
             messages_left: 0,
-            groups: Bag::default(),
-            replicated_groups: Bag::default(),
-            group: Group::new(),
-            consumer: Sip::new(tag::CONSUMER),
-            consumer_owned: Bag::default(),
+            consumer_groups: UnorderedSum::default(),
+            replicated_consumer_groups: UnorderedSum::default(),
+            consumer_group: ConsumerGroup::new(),
+            consumer: FieldHasher::new(tag::CONSUMER),
+            consumer_owned: UnorderedSum::default(),
         }
     }
 
     /// Returns how many numbers follow the nodes: length and last id, and since Redis 7.0 first id, highest deleted id and entries added.
-    fn numbers(&self) -> usize {
+    fn number_count(&self) -> usize {
         if self.version == 1 { 3 } else { 8 }
     }
 
     /// Returns how many numbers follow a consumer group's name: last id, and since Redis 7.0 entries read.
-    fn group_numbers(&self) -> usize {
+    fn consumer_group_number_count(&self) -> usize {
         if self.version == 1 { 2 } else { 3 }
     }
 
@@ -156,15 +156,15 @@ impl Stream {
         &mut self,
         lexer: &mut Lexer,
         input: &mut Input<'_>,
-    ) -> Result<Option<Found>, Fault> {
+    ) -> Result<Option<ValueDigests>, Fault> {
         loop {
             self.stage = match self.stage {
                 Stage::NodeId | Stage::Node if self.nodes_left == 0 => {
-                    self.sip.byte(self.version.min(2));
+                    self.hasher.byte(self.version.min(2));
                     Stage::Numbers(0)
                 }
-                Stage::GroupName if self.groups_left == 0 => match self.version {
-                    ..4 => return Ok(Some(self.found())),
+                Stage::ConsumerGroupName if self.consumer_groups_left == 0 => match self.version {
+                    ..4 => return Ok(Some(self.digests())),
                     _ => Stage::Settings(0),
                 },
                 Stage::ProducerName if self.producers_left == 0 => Stage::Totals(0),
@@ -172,14 +172,14 @@ impl Stream {
                     self.producers_left -= 1;
                     Stage::ProducerName
                 }
-                Stage::Totals(2) => return Ok(Some(self.found())),
+                Stage::Totals(2) => return Ok(Some(self.digests())),
                 Stage::PendingId if self.pending_left == 0 => Stage::Consumers,
                 Stage::ConsumerName if self.consumers_left == 0 && self.version >= 5 => Stage::Released,
                 Stage::ConsumerName | Stage::ReleasedId
                     if self.consumers_left == 0 && self.released_left == 0 =>
                 {
-                    self.end_group();
-                    Stage::GroupName
+                    self.end_consumer_group();
+                    Stage::ConsumerGroupName
                 }
                 Stage::OwnedId if self.owned_left == 0 => {
                     self.end_consumer();
@@ -193,15 +193,15 @@ impl Stream {
         }
     }
 
-    fn found(&self) -> Found {
-        let with = |groups: &Bag| {
-            let mut sip = self.sip.clone();
-            groups.write_to(&mut sip);
-            sip.finish()
+    fn digests(&self) -> ValueDigests {
+        let digest_with = |consumer_groups: &UnorderedSum| {
+            let mut hasher = self.hasher.clone();
+            consumer_groups.write_to(&mut hasher);
+            hasher.finish()
         };
-        Found {
-            written: with(&self.groups),
-            meaning: (!self.odd).then(|| with(&self.replicated_groups)),
+        ValueDigests {
+            written: digest_with(&self.consumer_groups),
+            meaning: (!self.is_inconsistent).then(|| digest_with(&self.replicated_consumer_groups)),
         }
     }
 
@@ -213,41 +213,41 @@ impl Stream {
         input: &mut Input<'_>,
     ) -> Result<Option<Stage>, Fault> {
         let next = match stage {
-            Stage::NodeId => lexer.whole(input)?.map(|bytes| match bytes.try_into() {
+            Stage::NodeId => lexer.whole_string(input)?.map(|bytes| match bytes.try_into() {
                 Ok(raw) => {
                     self.node = id(raw);
                     Ok(Stage::Node)
                 }
                 Err(_) => Err(Fault::Broken("a stream's node has no id")),
             }),
-            Stage::Node => match lexer.whole(input)? {
+            Stage::Node => match lexer.whole_string(input)? {
                 Some(bytes) => {
                     match self.take_node(bytes) {
-                        Err(Fault::Odd(_)) => {
-                            self.odd = true;
-                            self.sip.str(bytes);
+                        Err(Fault::Inconsistent(_)) => {
+                            self.is_inconsistent = true;
+                            self.hasher.str(bytes);
                         }
-                        taken => taken?,
+                        result => result?,
                     }
                     self.nodes_left -= 1;
                     Some(Ok(Stage::NodeId))
                 }
                 None => None,
             },
-            Stage::GroupName => lexer
-                .string(input, &mut self.group.sip)?
-                .then_some(Ok(Stage::GroupNumbers(0))),
+            Stage::ConsumerGroupName => lexer
+                .string(input, &mut self.consumer_group.hasher)?
+                .then_some(Ok(Stage::ConsumerGroupNumbers(0))),
             Stage::ConsumerName => lexer
                 .string(input, &mut self.consumer)?
                 .then_some(Ok(Stage::ConsumerSeen)),
             Stage::PendingId => lexer.fixed::<16>(input).map(|raw| {
-                self.consumer = Sip::new(tag::PENDING);
+                self.consumer = FieldHasher::new(tag::PENDING);
                 self.consumer.raw(&raw);
-                self.group.pending_ids.add(of_id(raw));
+                self.consumer_group.pending_ids.add(id_digest(raw));
                 Ok(Stage::PendingTime)
             }),
             Stage::OwnedId => lexer.fixed(input).map(|raw| {
-                self.consumer_owned.add(of_id(raw));
+                self.consumer_owned.add(id_digest(raw));
                 self.owned_left -= 1;
                 Ok(Stage::OwnedId)
             }),
@@ -255,9 +255,11 @@ impl Stream {
                 self.released_left -= 1;
                 Ok(Stage::ReleasedId)
             }),
-            Stage::ProducerName => lexer.string(input, &mut Nowhere)?.then_some(Ok(Stage::Messages)),
+            Stage::ProducerName => lexer
+                .string(input, &mut DiscardSink)?
+                .then_some(Ok(Stage::Messages)),
             Stage::MessageName => lexer
-                .string(input, &mut Nowhere)?
+                .string(input, &mut DiscardSink)?
                 .then_some(Ok(Stage::MessageId(0))),
             Stage::PendingTime => lexer.millis(input).map(|time_ms| {
                 self.consumer.number(time_ms.cast_unsigned());
@@ -279,24 +281,24 @@ impl Stream {
                 Stage::NodeId
             }
             Stage::Numbers(at) => {
-                self.sip.number(n);
-                if at + 1 < self.numbers() {
+                self.hasher.number(n);
+                if at + 1 < self.number_count() {
                     Stage::Numbers(at + 1)
                 } else {
-                    Stage::Groups
+                    Stage::ConsumerGroups
                 }
             }
-            Stage::Groups => {
-                self.groups_left = n;
-                Stage::GroupName
+            Stage::ConsumerGroups => {
+                self.consumer_groups_left = n;
+                Stage::ConsumerGroupName
             }
-            Stage::GroupNumbers(at) => {
-                self.group.sip.number(n);
+            Stage::ConsumerGroupNumbers(at) => {
+                self.consumer_group.hasher.number(n);
                 if at == 1 {
-                    self.group.replicated = self.group.sip.clone();
+                    self.consumer_group.replicated = self.consumer_group.hasher.clone();
                 }
-                if at + 1 < self.group_numbers() {
-                    Stage::GroupNumbers(at + 1)
+                if at + 1 < self.consumer_group_number_count() {
+                    Stage::ConsumerGroupNumbers(at + 1)
                 } else {
                     Stage::Pending
                 }
@@ -307,13 +309,13 @@ impl Stream {
             }
             Stage::PendingCount => {
                 self.consumer.number(n);
-                self.group.pending.add(self.consumer.finish());
+                self.consumer_group.pending.add(self.consumer.finish());
                 self.pending_left -= 1;
                 Stage::PendingId
             }
             Stage::Consumers => {
                 self.consumers_left = n;
-                self.consumer = Sip::new(tag::CONSUMER);
+                self.consumer = FieldHasher::new(tag::CONSUMER);
                 Stage::ConsumerName
             }
             Stage::Released => {
@@ -345,24 +347,27 @@ impl Stream {
 
     fn end_consumer(&mut self) {
         self.consumer_owned.write_to(&mut self.consumer);
-        self.group.consumers.add(self.consumer.finish());
+        self.consumer_group.consumers.add(self.consumer.finish());
         if self.consumer_owned.count > 0 {
-            self.group.owners.add(self.consumer.finish());
+            self.consumer_group.owners.add(self.consumer.finish());
         }
-        self.consumer = Sip::new(tag::CONSUMER);
-        self.consumer_owned = Bag::default();
+        self.consumer = FieldHasher::new(tag::CONSUMER);
+        self.consumer_owned = UnorderedSum::default();
         self.consumers_left -= 1;
     }
 
-    fn end_group(&mut self) {
-        let mut group = std::mem::replace(&mut self.group, Group::new());
-        group.pending.write_to(&mut group.sip);
-        group.consumers.write_to(&mut group.sip);
-        self.groups.add(group.sip.finish());
-        group.pending_ids.write_to(&mut group.replicated);
-        group.owners.write_to(&mut group.replicated);
-        self.replicated_groups.add(group.replicated.finish());
-        self.groups_left -= 1;
+    fn end_consumer_group(&mut self) {
+        let mut consumer_group = std::mem::replace(&mut self.consumer_group, ConsumerGroup::new());
+        consumer_group.pending.write_to(&mut consumer_group.hasher);
+        consumer_group.consumers.write_to(&mut consumer_group.hasher);
+        self.consumer_groups.add(consumer_group.hasher.finish());
+        consumer_group
+            .pending_ids
+            .write_to(&mut consumer_group.replicated);
+        consumer_group.owners.write_to(&mut consumer_group.replicated);
+        self.replicated_consumer_groups
+            .add(consumer_group.replicated.finish());
+        self.consumer_groups_left -= 1;
     }
 
     /// Reads a node. Its header has the counts of live and deleted entries, the names of fields, and a 0. The entries follow.
@@ -375,10 +380,10 @@ impl Stream {
             names.push(item(&mut items)?);
         }
         if number(&mut items)? != 0 {
-            return Err(Fault::Odd("a stream's node has a broken head"));
+            return Err(Fault::Inconsistent("a stream's node has a broken head"));
         }
         while let Some(flags) = items.next() {
-            let flags = flags?.number().ok_or(ENTRY)?;
+            let flags = flags?.number().ok_or(BROKEN_ENTRY)?;
             self.take_entry(flags, &names, &mut items)?;
         }
         Ok(())
@@ -388,7 +393,7 @@ impl Stream {
     fn take_entry(&mut self, flags: i64, names: &[Item<'_>], items: &mut Listpack<'_>) -> Result<(), Fault> {
         let (deleted, same_fields) = match flags {
             0..=3 => (flags & 1 != 0, flags & 2 != 0),
-            _ => return Err(ENTRY),
+            _ => return Err(BROKEN_ENTRY),
         };
         // An entry stores its id as differences from the node's id. They may be negative, and wrap around in 64 bits.
         let ms = self.node.0.wrapping_add_signed(number(items)?);
@@ -399,20 +404,20 @@ impl Stream {
             number(items)?
         };
         // A deleted entry is read into a hash that is discarded.
-        let mut unused = Sip::new(tag::STREAM);
-        let sip = if deleted { &mut unused } else { &mut self.sip };
-        sip.number(id.0);
-        sip.number(id.1);
-        sip.number(fields.cast_unsigned());
+        let mut unused = FieldHasher::new(tag::STREAM);
+        let hasher = if deleted { &mut unused } else { &mut self.hasher };
+        hasher.number(id.0);
+        hasher.number(id.1);
+        hasher.number(fields.cast_unsigned());
         if same_fields {
             for name in names {
-                name.write_to(sip);
-                item(items)?.write_to(sip);
+                name.write_to(hasher);
+                item(items)?.write_to(hasher);
             }
         } else {
             for _ in 0..fields {
-                item(items)?.write_to(sip);
-                item(items)?.write_to(sip);
+                item(items)?.write_to(hasher);
+                item(items)?.write_to(hasher);
             }
         }
         let span = if same_fields {
@@ -421,13 +426,13 @@ impl Stream {
             fields.checked_mul(2).and_then(|n| n.checked_add(4))
         };
         if Some(number(items)?) != span {
-            return Err(ENTRY);
+            return Err(BROKEN_ENTRY);
         }
         Ok(())
     }
 }
 
-const ENTRY: Fault = Fault::Odd("a stream's entry is broken");
+const BROKEN_ENTRY: Fault = Fault::Inconsistent("a stream's entry is broken");
 
 fn id(raw: [u8; 16]) -> Id {
     let both = u128::from_be_bytes(raw);
@@ -435,9 +440,9 @@ fn id(raw: [u8; 16]) -> Id {
 }
 
 fn item<'a>(items: &mut Listpack<'a>) -> Result<Item<'a>, Fault> {
-    items.next().ok_or(ENTRY)?
+    items.next().ok_or(BROKEN_ENTRY)?
 }
 
 fn number(items: &mut Listpack<'_>) -> Result<i64, Fault> {
-    item(items)?.number().ok_or(ENTRY)
+    item(items)?.number().ok_or(BROKEN_ENTRY)
 }

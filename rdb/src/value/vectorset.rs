@@ -12,11 +12,11 @@
 //! For other vectors, that field holds whatever was in the server's memory.
 
 use super::tag;
-use crate::digest::{Bag, Digest, Sip};
+use crate::digest::{Digest, FieldHasher, UnorderedSum};
 
 /// The next expected field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
+enum NextField {
     Dimension,
     Elements,
     Shape,
@@ -33,21 +33,21 @@ enum Next {
 const PROJECTED: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;
 /// The maximum links per node, if the file gives none.
-const LINKS: u64 = 16;
+const DEFAULT_LINKS: u64 = 16;
 /// The quantization to bytes.
-const BYTES: u64 = 1;
+const BYTE_QUANTIZATION: u64 = 1;
 
 /// A vector set that is being read, one number or string at a time.
 pub(super) struct VectorSet {
-    next: Next,
+    next: NextField,
     flags: u64,
     /// Whether vectors have a range.
     is_ranged: bool,
     left: u64,
     /// The hash of the fields that apply to all elements.
-    head: Sip,
-    element: Sip,
-    elements: Bag,
+    head: FieldHasher,
+    element: FieldHasher,
+    elements: UnorderedSum,
 }
 
 impl VectorSet {
@@ -56,69 +56,71 @@ impl VectorSet {
 
     pub(super) fn new() -> VectorSet {
         VectorSet {
-            next: Next::Dimension,
+            next: NextField::Dimension,
             flags: 0,
             is_ranged: false,
             left: 0,
-            head: Sip::new(tag::VECTORS),
-            element: Sip::new(tag::VECTOR),
-            elements: Bag::default(),
+            head: FieldHasher::new(tag::VECTORS),
+            element: FieldHasher::new(tag::VECTOR),
+            elements: UnorderedSum::default(),
         }
     }
 
     /// Consumes a number. Returns `None` if no number is expected.
     pub(super) fn number(&mut self, n: u64) -> Option<()> {
         self.next = match self.next {
-            Next::Dimension => {
+            NextField::Dimension => {
                 self.head.number(n);
-                Next::Elements
+                NextField::Elements
             }
-            Next::Elements => {
+            NextField::Elements => {
                 self.left = n;
-                Next::Shape
+                NextField::Shape
             }
-            Next::Shape => {
+            NextField::Shape => {
                 let links = match n >> 8 & 0xffff {
-                    0 => LINKS,
+                    0 => DEFAULT_LINKS,
                     links => links,
                 };
-                self.is_ranged = n & 0xff == BYTES;
+                self.is_ranged = n & 0xff == BYTE_QUANTIZATION;
                 self.head.number(n & 0xff);
                 self.head.number(links);
-                Next::Flags
+                NextField::Flags
             }
-            Next::Flags => {
+            NextField::Flags => {
                 self.flags = n;
                 self.head.number(n & PROJECTED);
                 match n & PROJECTED {
-                    0 => Next::Name,
-                    _ => Next::ProjectedFrom,
+                    0 => NextField::Name,
+                    _ => NextField::ProjectedFrom,
                 }
             }
-            Next::ProjectedFrom => {
+            NextField::ProjectedFrom => {
                 self.head.number(n);
-                Next::Projection
+                NextField::Projection
             }
-            Next::Numbers => Next::Number(n.checked_sub(1)?),
-            Next::Number(0) => {
+            NextField::Numbers => NextField::Number(n.checked_sub(1)?),
+            NextField::Number(0) => {
                 self.element
                     .number(if self.is_ranged { n } else { n & 0xffff_ffff });
                 self.elements.add(self.element.finish());
-                self.element = Sip::new(tag::VECTOR);
+                self.element = FieldHasher::new(tag::VECTOR);
                 self.left = self.left.checked_sub(1)?;
-                Next::Name
+                NextField::Name
             }
-            Next::Number(left) => Next::Number(left - 1),
-            Next::Projection | Next::Name | Next::Attributes | Next::Vector => return None,
+            NextField::Number(left) => NextField::Number(left - 1),
+            NextField::Projection | NextField::Name | NextField::Attributes | NextField::Vector => {
+                return None;
+            }
         };
         Some(())
     }
 
     /// Returns the hash that receives the next string, or `None` if no string is expected.
-    pub(super) fn text(&mut self) -> Option<&mut Sip> {
+    pub(super) fn text(&mut self) -> Option<&mut FieldHasher> {
         match self.next {
-            Next::Projection => Some(&mut self.head),
-            Next::Name | Next::Attributes | Next::Vector => Some(&mut self.element),
+            NextField::Projection => Some(&mut self.head),
+            NextField::Name | NextField::Attributes | NextField::Vector => Some(&mut self.element),
             _ => None,
         }
     }
@@ -126,25 +128,25 @@ impl VectorSet {
     /// Advances to the next field after a string has ended.
     pub(super) fn text_ended(&mut self) {
         self.next = match self.next {
-            Next::Projection => Next::Name,
-            Next::Name if self.flags & HAS_ATTRIBUTES == 0 => {
+            NextField::Projection => NextField::Name,
+            NextField::Name if self.flags & HAS_ATTRIBUTES == 0 => {
                 // Absent attributes equal empty ones.
                 self.element.str(b"");
-                Next::Vector
+                NextField::Vector
             }
-            Next::Name => Next::Attributes,
-            Next::Attributes => Next::Vector,
-            _ => Next::Numbers,
+            NextField::Name => NextField::Attributes,
+            NextField::Attributes => NextField::Vector,
+            _ => NextField::Numbers,
         };
     }
 
     /// Returns the digest, if the whole set was read.
     pub(super) fn finish(&self) -> Option<Digest> {
-        if self.next != Next::Name || self.left > 0 {
+        if self.next != NextField::Name || self.left > 0 {
             return None;
         }
-        let mut sip = self.head.clone();
-        self.elements.write_to(&mut sip);
-        Some(sip.finish())
+        let mut hasher = self.head.clone();
+        self.elements.write_to(&mut hasher);
+        Some(hasher.finish())
     }
 }

@@ -20,7 +20,7 @@ pub fn has_field_expiry(name: &str) -> bool {
 }
 
 /// Returns incompressible bytes.
-pub fn noise(bytes: usize) -> Vec<u8> {
+pub fn random_bytes(bytes: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {
         state ^= state << 13;
@@ -32,7 +32,7 @@ pub fn noise(bytes: usize) -> Vec<u8> {
 }
 
 /// Writes the data that all servers since 7.0 hold identically.
-pub fn common(c: &mut Client) {
+pub fn common_data(c: &mut Client) {
     strings(c);
     collections(c, "small", 7);
     collections(c, "large", 1500);
@@ -76,14 +76,14 @@ fn strings(c: &mut Client) {
         c.run(&format!("SET number:{n} {n}"));
     }
     c.call(&[&b"SET"[..], b"\0binary\xff\r\n", b"\x80\0\r\n"]);
-    c.call(&[&b"SET"[..], &noise(20_000), b"long name"]);
-    c.call(&[&b"SET"[..], b"noise", &noise(3_000_000)]);
+    c.call(&[&b"SET"[..], &random_bytes(20_000), b"long name"]);
+    c.call(&[&b"SET"[..], b"noise", &random_bytes(3_000_000)]);
     c.call(&[
         &b"SET"[..],
         b"compressible",
         &b"what repeats itself ".repeat(200_000),
     ]);
-    c.call(&[&b"SET"[..], b"twice", &noise(5_000).repeat(3)]);
+    c.call(&[&b"SET"[..], b"twice", &random_bytes(5_000).repeat(3)]);
 }
 
 fn collections(c: &mut Client, name: &str, count: u64) {
@@ -91,7 +91,7 @@ fn collections(c: &mut Client, name: &str, count: u64) {
         0 => i.to_string().into_bytes(),
         1 => format!("-{}", i * 1_000_003).into_bytes(),
         2 => (i << 33).to_string().into_bytes(),
-        3 => noise(40 + i as usize % 70),
+        3 => random_bytes(40 + i as usize % 70),
         4 => b"ab".repeat(60),
         _ => format!("element {i}").into_bytes(),
     };
@@ -122,7 +122,11 @@ fn collections(c: &mut Client, name: &str, count: u64) {
     }
     // A set of 16-bit integers, and a list element that needs a node of its own.
     c.run(&format!("SADD tiny:{name} 1 -2 300"));
-    c.call(&[b"RPUSH", format!("list:{name}").as_bytes(), &noise(100_000)]);
+    c.call(&[
+        b"RPUSH",
+        format!("list:{name}").as_bytes(),
+        &random_bytes(100_000),
+    ]);
 }
 
 /// Writes small and large HyperLogLogs, with and without a cached count.
@@ -163,10 +167,10 @@ fn streams(c: &mut Client) {
     ] {
         // Look up an id that exists. The ids are about ten apart, with one of five remainders.
         let begin = 1_000_000 + id;
-        let super::Answer::Many(found) = c.run(&format!("XRANGE stream:large {begin} + COUNT 1")) else {
+        let super::Reply::Array(found) = c.run(&format!("XRANGE stream:large {begin} + COUNT 1")) else {
             panic!("no range");
         };
-        let super::Answer::Many(entry) = &found[0] else {
+        let super::Reply::Array(entry) = &found[0] else {
             panic!("no entry");
         };
         let id = entry[0].clone().text();

@@ -14,8 +14,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const NAP: Duration = Duration::from_millis(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All servers that are tested: the system's own, and those that `make versions` fetches.
 pub const VERSIONS: [&str; 9] = [
@@ -36,27 +36,30 @@ fn program(name: &str) -> PathBuf {
         return "redis-server".into();
     }
     let (kind, _) = name.split_once('-').unwrap();
-    let below = Path::new("servers").join(name).join(format!("{kind}-server"));
+    let relative_path = Path::new("servers").join(name).join(format!("{kind}-server"));
     // A test binary is in TARGET/PROFILE/deps, and the fetched servers are in TARGET/servers.
     let exe = std::env::current_exe().unwrap();
-    let found = exe.ancestors().map(|dir| dir.join(&below)).find(|p| p.is_file());
+    let found = exe
+        .ancestors()
+        .map(|dir| dir.join(&relative_path))
+        .find(|p| p.is_file());
     found.unwrap_or_else(|| panic!("{name} is not there: `make versions` fetches it"))
 }
 
 /// A server's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Reply {
     Text(Vec<u8>),
     Number(i64),
-    Nothing,
+    Null,
     Error(String),
-    Many(Vec<Answer>),
+    Array(Vec<Reply>),
 }
 
-impl Answer {
+impl Reply {
     pub fn text(self) -> String {
         match self {
-            Answer::Text(text) => String::from_utf8_lossy(&text).into_owned(),
+            Reply::Text(text) => String::from_utf8_lossy(&text).into_owned(),
             other => panic!("{other:?} is no text"),
         }
     }
@@ -86,35 +89,35 @@ impl Client {
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
-    pub fn answer(&mut self) -> Answer {
+    pub fn read_reply(&mut self) -> Reply {
         let line = self.line();
         let (kind, rest) = line.split_at(1);
         match kind {
-            "+" => Answer::Text(rest.as_bytes().to_vec()),
-            "-" => Answer::Error(rest.to_owned()),
-            ":" => Answer::Number(rest.parse().unwrap()),
-            "$" | "*" if rest == "-1" => Answer::Nothing,
-            "*" => Answer::Many((0..rest.parse().unwrap()).map(|_| self.answer()).collect()),
+            "+" => Reply::Text(rest.as_bytes().to_vec()),
+            "-" => Reply::Error(rest.to_owned()),
+            ":" => Reply::Number(rest.parse().unwrap()),
+            "$" | "*" if rest == "-1" => Reply::Null,
+            "*" => Reply::Array((0..rest.parse().unwrap()).map(|_| self.read_reply()).collect()),
             "$" => {
                 let mut text = vec![0; rest.parse::<usize>().unwrap() + 2];
                 self.0.read_exact(&mut text).unwrap();
                 text.truncate(text.len() - 2);
-                Answer::Text(text)
+                Reply::Text(text)
             }
             _ => panic!("what is {line:?}?"),
         }
     }
 
     /// Sends a command and returns its reply, which may be an error.
-    pub fn ask<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Answer {
+    pub fn try_call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
         self.send(args);
-        self.answer()
+        self.read_reply()
     }
 
     /// Sends a command that must succeed, and returns its reply.
-    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Answer {
-        let answer = self.ask(args);
-        if let Answer::Error(error) = &answer {
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
+        let reply = self.try_call(args);
+        if let Reply::Error(error) = &reply {
             let args: Vec<_> = args
                 .iter()
                 .map(|a| a.as_ref().escape_ascii().to_string())
@@ -124,11 +127,11 @@ impl Client {
                 args.join(" ").chars().take(200).collect::<String>()
             );
         }
-        answer
+        reply
     }
 
     /// Like `call`, for a command whose words are separated by spaces.
-    pub fn run(&mut self, words: &str) -> Answer {
+    pub fn run(&mut self, words: &str) -> Reply {
         self.call(&words.split(' ').collect::<Vec<_>>())
     }
 }
@@ -140,12 +143,16 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the server `name` on a copy of the file `rdb`, if any. `small` limits the number of elements in a packed encoding.
-    pub fn start(name: &str, rdb: Option<&[u8]>, small: Option<u32>, args: &[&str]) -> Server {
+    /// Starts the server `name` on a copy of the file `rdb`, if any. `packed_max` limits the number of elements in a packed encoding.
+    pub fn start(name: &str, rdb: Option<&[u8]>, packed_max: Option<u32>, args: &[&str]) -> Server {
         let mut all = ["--repl-diskless-sync", "yes", "--repl-diskless-sync-delay", "0"]
             .map(str::to_owned)
             .to_vec();
-        all.extend(small.into_iter().flat_map(|small| thresholds(name, small)));
+        all.extend(
+            packed_max
+                .into_iter()
+                .flat_map(|packed_max| thresholds(name, packed_max)),
+        );
         all.extend(args.iter().map(|arg| (*arg).to_owned()));
         let process = ServerProcess::start(program(name), &all, rdb);
         let port = process.port;
@@ -154,7 +161,7 @@ impl Server {
 
     pub fn client(&self) -> Client {
         let stream = TcpStream::connect(("127.0.0.1", self.port)).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(READ_TIMEOUT)).unwrap();
         Client(BufReader::new(stream))
     }
 
@@ -166,10 +173,10 @@ impl Server {
 }
 
 /// Starts the server `name`, and fills it with every kind of data that it supports.
-pub fn filled(name: &str, small: Option<u32>) -> Server {
-    let server = Server::start(name, None, small, &[]);
+pub fn filled(name: &str, packed_max: Option<u32>) -> Server {
+    let server = Server::start(name, None, packed_max, &[]);
     let mut c = server.client();
-    fill::common(&mut c);
+    fill::common_data(&mut c);
     if fill::has_functions(name) {
         fill::functions(&mut c);
     }
@@ -179,23 +186,23 @@ pub fn filled(name: &str, small: Option<u32>) -> Server {
     server
 }
 
-/// Returns the flags that limit packed encodings to `small` elements.
-fn thresholds(name: &str, small: u32) -> Vec<String> {
+/// Returns the flags that limit packed encodings to `packed_max` elements.
+fn thresholds(name: &str, packed_max: u32) -> Vec<String> {
     let packed = if name == "redis-6.2.5" {
         "ziplist"
     } else {
         "listpack"
     };
     let mut all = vec![
-        (format!("hash-max-{packed}-entries"), small),
-        (format!("zset-max-{packed}-entries"), small),
-        (format!("list-max-{packed}-size"), small.max(1)),
-        ("set-max-intset-entries".to_owned(), small),
-        ("stream-node-max-entries".to_owned(), small.max(1)),
-        ("hll-sparse-max-bytes".to_owned(), small),
+        (format!("hash-max-{packed}-entries"), packed_max),
+        (format!("zset-max-{packed}-entries"), packed_max),
+        (format!("list-max-{packed}-size"), packed_max.max(1)),
+        ("set-max-intset-entries".to_owned(), packed_max),
+        ("stream-node-max-entries".to_owned(), packed_max.max(1)),
+        ("hll-sparse-max-bytes".to_owned(), packed_max),
     ];
     if !["redis-6.2.5", "redis-7.0"].contains(&name) {
-        all.push(("set-max-listpack-entries".to_owned(), small));
+        all.push(("set-max-listpack-entries".to_owned(), packed_max));
     }
     let mut args: Vec<_> = all
         .into_iter()
@@ -207,20 +214,20 @@ fn thresholds(name: &str, small: u32) -> Vec<String> {
 }
 
 /// Waits until `f` returns true.
-pub fn until(what: &str, mut f: impl FnMut() -> bool) {
+pub fn wait_until(description: &str, mut f: impl FnMut() -> bool) {
     for _ in 0..1500 {
         if f() {
             return;
         }
-        std::thread::sleep(NAP);
+        std::thread::sleep(POLL_INTERVAL);
     }
-    panic!("waited in vain until {what}");
+    panic!("waited in vain until {description}");
 }
 
-/// Reads the file `rdb` in pieces of `cut` bytes, and returns its summary.
-pub fn read(rdb: &[u8], cut: usize) -> Summary {
+/// Reads the file `rdb` in pieces of `piece_bytes` bytes, and returns its summary.
+pub fn read(rdb: &[u8], piece_bytes: usize) -> Summary {
     let mut reader = RdbReader::new();
-    for piece in rdb.chunks(cut) {
+    for piece in rdb.chunks(piece_bytes) {
         reader.feed(piece).unwrap();
     }
     assert!(reader.is_finished());

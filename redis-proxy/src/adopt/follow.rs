@@ -43,11 +43,11 @@ pub(super) struct Follower {
 }
 
 /// The result of waiting for the server.
-enum Heard {
+enum StreamEvent {
     /// Bytes arrived and are in the spool.
     Bytes,
     /// An ACK is due.
-    Nothing,
+    AckDue,
     /// The link broke, or the server closed it.
     Cut,
 }
@@ -61,7 +61,7 @@ impl Follower {
         };
         Ok(Follower {
             env: env.clone(),
-            link: attached(env, &target).await?,
+            link: attach_with_retries(env, &target).await?,
             spool: Spool::create(env, spool).map_err(AdoptError::Spool)?,
             input: BytesMut::new(),
             sent: target.from,
@@ -83,73 +83,73 @@ impl Follower {
     }
 
     /// Spools the server's stream until `done` is ready.
-    pub(super) async fn meanwhile<T>(&mut self, done: impl Future<Output = T>) -> Result<T, AdoptError> {
+    pub(super) async fn spool_until<T>(&mut self, done: impl Future<Output = T>) -> Result<T, AdoptError> {
         let mut done = std::pin::pin!(done);
         loop {
-            let heard = tokio::select! {
+            let event = tokio::select! {
                 biased;
                 done = &mut done => return Ok(done),
-                heard = self.hear() => heard?,
+                event = self.next_event() => event?,
             };
-            self.answer(heard).await?;
+            self.handle_event(event).await?;
         }
     }
 
     /// Spools the server's next bytes, or returns that an ACK is due or the link was cut. Cancel-safe.
-    async fn hear(&mut self) -> Result<Heard, AdoptError> {
+    async fn next_event(&mut self) -> Result<StreamEvent, AdoptError> {
         self.input.clear();
         self.input.reserve(READ_BYTES);
         tokio::select! {
             biased; // a server that sends without a pause must still hear from us
-            () = self.env.sleep_until(self.ack_due) => Ok(Heard::Nothing),
+            () = self.env.sleep_until(self.ack_due) => Ok(StreamEvent::AckDue),
             read = self.link.read(&mut self.input) => match read {
                 Ok(n) if n > 0 => {
                     self.sent = self.sent.advance(n as u64);
                     self.spool.push(&self.input).map_err(AdoptError::Spool)?;
-                    Ok(Heard::Bytes)
+                    Ok(StreamEvent::Bytes)
                 }
-                _ => Ok(Heard::Cut),
+                _ => Ok(StreamEvent::Cut),
             },
         }
     }
 
     /// Sends the ACK that is due, or replaces a broken link. Not cancel-safe: half a command would break the link.
-    async fn answer(&mut self, heard: Heard) -> Result<(), AdoptError> {
-        match heard {
-            Heard::Bytes => {}
-            Heard::Nothing => {
+    async fn handle_event(&mut self, event: StreamEvent) -> Result<(), AdoptError> {
+        match event {
+            StreamEvent::Bytes => {}
+            StreamEvent::AckDue => {
                 self.ack_due = self.env.now().plus(ACK_EVERY);
                 // The next read detects a cut link. The ACK covers only committed bytes (H12).
                 let _cut = self.link.ack(self.acked).await;
             }
-            Heard::Cut => {
+            StreamEvent::Cut => {
                 self.target.from = self.sent;
-                self.link = attached(&self.env, &self.target).await?;
+                self.link = attach_with_retries(&self.env, &self.target).await?;
             }
         }
         Ok(())
     }
 
-    /// Whether everything up to `last` has left the spool.
-    fn has_taken(&self, last: Option<Offset>) -> bool {
-        last.is_some_and(|last| last.advance(self.spool.len()) <= self.sent)
+    /// Whether everything up to `goal` has left the spool.
+    fn has_left_spool(&self, goal: Option<Offset>) -> bool {
+        goal.is_some_and(|goal| goal.advance(self.spool.len()) <= self.sent)
     }
 
-    /// Appends the stream until the journal has nearly caught up, and stops at the end of a transaction. Reports progress to `told`.
-    pub(super) async fn bring(
+    /// Appends the stream until the journal has nearly caught up, and stops at the end of a transaction. Reports progress to `report_progress`.
+    pub(super) async fn catch_up_journal(
         &mut self,
         appender: &mut Appender,
         keeper: &LeaseKeeper,
-        told: &mut (impl FnMut(Offset, Offset) + Send),
+        report_progress: &mut (impl FnMut(Offset, Offset) + Send),
     ) -> Result<(), AdoptError> {
-        let mut last = None;
+        let mut goal = None;
         loop {
-            if last.is_none() && self.spool.len() <= NEAR_BYTES {
+            if goal.is_none() && self.spool.len() <= NEAR_BYTES {
                 // Set the goal once, or the journal would never catch up with a busy server. Past the goal, only the rest of a partly sent
                 // transaction is appended.
-                last = Some(self.sent);
+                goal = Some(self.sent);
             }
-            while (!self.has_taken(last) || self.buffer.is_inside_group())
+            while (!self.has_left_spool(goal) || self.buffer.is_inside_transaction())
                 && self.spool.len() > 0
                 && self.buffer.may_read()
             {
@@ -159,19 +159,19 @@ impl Follower {
                 let scanned = self.buffer.filled(self.env.wall(), |_, _| {});
                 scanned.map_err(|e| AdoptError::Lost(e.to_string()))?;
             }
-            while appender.has_room()
+            while appender.has_space()
                 && let Some(cut) = self.buffer.next_cut()
             {
                 appender.push(cut.payload, cut.captured);
             }
-            if self.has_taken(last) && self.buffer.is_drained() && !self.buffer.is_inside_group() {
+            if self.has_left_spool(goal) && self.buffer.is_drained() && !self.buffer.is_inside_transaction() {
                 return Ok(());
             }
-            let heard = tokio::select! {
+            let event = tokio::select! {
                 biased;
                 why = keeper.fenced() => return Err(AdoptError::Fenced(why)),
-                answer = appender.next() => {
-                    let appended = answer.map_err(|e| match e {
+                response = appender.next() => {
+                    let appended = response.map_err(|e| match e {
                         AppendError::Fenced(why) => AdoptError::Fenced(why),
                         refused @ AppendError::Refused { .. } => AdoptError::Lost(refused.to_string()),
                     })?;
@@ -180,17 +180,17 @@ impl Follower {
                     }
                     self.buffer.committed_to(appended.end);
                     self.acked = appended.end;
-                    told(appended.end, self.sent);
-                    Heard::Bytes
+                    report_progress(appended.end, self.sent);
+                    StreamEvent::Bytes
                 }
-                heard = self.hear() => heard?,
+                event = self.next_event() => event?,
             };
-            self.answer(heard).await?;
+            self.handle_event(event).await?;
         }
     }
 }
 
-async fn attached(env: &Env, target: &Target) -> Result<Link, AdoptError> {
+async fn attach_with_retries(env: &Env, target: &Target) -> Result<Link, AdoptError> {
     let mut why = String::new();
     for _ in 0..ATTACHES_MAX {
         match Link::attach(env, target).await {

@@ -18,7 +18,7 @@ mod spool;
 use crate::append::keeper::LeaseKeeper;
 use crate::append::lease::LeaseTerms;
 use crate::capture::link::Target;
-use crate::takeover::look::Look;
+use crate::takeover::look::ServerState;
 use crate::takeover::server::Server;
 use crate::upstream::Upstream;
 use follow::Follower;
@@ -45,7 +45,7 @@ const CLAIM_DEADLINE: Duration = Duration::from_secs(30);
 /// How long a proxy has to claim the released lease before the adopter takes it again. A waiting proxy checks every 3 s.
 const SUCCESSOR_WAIT: Duration = Duration::from_secs(10);
 /// The time between two checks for a successor.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// The time between two reports for `redoubt status`.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
@@ -116,7 +116,7 @@ pub struct Adopted {
 
 /// The progress that the reporting task sends to `redoubt status`.
 #[derive(Clone, Copy, Debug)]
-struct Told {
+struct AdoptProgress {
     sent: Offset,
     committed: Offset,
     has_base: bool,
@@ -129,8 +129,8 @@ struct Adopter<'a> {
     /// The journal's id.
     cluster: ClusterId,
     holder: HolderId,
-    look: Look,
-    told: Arc<Mutex<Told>>,
+    server_state: ServerState,
+    status: Arc<Mutex<AdoptProgress>>,
     progress: &'a (dyn Fn(String) + Send + Sync),
 }
 
@@ -154,33 +154,35 @@ async fn adopt_unboxed(
     adoption: &Adoption,
     progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<Adopted, AdoptError> {
-    let said = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
+    let server_error = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
     let mut server = Server::new(env.clone(), adoption.upstream.clone(), "");
-    let look = server.look().await.map_err(|e| said(&e))?;
-    if let Some(why) = look.unsupported() {
+    let server_state = server.inspect().await.map_err(|e| server_error(&e))?;
+    if let Some(why) = server_state.unsupported() {
         return Err(AdoptError::Unfit(why));
     }
-    if !look.is_master() {
-        return Err(AdoptError::Unfit(format!("it is {look}; adopt its master")));
+    if !server_state.is_master() {
+        return Err(AdoptError::Unfit(format!(
+            "it is {server_state}; adopt its master"
+        )));
     }
     let journal = client.describe(JOURNAL_DEADLINE).await?;
-    let begun = match journal.writer.session {
+    let is_resumed = match journal.writer.session {
         // Repeating a finished adoption succeeds.
-        Some(session) if session.run_id == look.server.run_id => {
+        Some(session) if session.run_id == server_state.server.run_id => {
             return Ok(Adopted {
                 by: journal.writer.holder_name,
                 at: session.at,
             });
         }
         Some(_) => return Err(AdoptError::Taken),
-        None => goes_on(&look, &journal.lineage, journal.position.tail)?,
+        None => resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?,
     };
     // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
-    server.keep_backlog().await.map_err(|e| said(&e))?;
-    let told = Told {
-        sent: look.replication.offset,
+    server.keep_backlog().await.map_err(|e| server_error(&e))?;
+    let status = AdoptProgress {
+        sent: server_state.replication.offset,
         committed: journal.position.tail,
-        has_base: begun,
+        has_base: is_resumed,
     };
     let adopter = Adopter {
         env,
@@ -188,33 +190,33 @@ async fn adopt_unboxed(
         adoption,
         cluster: journal.cluster,
         holder: holder(env),
-        look,
-        told: Arc::new(Mutex::new(told)),
+        server_state,
+        status: Arc::new(Mutex::new(status)),
         progress,
     };
-    let _telling = adopter.tell_status();
-    let (grant, keeper) = adopter.claim().await?;
+    let _reporter = adopter.spawn_status_reporter();
+    let (grant, keeper) = adopter.acquire_lease().await?;
     // Check again: another adoption may have finished since `describe` returned.
     if grant.session.is_some() {
         return Err(AdoptError::Fenced(
             "and has served already; run this once more".to_owned(),
         ));
     }
-    let (follower, chain) = if goes_on(&adopter.look, &grant.lineage, grant.position.tail)? {
-        adopter.say("going on from where an adoption was cut short".to_owned());
-        let (replid, at) = (adopter.look.replication.replid, grant.position);
+    let (follower, chain) = if resumes_adoption(&adopter.server_state, &grant.lineage, grant.position.tail)? {
+        adopter.report_progress("going on from where an adoption was cut short".to_owned());
+        let (replid, at) = (adopter.server_state.replication.replid, grant.position);
         (adopter.attach(replid, at.tail, at.db).await?, at.tail_chain)
     } else {
-        adopter.begin(&mut server, &grant).await?
+        adopter.copy_dataset(&mut server, &grant).await?
     };
     let adopted = adopter.hand_over(follower, grant, keeper, chain).await?;
-    adopter.file("stream")?;
+    adopter.fresh_file_path("stream")?;
     Ok(adopted)
 }
 
 /// Whether this run resumes an adoption of the server (true) or begins one. The journal must have no session.
-fn goes_on(look: &Look, lineage: &Lineage, tail: Offset) -> Result<bool, AdoptError> {
-    match lineage.last().replid == look.replication.replid {
+fn resumes_adoption(server_state: &ServerState, lineage: &Lineage, tail: Offset) -> Result<bool, AdoptError> {
+    match lineage.last().replid == server_state.replication.replid {
         true => Ok(true),
         false if tail == Offset::ZERO => Ok(false),
         false => Err(AdoptError::Cut),
@@ -230,16 +232,16 @@ fn holder(env: &Env) -> HolderId {
 }
 
 impl Adopter<'_> {
-    fn say(&self, text: String) {
+    fn report_progress(&self, text: String) {
         (self.progress)(text);
     }
 
-    fn told(&self, change: impl FnOnce(&mut Told)) {
-        change(&mut self.told.lock().unwrap_or_else(PoisonError::into_inner));
+    fn status(&self, change: impl FnOnce(&mut AdoptProgress)) {
+        change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Becomes the writer. Waits for an abandoned lease to expire first.
-    async fn claim(&self) -> Result<(Grant, LeaseKeeper), AdoptError> {
+    async fn acquire_lease(&self) -> Result<(Grant, LeaseKeeper), AdoptError> {
         let name = format!("adopting {}", self.adoption.upstream);
         let until = self.env.now().plus(CLAIM_DEADLINE);
         let grant = loop {
@@ -250,7 +252,7 @@ impl Adopter<'_> {
             {
                 Ok(grant) => break grant,
                 Err(WriterError::LeaseHeld { retry_after, .. }) if self.env.now() < until => {
-                    self.env.sleep(retry_after.max(LOOK_EVERY)).await;
+                    self.env.sleep(retry_after.max(CHECK_EVERY)).await;
                 }
                 Err(WriterError::LeaseRenewed) if self.env.now() < until => {}
                 Err(e) => return Err(e.into()),
@@ -272,24 +274,24 @@ impl Adopter<'_> {
         Ok((grant, keeper))
     }
 
-    async fn attach(&self, under: ReplId, from: Offset, db: Db) -> Result<Follower, AdoptError> {
+    async fn attach(&self, replid: ReplId, from: Offset, db: Db) -> Result<Follower, AdoptError> {
         let target = Target {
             upstream: self.adoption.upstream.clone(),
-            run_id: self.look.server.run_id,
-            under,
+            run_id: self.server_state.server.run_id,
+            under: replid,
             from,
             listening_port: 0,
         };
-        Follower::attach(self.env, target, db, &self.file("stream")?).await
+        Follower::attach(self.env, target, db, &self.fresh_file_path("stream")?).await
     }
 
     /// Returns the path of a working file, after removing any file that a killed adoption left there. Each journal has its own names, since
     /// adoptions may share a directory.
-    fn file(&self, what: &str) -> Result<PathBuf, AdoptError> {
+    fn fresh_file_path(&self, suffix: &str) -> Result<PathBuf, AdoptError> {
         let path = self
             .adoption
             .dir
-            .join(format!("redoubt-adopt.{}.{what}", self.cluster));
+            .join(format!("redoubt-adopt.{}.{suffix}", self.cluster));
         match self.env.files().remove(&path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(AdoptError::Spool(e)),
             _ => Ok(path),
@@ -297,32 +299,36 @@ impl Adopter<'_> {
     }
 
     /// Makes the server's dataset the first base of an empty journal, and spools the stream meanwhile.
-    async fn begin(&self, server: &mut Server, grant: &Grant) -> Result<(Follower, Chain), AdoptError> {
-        let said = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
-        let info = &self.look.server;
-        let ask = || Snapshot::ask(self.env, &self.adoption.upstream, info.run_id);
-        let mut snapshot = ask().await?;
+    async fn copy_dataset(
+        &self,
+        server: &mut Server,
+        grant: &Grant,
+    ) -> Result<(Follower, Chain), AdoptError> {
+        let server_error = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
+        let info = &self.server_state.server;
+        let request_snapshot = || Snapshot::request(self.env, &self.adoption.upstream, info.run_id);
+        let mut snapshot = request_snapshot().await?;
         if snapshot.at == Offset::ZERO {
             // The server never had a replica, so it only now begins to count its offset. In a journal, offset 0 means that nothing was
             // written.
-            server.stir().await.map_err(|e| said(&e))?;
-            snapshot = ask().await?;
+            server.write_no_op().await.map_err(|e| server_error(&e))?;
+            snapshot = request_snapshot().await?;
         }
         let (replid, at) = (snapshot.replid, snapshot.at);
         // Attach before the RDB arrives, so that no write is missed however long the transfer takes.
         let mut follower = self.attach(replid, at, Db::default()).await?;
-        let base = follower.meanwhile(self.take(snapshot, grant)).await??;
-        self.told(|told| told.has_base = true);
+        let base = follower.spool_until(self.commit_base(snapshot, grant)).await??;
+        self.status(|status| status.has_base = true);
         Ok((follower, base.chain))
     }
 
     /// Receives the RDB of `snapshot` and commits it as the journal's first base.
-    async fn take(&self, snapshot: Snapshot, grant: &Grant) -> Result<Base, AdoptError> {
+    async fn commit_base(&self, snapshot: Snapshot, grant: &Grant) -> Result<Base, AdoptError> {
         let (replid, at, captured) = (snapshot.replid, snapshot.at, self.env.wall());
-        let path = self.file("rdb")?;
+        let path = self.fresh_file_path("rdb")?;
         let (summary, checksum) = snapshot
             .write_to(&path, |bytes| {
-                self.say(format!("{bytes} bytes of the server's dataset have come"))
+                self.report_progress(format!("{bytes} bytes of the server's dataset have come"))
             })
             .await?;
         let base = Base {
@@ -340,12 +346,12 @@ impl Adopter<'_> {
         };
         let rate = self.adoption.bytes_per_second_max;
         self.client
-            .give_base(&base, &path, rate, |text| self.say(text))
+            .upload_base(&base, &path, rate, |text| self.report_progress(text))
             .await?;
         self.client
             .adopt_base(&base, grant.epoch, COMMIT_DEADLINE)
             .await?;
-        self.file("rdb")?;
+        self.fresh_file_path("rdb")?;
         Ok(base)
     }
 
@@ -365,24 +371,28 @@ impl Adopter<'_> {
                 chain,
             };
             let mut appender = self.client.appender(start);
-            let mut heard = |committed: Offset, sent: Offset| {
-                self.told(|told| (told.committed, told.sent) = (committed, sent));
+            let mut on_progress = |committed: Offset, sent: Offset| {
+                self.status(|status| (status.committed, status.sent) = (committed, sent));
                 let behind = sent.since(committed).unwrap_or(0);
-                self.say(format!("the journal is {behind} bytes behind the server"));
+                self.report_progress(format!("the journal is {behind} bytes behind the server"));
             };
-            follower.bring(&mut appender, &keeper, &mut heard).await?;
+            follower
+                .catch_up_journal(&mut appender, &keeper, &mut on_progress)
+                .await?;
             drop((appender, keeper));
             self.client
                 .release(grant.epoch, self.holder, JOURNAL_DEADLINE)
                 .await?;
-            self.say("the journal is level with the server; a proxy in front of it can serve now".to_owned());
-            if let Some(adopted) = follower.meanwhile(self.successor()).await? {
+            self.report_progress(
+                "the journal is level with the server; a proxy in front of it can serve now".to_owned(),
+            );
+            if let Some(adopted) = follower.spool_until(self.wait_for_successor()).await? {
                 return Ok(adopted);
             }
-            (grant, keeper) = match follower.meanwhile(self.claim()).await? {
+            (grant, keeper) = match follower.spool_until(self.acquire_lease()).await? {
                 Ok(claimed) => claimed,
                 // A proxy may have taken the lease at that moment.
-                Err(e) => return self.served().await.ok_or(e),
+                Err(e) => return self.serving_proxy().await.ok_or(e),
             };
             chain = grant.position.tail_chain;
             if grant.position.tail != follower.committed() {
@@ -394,20 +404,20 @@ impl Adopter<'_> {
     }
 
     /// Waits a limited time for a proxy to serve.
-    async fn successor(&self) -> Option<Adopted> {
+    async fn wait_for_successor(&self) -> Option<Adopted> {
         let until = self.env.now().plus(SUCCESSOR_WAIT);
         while self.env.now() < until {
-            let served = self.served().await;
-            if served.is_some() {
-                return served;
+            let serving_proxy = self.serving_proxy().await;
+            if serving_proxy.is_some() {
+                return serving_proxy;
             }
-            self.env.sleep(LOOK_EVERY).await;
+            self.env.sleep(CHECK_EVERY).await;
         }
         None
     }
 
     /// Returns the proxy that has served, if any. The journal had no session before, so any session belongs to this server.
-    async fn served(&self) -> Option<Adopted> {
+    async fn serving_proxy(&self) -> Option<Adopted> {
         let journal = self.client.describe(JOURNAL_DEADLINE).await.ok()?;
         let session = journal.writer.session?;
         Some(Adopted {
@@ -417,19 +427,19 @@ impl Adopter<'_> {
     }
 
     /// Reports the progress to the nodes until the returned task is dropped.
-    fn tell_status(&self) -> Task<()> {
-        let (env, client, told) = (self.env.clone(), self.client.clone(), self.told.clone());
+    fn spawn_status_reporter(&self) -> Task<()> {
+        let (env, client, status) = (self.env.clone(), self.client.clone(), self.status.clone());
         let (address, replid) = (
             self.adoption.upstream.address().to_owned(),
-            self.look.replication.replid,
+            self.server_state.replication.replid,
         );
         self.env.spawn(async move {
             loop {
-                let Told {
+                let AdoptProgress {
                     sent,
                     committed,
                     has_base,
-                } = *told.lock().unwrap_or_else(PoisonError::into_inner);
+                } = *status.lock().unwrap_or_else(PoisonError::into_inner);
                 let report = ReplicaReport {
                     address: address.clone(),
                     acked: committed,

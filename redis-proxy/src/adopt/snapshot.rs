@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long the server may take to name the offset. It first waits for other replicas that want an RDB, and for a running child process.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(120);
+const REPLY_DEADLINE: Duration = Duration::from_secs(120);
 /// The longest silence during the transfer of the RDB.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The size of one read.
@@ -32,28 +32,28 @@ pub(crate) struct Snapshot {
     pub(super) at: Offset,
 }
 
-fn failed(what: impl std::fmt::Display) -> AdoptError {
-    AdoptError::Snapshot(what.to_string())
+fn snapshot_error(reason: impl std::fmt::Display) -> AdoptError {
+    AdoptError::Snapshot(reason.to_string())
 }
 
 impl Snapshot {
     /// Asks the process `run_id` for its dataset.
-    pub(crate) async fn ask(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<Self, AdoptError> {
+    pub(crate) async fn request(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<Self, AdoptError> {
         let mut control = Control::connect(env, upstream, SILENCE_MAX)
             .await
-            .map_err(failed)?;
+            .map_err(snapshot_error)?;
         let info = control
             .call(&[b"INFO", b"server", OWN], SILENCE_MAX)
             .await
-            .map_err(failed)?;
-        let server = parse_server(info.as_bytes().unwrap_or_default()).map_err(failed)?;
+            .map_err(snapshot_error)?;
+        let server = parse_server(info.as_bytes().unwrap_or_default()).map_err(snapshot_error)?;
         if server.run_id != run_id {
-            return Err(failed(format!(
+            return Err(snapshot_error(format!(
                 "its run_id is {} now, it was {run_id}",
                 server.run_id
             )));
         }
-        let (conn, input) = control.into_conn().map_err(failed)?;
+        let (conn, input) = control.into_conn().map_err(snapshot_error)?;
         let mut conn = Connection::new(conn, READ_BYTES);
         conn.input = input;
         // No server knows a random replid, so every server replies with a full sync.
@@ -67,17 +67,20 @@ impl Snapshot {
             version,
             rdb_only: true,
         };
-        let asking = conn.psync(env, identity, position, || ANSWER_DEADLINE);
-        let outcome = env.timeout(ANSWER_DEADLINE, asking).await.map_err(failed)?;
-        match outcome.map_err(failed)? {
+        let handshake = conn.psync(env, identity, position, || REPLY_DEADLINE);
+        let outcome = env
+            .timeout(REPLY_DEADLINE, handshake)
+            .await
+            .map_err(snapshot_error)?;
+        match outcome.map_err(snapshot_error)? {
             HandshakeOutcome::FullResync { replid, offset } => Ok(Snapshot {
                 env: env.clone(),
                 conn,
                 replid,
                 at: offset,
             }),
-            HandshakeOutcome::Continue { .. } => Err(failed("it sends no RDB")),
-            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(failed(why)),
+            HandshakeOutcome::Continue { .. } => Err(snapshot_error("it sends no RDB")),
+            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(snapshot_error(why)),
         }
     }
 
@@ -95,7 +98,7 @@ impl Snapshot {
         let (mut transfer, mut written) = (Transfer::default(), 0);
         while !transfer.is_whole() {
             let rdb = self.conn.rdb_bytes(&self.env, &mut transfer, SILENCE_MAX, |_| {});
-            let rdb = rdb.await.map_err(failed)?;
+            let rdb = rdb.await.map_err(snapshot_error)?;
             if !rdb.is_empty() {
                 file.write_at(&[IoSlice::new(&rdb)], written)
                     .map_err(AdoptError::Spool)?;
@@ -103,15 +106,15 @@ impl Snapshot {
                 progress(written);
             }
         }
-        let (summary, checksum) = transfer.finish().map_err(failed)?;
+        let (summary, checksum) = transfer.finish().map_err(snapshot_error)?;
         // Check the replid and offset in the RDB, if it has them.
-        let of = (
+        let rdb_position = (
             summary.repl_id.unwrap_or(self.replid),
             summary.repl_offset.unwrap_or(self.at),
         );
-        if of != (self.replid, self.at) {
-            let (replid, at) = of;
-            return Err(failed(format!(
+        if rdb_position != (self.replid, self.at) {
+            let (replid, at) = rdb_position;
+            return Err(snapshot_error(format!(
                 "the RDB is of {replid} at {at}, and {} at {} was promised",
                 self.replid, self.at
             )));

@@ -40,11 +40,11 @@ impl Spool {
         Ok(())
     }
 
-    /// Moves up to `most` bytes from the front of the queue to the end of `into`.
-    pub(super) fn pull(&mut self, into: &mut BytesMut, most: usize) -> io::Result<()> {
-        let (held, wanted) = (into.len(), self.len().min(most as u64) as usize);
-        into.resize(held + wanted, 0);
-        let mut at = held;
+    /// Moves up to `bytes_max` bytes from the front of the queue to the end of `into`.
+    pub(super) fn pull(&mut self, into: &mut BytesMut, bytes_max: usize) -> io::Result<()> {
+        let (old_len, wanted) = (into.len(), self.len().min(bytes_max as u64) as usize);
+        into.resize(old_len + wanted, 0);
+        let mut at = old_len;
         while at < into.len() {
             match self.file.read_at(&mut into[at..], self.read)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_went_in_comes_out_in_order_and_the_file_begins_anew() {
+    fn spool_keeps_byte_order_and_reuses_its_file() {
         let dir = tempfile::tempdir().unwrap();
         let mut spool = Spool::create(&Env::real(), &dir.path().join("spool")).unwrap();
         let mut out = BytesMut::from(&b"held:"[..]);

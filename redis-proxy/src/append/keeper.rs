@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The pause before a failed renewal is retried.
-const RENEW_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Renews the lease of one epoch until it is dropped, or the epoch is fenced.
 pub struct LeaseKeeper {
@@ -47,7 +47,13 @@ impl LeaseKeeper {
             fenced: watch::Sender::new(None),
             session: OnceLock::new(),
         });
-        let task = env.spawn(keep(env.clone(), client, epoch, holder, Arc::clone(&shared)));
+        let task = env.spawn(renew_until_fenced(
+            env.clone(),
+            client,
+            epoch,
+            holder,
+            Arc::clone(&shared),
+        ));
         LeaseKeeper { shared, _task: task }
     }
 
@@ -90,11 +96,11 @@ impl LeaseKeeper {
     }
 }
 
-async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: Arc<Shared>) {
+async fn renew_until_fenced(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: Arc<Shared>) {
     // How long to wait for one node before asking the next. It starts short, so that a dead node does not cost the lease, and grows if
     // renewals are slow.
     let shortest = shared.terms.duration / 3;
-    let mut patience = shortest;
+    let mut node_timeout = shortest;
     // The first renewal is sent at once. It is a journal entry, so it shows all nodes that the earlier entries are committed. This cell's
     // server then gets the last bytes of the previous epoch without waiting for a heartbeat.
     let mut is_first = true;
@@ -106,9 +112,11 @@ async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: 
             continue;
         }
         while planted::held("pause_before_renewal") {
-            env.sleep(RENEW_AGAIN).await;
+            env.sleep(RETRY_PAUSE).await;
         }
-        let renewed = client.renew_within(epoch, holder, patience, RPC_DEADLINE).await;
+        let renewed = client
+            .renew_within(epoch, holder, node_timeout, RPC_DEADLINE)
+            .await;
         // A deleted journal counts as being fenced.
         let renewed = renewed.map_err(|error| match error {
             WriterError::Refused { reason, .. } => client.why_gone(reason).map_or(error, WriterError::Fenced),
@@ -116,7 +124,8 @@ async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: 
         });
         match renewed {
             Ok(renewed) => {
-                patience = (env.now().since(renewed.sent_at) * 2).clamp(shortest, RPC_DEADLINE.max(shortest));
+                node_timeout =
+                    (env.now().since(renewed.sent_at) * 2).clamp(shortest, RPC_DEADLINE.max(shortest));
                 shared.lease.send_modify(|lease| lease.renewed(renewed.sent_at));
                 if let Some(session) = shared.session.get() {
                     let LeaseTerms { duration, margin, .. } = shared.terms;
@@ -132,8 +141,8 @@ async fn keep(env: Env, client: Client, epoch: Epoch, holder: HolderId, shared: 
             }
             Err(error) => {
                 tracing::warn!(%epoch, %error, "the lease was not renewed");
-                patience = (patience * 2).min(RPC_DEADLINE.max(shortest));
-                env.sleep(RENEW_AGAIN).await;
+                node_timeout = (node_timeout * 2).min(RPC_DEADLINE.max(shortest));
+                env.sleep(RETRY_PAUSE).await;
             }
         }
     }

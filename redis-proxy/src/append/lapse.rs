@@ -31,7 +31,7 @@ impl LapseWatch {
     /// Announces each lapse to the session's clients, for ever.
     pub(crate) async fn run(self, session: Arc<Session>) {
         let until = || self.lease.borrow().until();
-        let mut named_at = None;
+        let mut confirmed_at = None;
         loop {
             let left = until().since(self.env.now());
             if left > self.period {
@@ -40,14 +40,16 @@ impl LapseWatch {
             }
             // The nodes are asked before the lapse, so their silence does not delay its announcement.
             let period = if left.is_zero() { self.period } else { left };
-            let asked = self.env.timeout(period, self.majority_names(session.epoch));
-            let (is_named, ()) = tokio::join!(asked, self.env.sleep(period));
+            let confirmation = self
+                .env
+                .timeout(period, self.majority_confirms_epoch(session.epoch));
+            let (is_confirmed, ()) = tokio::join!(confirmation, self.env.sleep(period));
             let now = self.env.now();
-            if matches!(is_named, Ok(true)) {
-                named_at = Some(now);
+            if matches!(is_confirmed, Ok(true)) {
+                confirmed_at = Some(now);
             }
             // After a late renewal, the nodes may have too little time to respond. In that case their previous response counts.
-            let is_cut_off = named_at.is_none_or(|at| now.since(at) >= self.period);
+            let is_cut_off = confirmed_at.is_none_or(|at| now.since(at) >= self.period);
             if now >= until() {
                 session.lapse.send_modify(|lapse| {
                     lapse.at = Some(now);
@@ -59,13 +61,13 @@ impl LapseWatch {
         }
     }
 
-    async fn majority_names(&self, epoch: Epoch) -> bool {
+    async fn majority_confirms_epoch(&self, epoch: Epoch) -> bool {
         let ask = |node| self.client.describe_node(node, false);
-        let mut answers: FuturesUnordered<_> = self.endpoints.iter().map(String::as_str).map(ask).collect();
-        let mut naming = 0;
-        while let Some(answer) = answers.next().await {
-            naming += usize::from(answer.is_ok_and(|journal| journal.writer.epoch == Some(epoch)));
-            if naming > self.endpoints.len() / 2 {
+        let mut responses: FuturesUnordered<_> = self.endpoints.iter().map(String::as_str).map(ask).collect();
+        let mut confirmations = 0;
+        while let Some(response) = responses.next().await {
+            confirmations += usize::from(response.is_ok_and(|journal| journal.writer.epoch == Some(epoch)));
+            if confirmations > self.endpoints.len() / 2 {
                 return true;
             }
         }

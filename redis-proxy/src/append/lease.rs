@@ -73,7 +73,7 @@ mod tests {
     };
 
     #[test]
-    fn h14_counts_from_sending_less_a_margin() {
+    fn h14_lease_counts_from_the_send_time_minus_a_margin() {
         let mut lease = Lease::granted(TERMS, at(1000));
         assert_eq!(lease.until(), at(3700));
         assert_eq!(lease.renewal_due(), at(1750));
@@ -85,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_holder_never_believes_longer_than_the_journal(
+        fn holder_never_trusts_the_lease_longer_than_the_journal(
             rounds in prop::collection::vec((0u64..2000, 0u64..5000, any::<bool>()), 1..20),
         ) {
             // Each request is sent, applied `delay` later, and perhaps answered. The journal counts from the last request that it applied.

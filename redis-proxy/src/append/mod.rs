@@ -37,7 +37,7 @@ impl Append {
 
     /// Sends the entries that are ready in `buffer`, while the appender has space.
     pub fn push_from(&mut self, buffer: &mut DoubleBuffer) {
-        while self.appender.has_room()
+        while self.appender.has_space()
             && let Some(cut) = buffer.next_cut()
         {
             self.appender.push(cut.payload, cut.captured);
@@ -49,19 +49,19 @@ impl Append {
     /// # Errors
     /// When the epoch is fenced or the journal refuses an append. The session is then over.
     pub async fn next(&mut self) -> Result<Offset, EndReason> {
-        let mut answer = self.appender.next().await;
+        let mut response = self.appender.next().await;
         loop {
-            let end = self.answered(answer)?;
+            let end = self.apply_response(response)?;
             // Take all responses that have arrived, so that the server gets only one ACK.
             match self.appender.next().now_or_never() {
-                Some(next) => answer = next,
+                Some(next) => response = next,
                 None => return Ok(end),
             }
         }
     }
 
-    fn answered(&self, answer: Result<Appended, AppendError>) -> Result<Offset, EndReason> {
-        match answer {
+    fn apply_response(&self, response: Result<Appended, AppendError>) -> Result<Offset, EndReason> {
+        match response {
             Ok(Appended {
                 end,
                 sent_at,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause before a failed round is retried.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Runs rounds while the session lasts, and ends the session when there is another writer.
 pub async fn run(session: Arc<Session>, env: Env, client: Client, holder: HolderId) {
@@ -21,12 +21,12 @@ pub async fn run(session: Arc<Session>, env: Env, client: Client, holder: Holder
     tokio::select! {
         biased;
         _ = session.wait_end() => {}
-        why = ask(&session, &env, &client, holder) => session.end(EndReason::Fenced(why)),
+        why = confirm_until_fenced(&session, &env, &client, holder) => session.end(EndReason::Fenced(why)),
     }
 }
 
 /// Runs rounds until the epoch is fenced, and returns the reason.
-async fn ask(session: &Session, env: &Env, client: &Client, holder: HolderId) -> String {
+async fn confirm_until_fenced(session: &Session, env: &Env, client: &Client, holder: HolderId) -> String {
     loop {
         session.hold.wants_round().await;
         match client.confirm_writer(session.epoch, holder, RPC_DEADLINE).await {
@@ -34,7 +34,7 @@ async fn ask(session: &Session, env: &Env, client: &Client, holder: HolderId) ->
             Err(WriterError::Fenced(why)) => return why,
             Err(error) => {
                 tracing::warn!(epoch = %session.epoch, %error, "no quorum says whether this is still the writer");
-                env.sleep(ASK_AGAIN).await;
+                env.sleep(RETRY_PAUSE).await;
             }
         }
     }

@@ -13,15 +13,15 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub struct Acks {
     /// The master's `min-replicas-max-lag`, if it has `min-replicas-to-write` set.
-    patience: Option<Duration>,
+    max_lag: Option<Duration>,
     /// The time since which bytes have waited without a commit.
     waiting_since: Option<BootTime>,
 }
 
 impl Acks {
     /// Records, for a new link, how long the master accepts writes without an ACK.
-    pub fn attached(&mut self, patience: Option<Duration>) {
-        self.patience = patience;
+    pub fn attached(&mut self, max_lag: Option<Duration>) {
+        self.max_lag = max_lag;
     }
 
     /// Records that bytes were captured at `now`.
@@ -29,15 +29,15 @@ impl Acks {
         self.waiting_since.get_or_insert(now);
     }
 
-    /// Records a commit at `now`. `all` says whether it covers all captured bytes.
-    pub fn committed(&mut self, all: bool, now: BootTime) {
-        self.waiting_since = (!all).then_some(now);
+    /// Records a commit at `now`. `covers_all` says whether it covers all captured bytes.
+    pub fn committed(&mut self, covers_all: bool, now: BootTime) {
+        self.waiting_since = (!covers_all).then_some(now);
     }
 
     /// Whether to repeat the last ACK at `now`.
-    pub fn repeat(&self, now: BootTime) -> bool {
-        match (self.patience, self.waiting_since) {
-            (Some(patience), Some(since)) => now.since(since) < patience,
+    pub fn should_repeat(&self, now: BootTime) -> bool {
+        match (self.max_lag, self.waiting_since) {
+            (Some(max_lag), Some(since)) => now.since(since) < max_lag,
             _ => true,
         }
     }
@@ -51,38 +51,38 @@ mod tests {
         BootTime::new(Duration::from_secs(s))
     }
 
-    fn patient() -> Acks {
+    fn acks_with_max_lag() -> Acks {
         let mut acks = Acks::default();
         acks.attached(Some(Duration::from_secs(10)));
         acks
     }
 
     #[test]
-    fn who_waits_for_no_replica_hears_every_second() {
+    fn master_without_min_replicas_gets_an_ack_every_second() {
         let mut acks = Acks::default();
         acks.attached(None);
         acks.captured(at(0));
-        assert!(acks.repeat(at(1000)));
+        assert!(acks.should_repeat(at(1000)));
     }
 
     #[test]
-    fn an_idle_master_hears_every_second() {
-        let mut acks = patient();
+    fn idle_master_gets_an_ack_every_second() {
+        let mut acks = acks_with_max_lag();
         acks.captured(at(0));
         acks.committed(true, at(1));
-        assert!(acks.repeat(at(1000)));
+        assert!(acks.should_repeat(at(1000)));
     }
 
     #[test]
     fn h12_nothing_is_repeated_once_bytes_have_waited_too_long() {
-        let mut acks = patient();
+        let mut acks = acks_with_max_lag();
         acks.captured(at(100));
         acks.captured(at(105));
-        assert!(acks.repeat(at(109)));
-        assert!(!acks.repeat(at(110)), "since the first of them came");
+        assert!(acks.should_repeat(at(109)));
+        assert!(!acks.should_repeat(at(110)), "since the first of them came");
         acks.committed(false, at(111));
-        assert!(acks.repeat(at(120)) && !acks.repeat(at(121)));
+        assert!(acks.should_repeat(at(120)) && !acks.should_repeat(at(121)));
         acks.committed(true, at(122));
-        assert!(acks.repeat(at(1000)));
+        assert!(acks.should_repeat(at(1000)));
     }
 }

@@ -42,13 +42,13 @@ pub struct DoubleBuffer {
     bounds: Bounds,
     scanner: StreamScanner,
     /// The bytes that are not yet cut: whole transactions, then part of one.
-    open: BytesMut,
-    /// How much of `open` the scanner has seen.
+    uncut: BytesMut,
+    /// How much of `uncut` the scanner has seen.
     scanned: usize,
-    /// The end of the last whole transaction in `open`, or 0 if it has none.
-    whole: usize,
-    /// Whether `open` begins inside a transaction whose start was cut off as a fragment.
-    inside_group: bool,
+    /// The end of the last whole transaction in `uncut`, or 0 if it has none.
+    whole_end: usize,
+    /// Whether `uncut` begins inside a transaction whose start was cut off as a fragment.
+    inside_transaction: bool,
     /// The buffer that collects new entries.
     filling: VecDeque<Cut>,
     /// The entries of the buffer in flight that `next_cut` has not returned yet.
@@ -61,7 +61,7 @@ pub struct DoubleBuffer {
     captured_at: WallTime,
     committed: Offset,
     /// Scratch space, kept between calls to reuse its allocation.
-    group_ends: Vec<usize>,
+    transaction_ends: Vec<usize>,
 }
 
 impl DoubleBuffer {
@@ -70,10 +70,10 @@ impl DoubleBuffer {
         DoubleBuffer {
             bounds,
             scanner: StreamScanner::with_db(db),
-            open: BytesMut::new(),
+            uncut: BytesMut::new(),
             scanned: 0,
-            whole: 0,
-            inside_group: false,
+            whole_end: 0,
+            inside_transaction: false,
             filling: VecDeque::new(),
             in_flight: VecDeque::new(),
             in_flight_end: start,
@@ -81,19 +81,19 @@ impl DoubleBuffer {
             captured: start,
             captured_at: WallTime::default(),
             committed: start,
-            group_ends: Vec::new(),
+            transaction_ends: Vec::new(),
         }
     }
 
     /// Returns the buffer to append captured bytes to. The caller must call [`DoubleBuffer::filled`] afterwards.
     pub fn space(&mut self) -> &mut BytesMut {
-        if self.open.capacity() - self.open.len() < READ_BYTES_MIN {
-            self.open.reserve(READ_BYTES);
+        if self.uncut.capacity() - self.uncut.len() < READ_BYTES_MIN {
+            self.uncut.reserve(READ_BYTES);
         }
-        &mut self.open
+        &mut self.uncut
     }
 
-    /// Scans the bytes that were appended to [`DoubleBuffer::space`] at `now`. Calls `group` with the bytes and the end of each transaction
+    /// Scans the bytes that were appended to [`DoubleBuffer::space`] at `now`. Calls `on_transaction` with the bytes and the end of each transaction
     /// that they complete. The bytes are `None` if the transaction's start was already cut off as a fragment.
     ///
     /// # Errors
@@ -102,46 +102,46 @@ impl DoubleBuffer {
     pub fn filled(
         &mut self,
         now: WallTime,
-        mut group: impl FnMut(Option<&[u8]>, Offset),
+        mut on_transaction: impl FnMut(Option<&[u8]>, Offset),
     ) -> Result<(), StreamError> {
-        let new = self.open.len() - self.scanned;
+        let new = self.uncut.len() - self.scanned;
         self.captured = self.captured.advance(new as u64);
         self.captured_at = now;
-        let mut ends = std::mem::take(&mut self.group_ends);
+        let mut ends = std::mem::take(&mut self.transaction_ends);
         ends.clear();
         let from = self.scanned;
-        let scan = self
-            .scanner
-            .scan(&self.open[from..], |group| ends.push(from + group.end));
-        self.scanned = self.open.len();
+        let scan = self.scanner.scan(&self.uncut[from..], |on_transaction| {
+            ends.push(from + on_transaction.end)
+        });
+        self.scanned = self.uncut.len();
         let mut cut_before = 0;
         for end in &ends {
             let end = end - cut_before;
-            let whole = (!self.inside_group).then(|| &self.open[self.whole..end]);
-            group(whole, self.cut_end.advance(end as u64));
-            cut_before += self.group_ended(end);
+            let transaction_bytes = (!self.inside_transaction).then(|| &self.uncut[self.whole_end..end]);
+            on_transaction(transaction_bytes, self.cut_end.advance(end as u64));
+            cut_before += self.end_transaction(end);
         }
-        self.group_ends = ends;
+        self.transaction_ends = ends;
         if let Err(e) = scan {
-            self.captured = self.cut_end.advance(self.whole as u64);
-            self.open.truncate(self.whole);
-            self.scanned = self.whole;
+            self.captured = self.cut_end.advance(self.whole_end as u64);
+            self.uncut.truncate(self.whole_end);
+            self.scanned = self.whole_end;
             return Err(e);
         }
         self.cut_fragments();
         Ok(())
     }
 
-    /// Handles a transaction that ends at `end` in `open`. Returns how many bytes were cut off the front.
-    fn group_ended(&mut self, end: usize) -> usize {
+    /// Handles a transaction that ends at `end` in `uncut`. Returns how many bytes were cut off the front.
+    fn end_transaction(&mut self, end: usize) -> usize {
         let mut left = end;
-        if !self.inside_group && left > self.bounds.entry_max && self.whole > 0 {
+        if !self.inside_transaction && left > self.bounds.entry_max && self.whole_end > 0 {
             // The earlier transactions get their own entry. If an entry held whole transactions and part of another one, the journal could
             // not admit or discard it as a unit.
-            left -= self.cut(self.whole);
+            left -= self.cut(self.whole_end);
         }
-        if !self.inside_group && left <= self.bounds.entry_max {
-            self.whole = left;
+        if !self.inside_transaction && left <= self.bounds.entry_max {
+            self.whole_end = left;
             return end - left;
         }
         while left > self.bounds.entry_max {
@@ -149,32 +149,32 @@ impl DoubleBuffer {
         }
         // The last fragment ends with its transaction.
         self.cut(left);
-        self.inside_group = false;
+        self.inside_transaction = false;
         end
     }
 
     /// Cuts fragments off an incomplete transaction that is already too large for one entry.
     fn cut_fragments(&mut self) {
-        if !self.inside_group && self.open.len() - self.whole >= self.bounds.entry_max {
-            self.cut(self.whole);
-            self.inside_group = true;
+        if !self.inside_transaction && self.uncut.len() - self.whole_end >= self.bounds.entry_max {
+            self.cut(self.whole_end);
+            self.inside_transaction = true;
         }
-        while self.inside_group && self.open.len() >= self.bounds.entry_max {
+        while self.inside_transaction && self.uncut.len() >= self.bounds.entry_max {
             self.cut(self.bounds.entry_max);
         }
     }
 
-    /// Moves the first `len` bytes of `open` into the filling buffer, as one entry. Returns `len`.
+    /// Moves the first `len` bytes of `uncut` into the filling buffer, as one entry. Returns `len`.
     fn cut(&mut self, len: usize) -> usize {
         if len > 0 {
-            let payload = self.open.split_to(len).freeze();
+            let payload = self.uncut.split_to(len).freeze();
             self.filling.push_back(Cut {
                 payload,
                 captured: self.captured_at,
             });
             self.cut_end = self.cut_end.advance(len as u64);
             self.scanned -= len;
-            self.whole = self.whole.saturating_sub(len);
+            self.whole_end = self.whole_end.saturating_sub(len);
         }
         len
     }
@@ -182,13 +182,13 @@ impl DoubleBuffer {
     /// Returns the next entry to append, if one is due.
     pub fn next_cut(&mut self) -> Option<Cut> {
         if self.in_flight.is_empty() && self.committed >= self.in_flight_end {
-            if self.whole == 0 && self.filling.is_empty() {
+            if self.whole_end == 0 && self.filling.is_empty() {
                 return None;
             }
             self.cut(if planted::on("h03_part_of_a_group") {
-                self.open.len()
+                self.uncut.len()
             } else {
-                self.whole
+                self.whole_end
             });
             std::mem::swap(&mut self.in_flight, &mut self.filling);
             self.in_flight_end = self.cut_end;
@@ -221,12 +221,12 @@ impl DoubleBuffer {
 
     /// Whether all whole transactions that were captured are committed.
     pub fn is_drained(&self) -> bool {
-        self.whole == 0 && self.committed >= self.cut_end
+        self.whole_end == 0 && self.committed >= self.cut_end
     }
 
     /// Whether a fragment was cut off a transaction that is still incomplete. Only the rest of that transaction can follow.
-    pub fn is_inside_group(&self) -> bool {
-        self.inside_group
+    pub fn is_inside_transaction(&self) -> bool {
+        self.inside_transaction
     }
 
     /// Whether capture may read more. Its limit is twice that of the clients, because commands that were sent before the backpressure still
@@ -259,11 +259,11 @@ mod tests {
 
     /// Captures `bytes`, and returns the transactions that the buffer reports.
     fn push(buffer: &mut DoubleBuffer, bytes: &[u8]) -> Vec<(Option<Vec<u8>>, Offset)> {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         buffer.space().extend_from_slice(bytes);
-        let tell = |bytes: Option<&[u8]>, end| told.push((bytes.map(<[u8]>::to_vec), end));
-        buffer.filled(WallTime::from_ms(7), tell).unwrap();
-        told
+        let report = |bytes: Option<&[u8]>, end| reported.push((bytes.map(<[u8]>::to_vec), end));
+        buffer.filled(WallTime::from_ms(7), report).unwrap();
+        reported
     }
 
     fn drain(buffer: &mut DoubleBuffer) -> Vec<Bytes> {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn part_of_a_small_group_waits_for_the_rest() {
+    fn part_of_a_small_transaction_waits_for_the_rest() {
         let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
         let (ping, set) = (command(&[b"PING"]), command(&[b"SET", b"k", b"v"]));
         push(&mut b, &[&ping[..], &set[..5]].concat());
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn h03_a_large_group_goes_out_as_fragments_of_its_own() {
+    fn h03_large_transaction_is_sent_as_separate_fragments() {
         let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
         let (ping, big) = (command(&[b"PING"]), command(&[b"SET", b"k", &[b'x'; 150]]));
         push(&mut b, &[&ping[..], &big[..100]].concat());
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_stream_is_refused_and_what_came_before_stays() {
+    fn invalid_bytes_are_refused_and_earlier_transactions_stay() {
         let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
         let ping = command(&[b"PING"]);
         b.space().extend_from_slice(&[&ping[..], b"+OK\r\n"].concat());
@@ -355,7 +355,7 @@ mod tests {
         assert_eq!(drain(&mut b), [ping]);
     }
 
-    fn group() -> impl Strategy<Value = Vec<u8>> {
+    fn transaction() -> impl Strategy<Value = Vec<u8>> {
         let set = (0usize..200).prop_map(|n| command(&[b"SET", b"key", &vec![b'v'; n]]));
         let multi = prop::collection::vec(0usize..60, 1..6).prop_map(|sizes| {
             let mut out = command(&[b"MULTI"]);
@@ -369,7 +369,7 @@ mod tests {
     }
 
     /// Whether `payload`, which follows the bytes that `scanner` has seen, is whole transactions or a fragment of one.
-    fn well_cut(scanner: &mut StreamScanner, payload: &[u8]) -> bool {
+    fn is_valid_entry(scanner: &mut StreamScanner, payload: &[u8]) -> bool {
         let began_inside = !scanner.at_boundary();
         let mut ends = Vec::new();
         scanner.scan(payload, |g| ends.push(g.end)).unwrap();
@@ -383,50 +383,50 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_cutting_of_any_stream_gives_whole_groups_or_fragments_of_one(
-            groups in prop::collection::vec(group(), 1..40),
+        fn entries_are_whole_transactions_or_fragments_however_the_stream_arrives(
+            transactions in prop::collection::vec(transaction(), 1..40),
             cuts in prop::collection::vec(1usize..300, 1..40),
             commits in prop::collection::vec(0usize..4, 1..40),
         ) {
-            let stream = groups.concat();
+            let stream = transactions.concat();
             let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
             let (mut sent, mut unanswered) = (Vec::new(), VecDeque::new());
             let (mut at, mut round, mut scanner) = (0, 0, StreamScanner::default());
-            let mut told = Vec::new();
+            let mut reported = Vec::new();
             while !(at == stream.len() && b.is_drained()) {
                 let take = cuts[round % cuts.len()].min(stream.len() - at);
-                told.extend(push(&mut b, &stream[at..at + take]));
+                reported.extend(push(&mut b, &stream[at..at + take]));
                 at += take;
                 while let Some(cut) = b.next_cut() {
                     prop_assert!((1..=BOUNDS.entry_max).contains(&cut.payload.len()));
-                    prop_assert!(well_cut(&mut scanner, &cut.payload));
+                    prop_assert!(is_valid_entry(&mut scanner, &cut.payload));
                     sent.extend_from_slice(&cut.payload);
                     unanswered.push_back(Offset::new(sent.len() as u64));
                 }
-                let answers = if at == stream.len() { unanswered.len() } else { commits[round % commits.len()] };
-                for end in unanswered.drain(..answers.min(unanswered.len())) {
+                let commit_count = if at == stream.len() { unanswered.len() } else { commits[round % commits.len()] };
+                for end in unanswered.drain(..commit_count.min(unanswered.len())) {
                     b.committed_to(end);
                 }
                 round += 1;
             }
             prop_assert_eq!(sent, stream);
-            let ends = groups.iter().scan(0, |end, g| {
+            let ends = transactions.iter().scan(0, |end, g| {
                 *end += g.len() as u64;
                 Some(Offset::new(*end))
             });
-            prop_assert_eq!(told.len(), groups.len());
-            for ((bytes, end), (group, want_end)) in told.iter().zip(groups.iter().zip(ends)) {
+            prop_assert_eq!(reported.len(), transactions.len());
+            for ((bytes, end), (transaction, want_end)) in reported.iter().zip(transactions.iter().zip(ends)) {
                 prop_assert_eq!(*end, want_end);
-                prop_assert!(bytes.as_ref().is_none_or(|bytes| bytes == group));
-                prop_assert!(bytes.is_some() || group.len() > BOUNDS.entry_max, "only what was too large is not told");
+                prop_assert!(bytes.as_ref().is_none_or(|bytes| bytes == transaction));
+                prop_assert!(bytes.is_some() || transaction.len() > BOUNDS.entry_max, "only what was too large is not told");
             }
         }
     }
 
     #[cfg(feature = "planted-bugs")]
     #[test]
-    fn catches_an_entry_that_holds_part_of_another_group() {
-        let test = "capture::buffer::tests::part_of_a_small_group_waits_for_the_rest";
+    fn catches_an_entry_that_holds_part_of_another_transaction() {
+        let test = "capture::buffer::tests::part_of_a_small_transaction_waits_for_the_rest";
         redoubt_env::planted::assert_catches(test, "h03_part_of_a_group");
     }
 }

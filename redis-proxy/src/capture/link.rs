@@ -61,7 +61,7 @@ fn unreachable(e: impl ToString) -> AttachError {
 }
 
 /// The first commands on the link. They ask for the server's identity, its `min-replicas` settings, and its description of this connection.
-const QUESTIONS: [&[&[u8]]; 4] = [
+const FIRST_COMMANDS: [&[&[u8]]; 4] = [
     &[b"INFO", b"default", OWN],
     &[b"CONFIG", b"GET", b"min-replicas-to-write"],
     &[b"CONFIG", b"GET", b"min-replicas-max-lag"],
@@ -69,13 +69,13 @@ const QUESTIONS: [&[&[u8]]; 4] = [
 ];
 
 /// The server's replies to the first commands, apart from its identity.
-struct Told {
-    patience: Option<Duration>,
-    own: Option<OwnConnection>,
+struct LinkInfo {
+    max_lag: Option<Duration>,
+    connection: Option<OwnConnection>,
 }
 
 /// Connects, and checks the server's identity on that same connection.
-async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachError> {
+async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Control, LinkInfo), AttachError> {
     let mut control = Control::connect(env, &target.upstream, ATTACH_DEADLINE)
         .await
         .map_err(|e| match e.kind() {
@@ -83,22 +83,22 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
             io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => AttachError::Gone(e.to_string()),
             _ => unreachable(e),
         })?;
-    let answers = control
-        .call_all(&QUESTIONS, ATTACH_DEADLINE)
+    let replies = control
+        .call_all(&FIRST_COMMANDS, ATTACH_DEADLINE)
         .await
         .map_err(unreachable)?;
-    if let Some(error) = answers.iter().find_map(Value::as_error) {
+    if let Some(error) = replies.iter().find_map(Value::as_error) {
         // Only a busy or loading server gets unlimited time to recover. Otherwise a server that refuses for another reason would keep every
         // client waiting for ever.
-        let passes = ["BUSY", "LOADING"].iter().any(|word| error.starts_with(word));
+        let is_temporary = ["BUSY", "LOADING"].iter().any(|word| error.starts_with(word));
         let error = error.to_owned();
-        return Err(if passes {
+        return Err(if is_temporary {
             AttachError::NotNow(error)
         } else {
             AttachError::Unreachable(error)
         });
     }
-    let text = answers.first().and_then(Value::as_bytes).unwrap_or_default();
+    let text = replies.first().and_then(Value::as_bytes).unwrap_or_default();
     let server = parse_server(text).map_err(unreachable)?;
     let replication = parse_replication(text).map_err(unreachable)?;
     if server.run_id != target.run_id {
@@ -110,17 +110,17 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
     if replication.role != Role::Master {
         return Err(AttachError::Other("it is a replica now".to_owned()));
     }
-    let setting = |nth: usize, name| answers.get(nth)?.field(name)?.as_int();
+    let setting = |nth: usize, name| replies.get(nth)?.field(name)?.as_int();
     let (wanted, lag) = (
         setting(1, "min-replicas-to-write"),
         setting(2, "min-replicas-max-lag"),
     );
     // A 0 in either setting turns the check off.
     let seconds = lag.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
-    let patience = seconds.filter(|_| wanted > Some(0)).map(Duration::from_secs);
+    let max_lag = seconds.filter(|_| wanted > Some(0)).map(Duration::from_secs);
     let purpose = Purpose::Captures(target.listening_port);
-    let own = answers.get(3).and_then(|info| OwnConnection::of(info, purpose));
-    Ok((control, Told { patience, own }))
+    let connection = replies.get(3).and_then(|info| OwnConnection::of(info, purpose));
+    Ok((control, LinkInfo { max_lag, connection }))
 }
 
 /// Removes the master's output buffer limit for replicas.
@@ -128,23 +128,23 @@ async fn prove(env: &Env, target: &Target) -> Result<(Control, Told), AttachErro
 /// By default a master disconnects a replica that is more than 256 MB behind. A single value or script can cause that, however fast the
 /// replica reads, and the session would end with its capture. The buffer stays bounded, because clients are held back
 /// ([`pressure`](crate::pressure)). The limits of other client classes don't change.
-async fn make_room(control: &mut Control) -> io::Result<()> {
+async fn remove_replica_output_limit(control: &mut Control) -> io::Result<()> {
     const NAME: &[u8] = b"client-output-buffer-limit";
     if planted::on("replicas_output_is_limited") {
         return Ok(());
     }
-    let answers = control
+    let replies = control
         .call_all(&[&[b"CONFIG", b"GET", NAME]], ATTACH_DEADLINE)
         .await?;
-    let limits = answers
+    let limits = replies
         .first()
-        .and_then(|answer| answer.field("client-output-buffer-limit"));
+        .and_then(|reply| reply.field("client-output-buffer-limit"));
     if limits.and_then(Value::as_str).is_some_and(replicas_are_unlimited) {
         return Ok(());
     }
     let set: &[&[u8]] = &[b"CONFIG", b"SET", NAME, b"replica 0 0 0"];
-    let answer = control.call(set, ATTACH_DEADLINE).await?;
-    if let Some(error) = answer.as_error() {
+    let reply = control.call(set, ATTACH_DEADLINE).await?;
+    if let Some(error) = reply.as_error() {
         tracing::warn!(
             error,
             "the server limits what its replicas may be behind (client-output-buffer-limit): a large value or script may end \
@@ -166,8 +166,8 @@ pub struct Link {
     env: Env,
     conn: Box<dyn Conn>,
     /// Stream bytes that arrived with the handshake's reply.
-    early: BytesMut,
-    told: Told,
+    buffered: BytesMut,
+    link_info: LinkInfo,
 }
 
 impl Link {
@@ -177,14 +177,16 @@ impl Link {
     /// When the server is unreachable, is not the expected master, or can't continue the stream. See [`AttachError`].
     pub async fn attach(env: &Env, target: &Target) -> Result<(Link, ReplId), AttachError> {
         let attaching = async {
-            let (mut control, told) = prove(env, target).await?;
-            make_room(&mut control).await.map_err(unreachable)?;
-            let (conn, early) = control.into_conn().map_err(unreachable)?;
+            let (mut control, link_info) = connect_and_check_identity(env, target).await?;
+            remove_replica_output_limit(&mut control)
+                .await
+                .map_err(unreachable)?;
+            let (conn, buffered) = control.into_conn().map_err(unreachable)?;
             let mut link = Link {
                 env: env.clone(),
                 conn,
-                early,
-                told,
+                buffered,
+                link_info,
             };
             let replid = link.psync(target).await?;
             Ok((link, replid))
@@ -197,12 +199,12 @@ impl Link {
     /// Returns how long the master accepts writes without an ACK, or `None` if it has no limit. The value is read once per link, since
     /// clients can't change it.
     pub fn patience(&self) -> Option<Duration> {
-        self.told.patience
+        self.link_info.max_lag
     }
 
     /// Returns the connection as the server sees it.
-    pub(super) fn own(&self) -> Option<OwnConnection> {
-        self.told.own.clone()
+    pub(super) fn own_connection(&self) -> Option<OwnConnection> {
+        self.link_info.connection.clone()
     }
 
     async fn psync(&mut self, target: &Target) -> Result<ReplId, AttachError> {
@@ -217,12 +219,15 @@ impl Link {
         let outcome = loop {
             self.conn.write_all(&out).await.map_err(unreachable)?;
             out.clear();
-            self.read_early().await?;
-            if handshake.awaits_psync() && self.early.first() == Some(&b'\n') {
+            self.read_into_buffer().await?;
+            if handshake.awaits_psync() && self.buffered.first() == Some(&b'\n') {
                 let why = format!("what follows {} is not in its backlog", target.from);
                 return Err(AttachError::NotContinued(why));
             }
-            if let Some(outcome) = handshake.feed(&mut self.early, &mut out).map_err(unreachable)? {
+            if let Some(outcome) = handshake
+                .feed(&mut self.buffered, &mut out)
+                .map_err(unreachable)?
+            {
                 break outcome;
             }
         };
@@ -237,8 +242,8 @@ impl Link {
         }
     }
 
-    async fn read_early(&mut self) -> Result<(), AttachError> {
-        match self.conn.read_buf(&mut self.early).await {
+    async fn read_into_buffer(&mut self) -> Result<(), AttachError> {
+        match self.conn.read_buf(&mut self.buffered).await {
             Ok(0) => Err(unreachable("it closed the connection")),
             Ok(_) => Ok(()),
             Err(e) => Err(unreachable(e)),
@@ -251,27 +256,27 @@ impl Link {
     /// # Errors
     /// When the read fails.
     pub async fn read(&mut self, into: &mut BytesMut) -> io::Result<usize> {
-        if self.early.is_empty() {
+        if self.buffered.is_empty() {
             return self.conn.read_buf(into).await;
         }
-        let early = std::mem::take(&mut self.early);
-        into.extend_from_slice(&early);
-        Ok(early.len())
+        let buffered = std::mem::take(&mut self.buffered);
+        into.extend_from_slice(&buffered);
+        Ok(buffered.len())
     }
 
     /// Puts back bytes that were read but not used.
     pub fn put_back(&mut self, bytes: BytesMut) {
-        debug_assert!(self.early.is_empty(), "bytes that came later are in front");
-        self.early = bytes;
+        debug_assert!(self.buffered.is_empty(), "bytes that came later are in front");
+        self.buffered = bytes;
     }
 
-    /// Acknowledges the stream up to `held`, which MUST NOT be past the committed end (H12).
+    /// Acknowledges the stream up to `committed`, which MUST NOT be past the committed end (H12).
     ///
     /// # Errors
     /// When the write fails or times out.
-    pub async fn ack(&mut self, held: Offset) -> io::Result<()> {
+    pub async fn ack(&mut self, committed: Offset) -> io::Result<()> {
         let mut out = BytesMut::new();
-        ack_command(held, &mut out);
+        ack_command(committed, &mut out);
         self.env
             .timeout(WRITE_DEADLINE, self.conn.write_all(&out))
             .await
@@ -284,7 +289,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_of_replicas_is_told_from_others() {
+    fn replica_output_limit_is_distinguished_from_other_classes() {
         assert!(replicas_are_unlimited("normal 0 0 0 slave 0 0 0 pubsub 1 1 1"));
         assert!(replicas_are_unlimited("normal 0 0 0 replica 0 0 60 pubsub 1 1 1"));
         assert!(!replicas_are_unlimited(

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between two attempts to attach.
-const ATTACH_AGAIN: Duration = Duration::from_millis(100);
+const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the server's address may refuse connections before the server counts as gone. A relay in front of the server may be restarting.
 const GONE_AFTER: Duration = Duration::from_millis(200);
 /// The silence after which a link counts as dead. A master sends a PING every 10 s.
@@ -60,7 +60,7 @@ pub struct Capture {
     source: Source,
     buffer: DoubleBuffer,
     acks: Acks,
-    heard_at: BootTime,
+    last_received_at: BootTime,
 }
 
 /// The settings of capture.
@@ -74,14 +74,14 @@ pub struct CaptureTerms {
 }
 
 /// The event that woke the loop.
-enum Woken {
+enum WakeReason {
     Stopped(EndReason),
     Appended(Result<Offset, EndReason>),
-    Heard(Heard),
-    Beat,
+    LinkEvent(LinkEvent),
+    AckTimer,
 }
 
-enum Heard {
+enum LinkEvent {
     Bytes(io::Result<usize>),
     Attached(Result<Link, EndReason>),
 }
@@ -95,10 +95,12 @@ impl Capture {
         link: Link,
         buffer: DoubleBuffer,
     ) -> Self {
-        let heard_at = env.now();
+        let last_received_at = env.now();
         let mut acks = Acks::default();
         acks.attached(link.patience());
-        let registered = link.own().map(|own| session.peers.register(own));
+        let registered = link
+            .own_connection()
+            .map(|connection| session.peers.register(connection));
         Capture {
             env,
             registered: [registered, None],
@@ -107,24 +109,24 @@ impl Capture {
             source: Source::Link(link),
             buffer,
             acks,
-            heard_at,
+            last_received_at,
         }
     }
 
     /// Moves bytes from the master to `append` until the session ends. The session also ends when `stop` is ready. Afterwards this function
     /// tries briefly to commit the captured bytes. Returns why the session ended.
     pub async fn run(mut self, mut append: Append, stop: impl Future<Output = ()>) -> EndReason {
-        let reason = self.go(&mut append, stop).await;
-        let (stops, lost) = match reason {
+        let reason = self.run_until_end(&mut append, stop).await;
+        let (is_shutdown, is_epoch_lost) = match reason {
             EndReason::Shutdown => (true, false),
             EndReason::Fenced(_) | EndReason::AppendRefused(_) => (false, true),
             _ => (false, false),
         };
-        if !stops {
+        if !is_shutdown {
             // No held reply may leave from here on.
             self.session.end(reason.clone());
         }
-        if !lost
+        if !is_epoch_lost
             && self
                 .env
                 .clone()
@@ -141,41 +143,41 @@ impl Capture {
         self.session.wait_end().await
     }
 
-    async fn go(&mut self, append: &mut Append, stop: impl Future<Output = ()>) -> EndReason {
+    async fn run_until_end(&mut self, append: &mut Append, stop: impl Future<Output = ()>) -> EndReason {
         let session = Arc::clone(&self.session);
         let env = self.env.clone();
         let mut ended = pin!(session.wait_end());
         let mut stop = pin!(stop);
-        let mut beat = pin!(env.sleep(Duration::ZERO));
+        let mut ack_timer = pin!(env.sleep(Duration::ZERO));
         let mut ack_is_due = false;
         loop {
             append.push_from(&mut self.buffer);
             let woken = tokio::select! {
                 // Check for the session's end first. Then handle commits, which free buffer space, before reading more bytes.
                 biased;
-                reason = &mut ended => Woken::Stopped(reason),
-                () = &mut stop => Woken::Stopped(EndReason::Shutdown),
-                appended = append.next() => Woken::Appended(appended),
-                () = &mut beat => Woken::Beat,
-                heard = hear(&mut self.source, &mut self.buffer) => Woken::Heard(heard),
+                reason = &mut ended => WakeReason::Stopped(reason),
+                () = &mut stop => WakeReason::Stopped(EndReason::Shutdown),
+                appended = append.next() => WakeReason::Appended(appended),
+                () = &mut ack_timer => WakeReason::AckTimer,
+                event = next_link_event(&mut self.source, &mut self.buffer) => WakeReason::LinkEvent(event),
             };
             let done = match woken {
-                Woken::Stopped(reason) => Err(reason),
-                Woken::Appended(Ok(end)) => {
-                    self.committed(end);
+                WakeReason::Stopped(reason) => Err(reason),
+                WakeReason::Appended(Ok(end)) => {
+                    self.record_commit(end);
                     if !std::mem::replace(&mut ack_is_due, true) {
-                        beat.set(env.sleep(ACK_PAUSE));
+                        ack_timer.set(env.sleep(ACK_PAUSE));
                     }
                     Ok(())
                 }
-                Woken::Appended(Err(reason)) => Err(reason),
-                Woken::Beat => {
-                    beat.set(env.sleep(ACK_EVERY));
-                    self.beat(std::mem::take(&mut ack_is_due)).await;
+                WakeReason::Appended(Err(reason)) => Err(reason),
+                WakeReason::AckTimer => {
+                    ack_timer.set(env.sleep(ACK_EVERY));
+                    self.check_link_and_ack(std::mem::take(&mut ack_is_due)).await;
                     Ok(())
                 }
-                Woken::Heard(Heard::Bytes(read)) => self.captured(read),
-                Woken::Heard(Heard::Attached(link)) => link.map(|link| self.attached(link)),
+                WakeReason::LinkEvent(LinkEvent::Bytes(read)) => self.handle_read(read),
+                WakeReason::LinkEvent(LinkEvent::Attached(link)) => link.map(|link| self.use_new_link(link)),
             };
             if let Err(reason) = done {
                 return reason;
@@ -187,25 +189,28 @@ impl Capture {
     }
 
     /// Processes the bytes that were read, or starts a new link if the read failed or the server closed the link.
-    fn captured(&mut self, read: io::Result<usize>) -> Result<(), EndReason> {
+    fn handle_read(&mut self, read: io::Result<usize>) -> Result<(), EndReason> {
         if planted::on("h11_a_cut_ends_the_session") && !matches!(read, Ok(n) if n > 0) {
             return Err(EndReason::CaptureLost("the link was cut".to_owned()));
         }
         match read {
-            Ok(0) => self.cut("the server closed it"),
-            Err(e) => self.cut(&e.to_string()),
+            Ok(0) => self.reconnect("the server closed it"),
+            Err(e) => self.reconnect(&e.to_string()),
             Ok(_) => {
-                self.heard_at = self.env.now();
-                self.acks.captured(self.heard_at);
+                self.last_received_at = self.env.now();
+                self.acks.captured(self.last_received_at);
                 let (buffer, wall) = (&mut self.buffer, self.env.wall());
-                let filled = self.session.clean.index(|group| buffer.filled(wall, group));
+                let filled = self
+                    .session
+                    .clean
+                    .index(|on_transaction| buffer.filled(wall, on_transaction));
                 return filled.map_err(|e| EndReason::BadStream(e.to_string()));
             }
         }
         Ok(())
     }
 
-    fn cut(&mut self, why: &str) {
+    fn reconnect(&mut self, why: &str) {
         tracing::info!(captured = %self.buffer.captured(), why, "the capture link is cut");
         let target = Target {
             upstream: self.session.upstream.clone(),
@@ -221,41 +226,44 @@ impl Capture {
         )));
     }
 
-    fn attached(&mut self, link: Link) {
+    fn use_new_link(&mut self, link: Link) {
         tracing::info!(captured = %self.buffer.captured(), "capture goes on");
-        self.heard_at = self.env.now();
+        self.last_received_at = self.env.now();
         self.acks.attached(link.patience());
         self.registered.swap(0, 1);
-        self.registered[0] = link.own().map(|own| self.session.peers.register(own));
+        self.registered[0] = link
+            .own_connection()
+            .map(|connection| self.session.peers.register(connection));
         self.source = Source::Link(link);
     }
 
-    fn committed(&mut self, end: Offset) {
+    fn record_commit(&mut self, end: Offset) {
         self.buffer.committed_to(end);
         let now = self.env.now();
         self.acks.committed(end >= self.buffer.captured(), now);
-        self.session.committed_at(now);
+        self.session.record_commit(now);
     }
 
     /// Checks the link for silence and sends an ACK. It runs soon after a commit, and otherwise once a second. Without ACKs the master
     /// drops the link, and refuses writes if `min-replicas-to-write` is set (H12).
-    async fn beat(&mut self, has_committed: bool) {
+    async fn check_link_and_ack(&mut self, has_committed: bool) {
         // A server that runs a long script also sends nothing, not even its PING. But it still replies to barriers, with an error.
         let counts_from = if planted::on("h11_a_busy_server_is_silent") {
-            self.heard_at
+            self.last_received_at
         } else {
-            self.session.counts_from(self.heard_at)
+            self.session.deadline_start(self.last_received_at)
         };
         let silence = self.env.now().since(counts_from);
         if silence > SILENCE_MAX / 2 {
-            self.session.hold.ask_for_fence();
+            self.session.hold.request_barrier();
         }
         let silent = silence > SILENCE_MAX;
         if silent && self.buffer.may_read() && matches!(self.source, Source::Link(_)) {
-            self.cut("nothing was heard on it, not even a PING");
+            self.reconnect("nothing was heard on it, not even a PING");
         }
-        let goes_on = self.acks.repeat(self.env.now()) || planted::on("h12_acks_without_commits");
-        if has_committed || (goes_on && !planted::on("h12_acks_not_repeated")) {
+        let may_repeat_ack =
+            self.acks.should_repeat(self.env.now()) || planted::on("h12_acks_without_commits");
+        if has_committed || (may_repeat_ack && !planted::on("h12_acks_not_repeated")) {
             self.ack().await;
         }
     }
@@ -263,15 +271,15 @@ impl Capture {
     async fn ack(&mut self) {
         // Acknowledge only committed bytes, because the master counts acknowledged bytes for WAIT.
         let captured_counts = planted::on("h12_ack_captured");
-        let held = if captured_counts {
+        let acked = if captured_counts {
             self.buffer.captured()
         } else {
             self.buffer.committed()
         };
         if let Source::Link(link) = &mut self.source
-            && let Err(e) = link.ack(held).await
+            && let Err(e) = link.ack(acked).await
         {
-            self.cut(&e.to_string());
+            self.reconnect(&e.to_string());
         }
     }
 
@@ -285,16 +293,16 @@ impl Capture {
                 Source::Link(link) if self.buffer.may_read() => link.read(self.buffer.space()).now_or_never(),
                 _ => None,
             };
-            match read.map(|read| self.captured(read)) {
+            match read.map(|read| self.handle_read(read)) {
                 Some(Ok(())) => continue,
-                Some(Err(_)) => self.cut("its bytes are no stream"),
+                Some(Err(_)) => self.reconnect("its bytes are no stream"),
                 None => {}
             }
             if self.buffer.is_drained() {
                 return self.ack().await;
             }
             match append.next().await {
-                Ok(end) => self.committed(end),
+                Ok(end) => self.record_commit(end),
                 Err(_) => return,
             }
         }
@@ -302,11 +310,11 @@ impl Capture {
 }
 
 /// Waits for bytes, or for a new link. Cancel-safe.
-async fn hear(source: &mut Source, buffer: &mut DoubleBuffer) -> Heard {
+async fn next_link_event(source: &mut Source, buffer: &mut DoubleBuffer) -> LinkEvent {
     match source {
-        Source::Link(link) if buffer.may_read() => Heard::Bytes(link.read(buffer.space()).await),
+        Source::Link(link) if buffer.may_read() => LinkEvent::Bytes(link.read(buffer.space()).await),
         Source::Link(_) => pending().await,
-        Source::Cut(attaching) => Heard::Attached(attaching.await),
+        Source::Cut(attaching) => LinkEvent::Attached(attaching.await),
     }
 }
 
@@ -316,7 +324,7 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
     let mut gone_since = None;
     loop {
         while planted::held("pause_before_attach") {
-            env.sleep(ATTACH_AGAIN).await;
+            env.sleep(ATTACH_RETRY_PAUSE).await;
         }
         match Link::attach(&env, &target).await {
             Ok((link, replid)) if replid == target.under => return Ok(link),
@@ -340,19 +348,19 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 if env.now().since(since) >= GONE_AFTER {
                     return Err(EndReason::ServerChanged(format!("it is gone: {why}")));
                 }
-                env.sleep(ATTACH_AGAIN / 4).await;
+                env.sleep(ATTACH_RETRY_PAUSE / 4).await;
                 continue;
             }
             Err(AttachError::Unreachable(why)) => {
                 gone_since = None;
-                let away = env.now().since(reached_at);
-                if away > unreachable_max {
+                let unreachable_for = env.now().since(reached_at);
+                if unreachable_for > unreachable_max {
                     return Err(EndReason::ServerChanged(format!(
-                        "not reached for {away:?}: {why}"
+                        "not reached for {unreachable_for:?}: {why}"
                     )));
                 }
             }
         }
-        env.sleep(ATTACH_AGAIN).await;
+        env.sleep(ATTACH_RETRY_PAUSE).await;
     }
 }

@@ -1,12 +1,12 @@
 //! Serves the health checks for load balancers and probes: `GET /primary`, `/replica?lag=1MB`, `/live`, `/ready` and
 //! `/caught-up?after=30s`. The response is 200 or 503, with the reason.
 
-use super::Told;
-use super::report::Seen;
+use super::CellStatus;
+use super::report::ServerObservation;
 use crate::session::Session;
 use redoubt_client::Client;
 use redoubt_env::Env;
-use redoubt_metrics::Answer;
+use redoubt_metrics::JsonResponse;
 use redoubt_types::BootTime;
 use redoubt_types::limits::RPC_DEADLINE;
 use serde_json::{Value, json};
@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The age at which an observation of the server is out of date.
-const SEEN_MAX: Duration = Duration::from_secs(3);
+const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(3);
 /// The default for a replica's allowed lag, in bytes. A busy journal has about this much in flight.
-const LAG: u64 = 1024 * 1024;
+const DEFAULT_LAG_BYTES: u64 = 1024 * 1024;
 
 /// The state that the health checks read.
 #[derive(Clone)]
@@ -26,13 +26,13 @@ pub(crate) struct Health {
     pub(crate) client: Client,
     pub(crate) name: String,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
-    pub(crate) told: Told,
+    pub(crate) cell_status: CellStatus,
     /// When the proxy started.
     pub(crate) started: BootTime,
 }
 
 /// Parses a size such as `10`, `10kb` or `1MB`, with the units of a Redis configuration.
-fn bytes(text: &str) -> Option<u64> {
+fn parse_size(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let unit = match &text[digits.len()..] {
@@ -57,7 +57,7 @@ fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Checks that a standby's server could take over without a wait.
-fn check_standby(seen: &Seen) -> Result<(), String> {
+fn check_standby(seen: &ServerObservation) -> Result<(), String> {
     if !seen.unfit.is_empty() {
         return Err(format!("it can't take over: {}", seen.unfit));
     }
@@ -67,8 +67,8 @@ fn check_standby(seen: &Seen) -> Result<(), String> {
     }
 }
 
-fn answer(status: u16, body: &Value) -> Answer {
-    Answer {
+fn json_response(status: u16, body: &Value) -> JsonResponse {
+    JsonResponse {
         status,
         json: body.to_string(),
     }
@@ -76,8 +76,8 @@ fn answer(status: u16, body: &Value) -> Answer {
 
 impl Health {
     /// Returns the answer to `GET path?query`, or `None` if the path is not a health check.
-    pub(crate) async fn answer(self, path: String, query: String) -> Option<Answer> {
-        let verdict = match &*path {
+    pub(crate) async fn respond(self, path: String, query: String) -> Option<JsonResponse> {
+        let outcome = match &*path {
             "/live" => Ok("the proxy runs".to_owned()),
             "/primary" | "/master" | "/leader" => self.primary(),
             "/ready" if parameter(&query, "caught-up").is_none() => self.ready(),
@@ -85,40 +85,42 @@ impl Health {
             "/caught-up" | "/ready" => {
                 match parameter(&query, "after").map_or(Ok(Duration::ZERO), redoubt_config::duration) {
                     Ok(after) => self.caught_up(after),
-                    Err(why) => return Some(answer(400, &json!({ "reason": format!("after: {why}") }))),
+                    Err(why) => {
+                        return Some(json_response(400, &json!({ "reason": format!("after: {why}") })));
+                    }
                 }
             }
             "/replica" => {
                 let lag = query
                     .split('&')
                     .find_map(|pair| pair.strip_prefix("lag="))
-                    .map_or(Some(LAG), bytes);
+                    .map_or(Some(DEFAULT_LAG_BYTES), parse_size);
                 match lag {
                     Some(lag) => self.replica(lag).await,
                     None => {
                         let body = json!({"reason": "lag is a number of bytes, such as 100kb or 1MB"});
-                        return Some(answer(400, &body));
+                        return Some(json_response(400, &body));
                     }
                 }
             }
             _ => return None,
         };
         let primary = self
-            .told
-            .whereabouts
+            .cell_status
+            .writer_location
             .borrow()
             .writer()
             .cloned()
             .filter(|w| !w.released);
-        let (status, reason) = match verdict {
+        let (status, reason) = match outcome {
             Ok(reason) => (200, reason),
             Err(reason) => (503, reason),
         };
-        Some(answer(
+        Some(json_response(
             status,
             &json!({
                 "cell": self.name,
-                "role": if self.serves().is_some() { "primary" } else { "standby" },
+                "role": if self.serving_session().is_some() { "primary" } else { "standby" },
                 "reason": reason,
                 "primary": primary.as_ref().map(|w| json!({
                     "cell": w.holder_name,
@@ -130,36 +132,36 @@ impl Health {
         ))
     }
 
-    fn serves(&self) -> Option<Arc<Session>> {
+    fn serving_session(&self) -> Option<Arc<Session>> {
         self.serving.borrow().clone().filter(|session| session.is_open())
     }
 
-    fn why_not(&self) -> String {
-        let waits = self.told.waits.borrow();
-        match &*waits.why {
+    fn why_not_serving(&self) -> String {
+        let standby_reason = self.cell_status.standby_reason.borrow();
+        match &*standby_reason.why {
             "" => "it has not looked at its server yet".to_owned(),
             why => why.to_owned(),
         }
     }
 
     fn primary(&self) -> Result<String, String> {
-        match self.serves() {
+        match self.serving_session() {
             Some(session) => Ok(format!("serves epoch {}", session.epoch)),
-            None => Err(self.why_not()),
+            None => Err(self.why_not_serving()),
         }
     }
 
     /// Whether some cell serves a client that connects here.
     fn ready(&self) -> Result<String, String> {
-        if self.serves().is_some() {
+        if self.serving_session().is_some() {
             return self.primary();
         }
-        match self.told.whereabouts.borrow().elsewhere() {
+        match self.cell_status.writer_location.borrow().other_serving_cell() {
             Some(other) => Ok(format!(
                 "passes clients on to {} at {}",
                 other.cell, other.address
             )),
-            None => Err(self.why_not()),
+            None => Err(self.why_not_serving()),
         }
     }
 
@@ -167,10 +169,10 @@ impl Health {
     ///
     /// A standby must also have run for `after`. Until then, DNS caches may give other cells the address of its predecessor.
     fn caught_up(&self, after: Duration) -> Result<String, String> {
-        if self.serves().is_some() {
+        if self.serving_session().is_some() {
             return self.primary();
         }
-        check_standby(&self.seen()?)?;
+        check_standby(&self.recent_observation()?)?;
         let ready = self.ready()?;
         if self.env.now().since(self.started) < after {
             return Err(format!("it has caught up, but has not run for {after:?} yet"));
@@ -179,9 +181,12 @@ impl Health {
     }
 
     /// Returns the last observation of the server, if it is recent.
-    fn seen(&self) -> Result<Seen, String> {
-        let seen = self.told.server.borrow().clone();
-        if seen.at.is_none_or(|at| self.env.now().since(at) > SEEN_MAX) {
+    fn recent_observation(&self) -> Result<ServerObservation, String> {
+        let seen = self.cell_status.server.borrow().clone();
+        if seen
+            .at
+            .is_none_or(|at| self.env.now().since(at) > OBSERVATION_AGE_MAX)
+        {
             return Err(format!("its server does not answer: {}", seen.unfit));
         }
         Ok(seen)
@@ -189,10 +194,10 @@ impl Health {
 
     /// Whether the cell's server is a replica that is at most `lag` bytes behind the journal.
     async fn replica(&self, lag: u64) -> Result<String, String> {
-        if self.serves().is_some() {
+        if self.serving_session().is_some() {
             return Err("its server is the master".to_owned());
         }
-        let seen = self.seen()?;
+        let seen = self.recent_observation()?;
         if !seen.is_fed {
             return Err("its server is not fed".to_owned());
         }
@@ -203,9 +208,9 @@ impl Health {
             .position
             .tail;
         match tail.get().saturating_sub(seen.offset.get()) {
-            lacks if lacks <= lag && !seen.has_caught_up => Err("its server is catching up".to_owned()),
-            lacks if lacks <= lag => Ok(format!("lacks {lacks} bytes at most")),
-            lacks => Err(format!("lacks {lacks} bytes, more than {lag}")),
+            missing if missing <= lag && !seen.has_caught_up => Err("its server is catching up".to_owned()),
+            missing if missing <= lag => Ok(format!("lacks {missing} bytes at most")),
+            missing => Err(format!("lacks {missing} bytes, more than {lag}")),
         }
     }
 }
@@ -219,18 +224,18 @@ mod tests {
         for (unfit, has_caught_up, passes) in
             [("", true, true), ("", false, false), ("it is older", true, false)]
         {
-            let seen = Seen {
+            let seen = ServerObservation {
                 unfit: unfit.to_owned(),
                 has_caught_up,
-                ..Seen::default()
+                ..ServerObservation::default()
             };
             assert_eq!(check_standby(&seen).is_ok(), passes, "{seen:?}");
         }
     }
 
     #[test]
-    fn a_lag_is_written_as_sizes_are() {
-        for (text, is) in [
+    fn lag_parameter_accepts_redis_size_units() {
+        for (text, expected) in [
             ("0", Some(0)),
             ("100kb", Some(102_400)),
             ("1MB", Some(1 << 20)),
@@ -240,7 +245,7 @@ mod tests {
             ("mb", None),
             ("10 mb", None),
         ] {
-            assert_eq!(bytes(text), is, "{text:?}");
+            assert_eq!(parse_size(text), expected, "{text:?}");
         }
     }
 }

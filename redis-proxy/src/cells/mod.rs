@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 /// Why this cell does not serve, as reported by the takeover.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Waits {
+pub(crate) struct StandbyReason {
     /// The reason, as a sentence.
     pub(crate) why: String,
     /// Whether an administrator must act.
@@ -26,11 +26,11 @@ pub(crate) struct Waits {
 
 /// The state that the parts of a cell share.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct CellStatus {
     /// The current writer.
-    pub(crate) whereabouts: watch::Receiver<whereabouts::Whereabouts>,
+    pub(crate) writer_location: watch::Receiver<whereabouts::WriterLocation>,
     /// Why this cell does not serve.
-    pub(crate) waits: watch::Receiver<Waits>,
+    pub(crate) standby_reason: watch::Receiver<StandbyReason>,
     /// The last observation of this cell's server.
-    pub(crate) server: watch::Receiver<report::Seen>,
+    pub(crate) server: watch::Receiver<report::ServerObservation>,
 }

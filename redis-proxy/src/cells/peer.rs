@@ -33,7 +33,9 @@ impl PeerPort {
             address: address.to_owned(),
             server,
             journal: journal.clone(),
-            net: net.demanding(Arc::new(move |shown| demand_cell(shown, &journal))),
+            net: net.demanding(Arc::new(move |certificate| {
+                require_writer_role(certificate, &journal)
+            })),
         })
     }
 
@@ -52,8 +54,8 @@ impl PeerPort {
         Box::new(move |conn, cell| {
             let (accepting, journal) = (server.accept_known(conn), journal.clone());
             Box::pin(async move {
-                let (mut conn, shown) = accepting.await?;
-                demand_cell(&shown.unwrap_or_default(), &journal)?;
+                let (mut conn, certificate) = accepting.await?;
+                require_writer_role(&certificate.unwrap_or_default(), &journal)?;
                 let client = read_header(&mut conn).await?;
                 Ok((conn, client.map_or(cell, |client| client.to_string())))
             })
@@ -67,7 +69,7 @@ impl fmt::Debug for PeerPort {
     }
 }
 
-fn demand_cell(certificate: &[u8], journal: &JournalName) -> io::Result<()> {
+fn require_writer_role(certificate: &[u8], journal: &JournalName) -> io::Result<()> {
     match Caller::of(certificate)? {
         cell if cell.may_in(Role::Writer, journal.as_str()) => Ok(()),
         other => Err(io::Error::other(format!(

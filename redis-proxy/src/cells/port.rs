@@ -7,13 +7,13 @@ use redoubt_types::limits::ACCEPT_PAUSE;
 use std::future::Future;
 use std::io;
 
-/// Runs `answer` on each connection that `limits` admit, for ever. `port` names the port in the log.
+/// Runs `serve_connection` on each connection that `limits` admit, for ever. `port` names the port in the log.
 pub(super) async fn serve<F>(
     env: &Env,
     listener: Box<dyn Listener>,
     limits: PortLimits,
     port: &'static str,
-    answer: impl Fn(Box<dyn Conn>) -> F,
+    serve_connection: impl Fn(Box<dyn Conn>) -> F,
 ) where
     F: Future<Output = io::Result<()>> + Send + 'static,
 {
@@ -23,9 +23,9 @@ pub(super) async fn serve<F>(
         match listener.accept().await {
             Ok((conn, _)) => {
                 tasks.retain(|task| !task.is_finished());
-                let answered = answer(conn);
+                let serving = serve_connection(conn);
                 tasks.push(env.spawn(async move {
-                    if let Err(error) = answered.await {
+                    if let Err(error) = serving.await {
                         tracing::debug!(%error, port, "a connection has failed");
                     }
                 }));

@@ -1,6 +1,6 @@
 //! Opens the Sentinel ports and the stale-reads ports, plain and with TLS.
 
-use super::sentinel::Ports;
+use super::sentinel::PortKind;
 use crate::Error;
 use crate::client::front::prepare;
 use crate::config::Config;
@@ -12,7 +12,7 @@ use redoubt_security::{PortRoles, Role};
 /// The listeners whose clients can't write.
 pub(crate) struct ReaderPorts {
     /// Each Sentinel listener, with the kind of ports (plain or TLS) that it announces to its clients.
-    pub(crate) sentinel: Vec<(Box<dyn Listener>, Ports)>,
+    pub(crate) sentinel: Vec<(Box<dyn Listener>, PortKind)>,
     pub(crate) stale_reads: Option<Box<dyn Listener>>,
 }
 
@@ -21,8 +21,8 @@ impl ReaderPorts {
     pub(crate) async fn open(env: &Env, config: &Config, tls: Option<&TlsServer>) -> Result<Self, Error> {
         let mut sentinel = Vec::new();
         for (address, tls, ports) in [
-            (&config.sentinel, None, Ports::Plain),
-            (&config.sentinel_tls_listen, tls, Ports::Tls),
+            (&config.sentinel, None, PortKind::Plain),
+            (&config.sentinel_tls_listen, tls, PortKind::Tls),
         ] {
             if let Some(address) = address {
                 let listener = listen(env, config, address, tls).await?;

@@ -1,10 +1,10 @@
 //! Reports this cell's state to the journal's leader, whose response may request a handover.
 
-use super::Waits;
+use super::StandbyReason;
 use super::warnings::{Audit, Warnings};
-use super::whereabouts::Whereabouts;
+use super::whereabouts::WriterLocation;
 use crate::takeover::fitness::fitness_of;
-use crate::takeover::look::Look;
+use crate::takeover::look::ServerState;
 use crate::takeover::server::Server;
 use redoubt_client::{CatchUp, Cell, Client, Upstream, Writer, WriterError};
 use redoubt_env::Env;
@@ -14,15 +14,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How often the proxy inspects the server and reports to the leader.
-const EVERY: Duration = Duration::from_millis(500);
+const REPORT_EVERY: Duration = Duration::from_millis(500);
 /// A cell whose last report is older may be dead.
-pub(crate) const REPORT_LIFE: Duration = Duration::from_millis(2500);
+pub(crate) const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
 /// The settings and the stream rarely change, so they are checked only once in this many rounds.
 const SETTINGS_EVERY: u32 = 10;
 
 /// The last observation of the cell's server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Seen {
+pub(crate) struct ServerObservation {
     /// When the server replied, if it did.
     pub(crate) at: Option<BootTime>,
     /// The server's process.
@@ -45,7 +45,7 @@ pub(crate) struct Reporter {
     pub(crate) client: Client,
     pub(crate) server: Server,
     pub(crate) audit: Audit,
-    pub(crate) me: HolderId,
+    pub(crate) holder: HolderId,
     pub(crate) name: String,
     pub(crate) address: String,
     /// The address of the Sentinel port.
@@ -56,32 +56,32 @@ pub(crate) struct Reporter {
     pub(crate) tls: crate::config::TlsAddresses,
     /// How the proxy reaches the server.
     pub(crate) upstream: Upstream,
-    pub(crate) whereabouts: watch::Sender<Whereabouts>,
-    pub(crate) waits: watch::Receiver<Waits>,
+    pub(crate) writer_location: watch::Sender<WriterLocation>,
+    pub(crate) standby_reason: watch::Receiver<StandbyReason>,
 }
 
-/// Returns why the server in `look` can't take over from `last`, or an empty string if it can.
-fn unfit(look: &Look, last: Option<&Writer>, waits: &Waits) -> String {
-    if look.server.loading {
+/// Returns why the server in `server_state` can't take over from `last_writer`, or an empty string if it can.
+fn unfit(server_state: &ServerState, last_writer: Option<&Writer>, standby_reason: &StandbyReason) -> String {
+    if server_state.server.loading {
         return Cell::LOADING.to_owned();
     }
-    if waits.refused {
-        return waits.why.clone();
+    if standby_reason.refused {
+        return standby_reason.why.clone();
     }
-    if let Some(why) = look.unsupported() {
+    if let Some(why) = server_state.unsupported() {
         return why;
     }
-    let session = last.and_then(|writer| writer.session.as_ref());
-    if let Some(why) = look.not_to_be_fed(session) {
+    let session = last_writer.and_then(|writer| writer.session.as_ref());
+    if let Some(why) = server_state.not_to_be_fed(session) {
         return why;
     }
-    if look.is_master() {
+    if server_state.is_master() {
         return "its server is still the master that it was, and is about to be fed".to_owned();
     }
-    if !look.replication.link_up {
+    if !server_state.replication.link_up {
         return "its server's link to the replay is down".to_owned();
     }
-    look.not_to_be_promoted(session).unwrap_or_default()
+    server_state.not_to_be_promoted(session).unwrap_or_default()
 }
 
 /// Compares a replica's stream with the journal's lineage (H26).
@@ -95,15 +95,15 @@ struct StreamCheck {
 
 impl StreamCheck {
     /// Asks the journal if the replid is new, or if `is_due` is set. If the stream belongs to another history, returns the reason.
-    async fn run(&mut self, client: &Client, look: &Look, is_due: bool) -> Option<String> {
-        if !look.replication.link_up {
+    async fn run(&mut self, client: &Client, server_state: &ServerState, is_due: bool) -> Option<String> {
+        if !server_state.replication.link_up {
             return None;
         }
-        let replid = Some(look.replication.replid);
+        let replid = Some(server_state.replication.replid);
         if (is_due || self.known != replid)
-            && let Ok(journal) = client.describe(EVERY).await
+            && let Ok(journal) = client.describe(REPORT_EVERY).await
         {
-            self.foreign = look.foreign_stream(&journal.into());
+            self.foreign = server_state.why_stream_is_foreign(&journal.into());
             self.known = replid.filter(|_| self.foreign.is_none());
         }
         self.foreign.clone()
@@ -111,102 +111,109 @@ impl StreamCheck {
 }
 
 impl Reporter {
-    /// Inspects the server and reports to the leader, for ever. Publishes each observation in `seen`. When the leader requests a handover,
+    /// Inspects the server and reports to the leader, for ever. Publishes each observation in `observations`. When the leader requests a handover,
     /// publishes the epoch that must end in `hand_over`.
-    pub(crate) async fn run(mut self, seen: watch::Sender<Seen>, hand_over: watch::Sender<Option<Epoch>>) {
+    pub(crate) async fn run(
+        mut self,
+        observations: watch::Sender<ServerObservation>,
+        hand_over: watch::Sender<Option<Epoch>>,
+    ) {
         let mut settings = Vec::new();
         let mut logged = None;
         let mut stream = StreamCheck::default();
         let mut catch_up = CatchUp::default();
         for round in 0_u32.. {
             let serves = {
-                let known = self.whereabouts.borrow();
+                let known = self.writer_location.borrow();
                 known
                     .writer()
-                    .is_some_and(|w| w.holder == Some(self.me) && !w.released)
+                    .is_some_and(|w| w.holder == Some(self.holder) && !w.released)
             };
-            let looked = self.server.look().await;
+            let inspected = self.server.inspect().await;
             let is_due = round % SETTINGS_EVERY == 0;
-            if is_due && looked.is_ok() {
+            if is_due && inspected.is_ok() {
                 settings = self.server.settings().await;
             }
             // A loading server refuses some of the audit's commands.
-            if let Ok(Look { server, .. }) = &looked
+            if let Ok(ServerState { server, .. }) = &inspected
                 && !server.loading
                 && (is_due || self.audit.is_new(server.run_id))
             {
                 self.audit.run(&mut self.server, server.run_id).await;
             }
             let warnings = self.audit.warnings().clone();
-            let is_master = serves && looked.as_ref().is_ok_and(Look::is_master);
-            let (mut now, server) = match looked {
-                Ok(look) => {
-                    let last = self.whereabouts.borrow().writer().cloned();
+            let is_master = serves && inspected.as_ref().is_ok_and(ServerState::is_master);
+            let (mut observation, server) = match inspected {
+                Ok(server_state) => {
+                    let last_writer = self.writer_location.borrow().writer().cloned();
                     let unfit = if serves {
                         String::new()
-                    } else if let Some(why) = stream.run(&self.client, &look, is_due).await {
+                    } else if let Some(why) = stream.run(&self.client, &server_state, is_due).await {
                         why
                     } else {
-                        unfit(&look, last.as_ref(), &self.waits.borrow())
+                        unfit(&server_state, last_writer.as_ref(), &self.standby_reason.borrow())
                     };
-                    let now = Seen {
+                    let observation = ServerObservation {
                         at: Some(self.env.now()),
-                        run_id: Some(look.server.run_id),
-                        is_fed: !look.is_master() && look.replication.link_up,
+                        run_id: Some(server_state.server.run_id),
+                        is_fed: !server_state.is_master() && server_state.replication.link_up,
                         has_caught_up: false,
-                        offset: look.replication.offset,
+                        offset: server_state.replication.offset,
                         unfit,
                         warnings,
                     };
-                    (now, fitness_of(&look).to_string())
+                    (observation, fitness_of(&server_state).to_string())
                 }
                 Err(error) => {
                     let unfit = error.to_string();
                     (
-                        Seen {
+                        ServerObservation {
                             unfit,
                             warnings,
-                            ..Seen::default()
+                            ..ServerObservation::default()
                         },
                         String::new(),
                     )
                 }
             };
-            let before = seen.borrow().clone();
-            if !before.is_fed || before.run_id != now.run_id || before.offset > now.offset {
+            let before = observations.borrow().clone();
+            if !before.is_fed || before.run_id != observation.run_id || before.offset > observation.offset {
                 catch_up = CatchUp::default();
             }
-            now.has_caught_up = now.is_fed && catch_up.check(&self.client, now.offset, EVERY).await;
+            observation.has_caught_up = observation.is_fed
+                && catch_up
+                    .check(&self.client, observation.offset, REPORT_EVERY)
+                    .await;
             // The Sentinel ports send readers to the reported stale-reads ports. So a replica that is still catching up reports none.
-            let offered = |port: &str| match now.is_fed && !now.has_caught_up {
+            let offered = |port: &str| match observation.is_fed && !observation.has_caught_up {
                 true => String::new(),
                 false => port.to_owned(),
             };
             let cell = Cell {
                 name: self.name.clone(),
-                holder: self.me,
+                holder: self.holder,
                 address: self.address.clone(),
-                offset: now.offset,
-                unfit: now.unfit.clone(),
+                offset: observation.offset,
+                unfit: observation.unfit.clone(),
                 server,
                 settings: settings.clone(),
                 sentinel: self.sentinel.clone(),
-                warnings: now.warnings.sentences(),
+                warnings: observation.warnings.messages(),
                 stale_reads: offered(&self.stale_reads),
                 tls_address: self.tls.clients.clone(),
                 tls_sentinel: self.tls.sentinel.clone(),
                 tls_stale_reads: offered(&self.tls.stale_reads),
-                upstream: (is_master || now.is_fed).then(|| Upstream {
+                upstream: (is_master || observation.is_fed).then(|| Upstream {
                     is_master,
                     ..self.upstream.clone()
                 }),
             };
-            seen.send_replace(now);
+            observations.send_replace(observation);
             let reported = self.client.report_cell(&cell, RPC_DEADLINE).await;
             if let Err(WriterError::Refused { reason, .. }) = &reported
                 && let Some(why) = self.client.why_gone(*reason)
             {
-                self.whereabouts.send_if_modified(Whereabouts::forget);
+                self.writer_location.send_if_modified(WriterLocation::forget);
                 if logged.as_ref() != Some(&why) {
                     tracing::error!("this cell serves no clients: {why}");
                     logged = Some(why);
@@ -214,13 +221,13 @@ impl Reporter {
             }
             match reported {
                 Ok(epoch) => {
-                    hand_over.send_if_modified(|asked| std::mem::replace(asked, epoch) != epoch);
+                    hand_over.send_if_modified(|requested| std::mem::replace(requested, epoch) != epoch);
                 }
                 // The failure is harmless: a journal without a leader can't request a handover anyway. A node of an earlier release never
                 // accepts reports.
                 Err(error) => tracing::debug!(%error, "the journal was not told of this cell"),
             }
-            self.env.sleep(EVERY).await;
+            self.env.sleep(REPORT_EVERY).await;
         }
     }
 }

@@ -15,10 +15,10 @@ mod topology;
 mod view;
 mod wire;
 
-pub(crate) use view::Ports;
+pub(crate) use view::PortKind;
 
 use super::port;
-use super::whereabouts::Whereabouts;
+use super::whereabouts::WriterLocation;
 use answers::Context;
 use bytes::BytesMut;
 use futures_util::future::join_all;
@@ -46,17 +46,17 @@ pub(crate) struct Sentinel {
     /// The settings of `client`.
     pub(crate) journal: ClientConfig,
     /// Each listener, with the kind of ports (plain or TLS) that it announces to its clients.
-    pub(crate) listeners: Vec<(Box<dyn Listener>, Ports)>,
+    pub(crate) listeners: Vec<(Box<dyn Listener>, PortKind)>,
     pub(crate) options: PortOptions,
     /// The master's name.
     pub(crate) name: String,
     /// This Sentinel's address in the cell's reports.
-    pub(crate) own: String,
-    pub(crate) whereabouts: watch::Receiver<Whereabouts>,
+    pub(crate) own_address: String,
+    pub(crate) writer_location: watch::Receiver<WriterLocation>,
 }
 
 /// The state that all connections share.
-struct Common {
+struct SharedState {
     env: Env,
     name: String,
     /// This Sentinel's run id.
@@ -69,11 +69,11 @@ struct Common {
     last_client_id: AtomicI64,
 }
 
-impl Common {
+impl SharedState {
     /// Changes the topology. Wakes the connections only if the change may produce an event.
     fn update(&self, change: impl FnOnce(&mut Topology, BootTime)) {
         self.topology.send_if_modified(|topology| {
-            let before = Ports::ALL.map(|ports| (ports, topology.view(ports)));
+            let before = PortKind::ALL.map(|ports| (ports, topology.view(ports)));
             change(topology, self.env.now());
             before
                 .iter()
@@ -86,41 +86,41 @@ impl Sentinel {
     /// Serves the Sentinel ports for ever.
     pub(crate) async fn run(self) {
         let env = &self.env;
-        let common = Arc::new(Common {
+        let common = Arc::new(SharedState {
             env: env.clone(),
             name: self.name,
-            id: view::run_id_of(&self.own),
+            id: view::run_id_of(&self.own_address),
             started: env.now(),
-            topology: watch::Sender::new(Topology::new(self.own)),
+            topology: watch::Sender::new(Topology::new(self.own_address)),
             connected: Notify::new(),
             last_client_id: AtomicI64::new(0),
         });
         let _tasks = [
-            env.spawn(follow_writer(Arc::clone(&common), self.whereabouts)),
+            env.spawn(follow_writer(Arc::clone(&common), self.writer_location)),
             env.spawn(poll::run(Arc::clone(&common), self.client, self.journal)),
         ];
         let limits = self.options.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4);
         let serving = self.listeners.into_iter().map(|(listener, ports)| {
             let common = Arc::clone(&common);
-            let answer = move |conn| serve(Arc::clone(&common), ports, conn);
-            port::serve(env, listener, limits, "sentinel", answer)
+            let serve_connection = move |conn| serve(Arc::clone(&common), ports, conn);
+            port::serve(env, listener, limits, "sentinel", serve_connection)
         });
         join_all(serving).await;
     }
 }
 
 /// Passes each new writer to the topology. The nodes push these changes, so a switch of masters does not wait for the next poll.
-async fn follow_writer(common: Arc<Common>, mut whereabouts: watch::Receiver<Whereabouts>) {
+async fn follow_writer(common: Arc<SharedState>, mut writer_location: watch::Receiver<WriterLocation>) {
     loop {
-        let writer = whereabouts.borrow_and_update().writer().cloned();
-        common.update(|topology, now| topology.hear_writer(writer.as_ref(), now));
-        if whereabouts.changed().await.is_err() {
+        let writer = writer_location.borrow_and_update().writer().cloned();
+        common.update(|topology, now| topology.set_writer(writer.as_ref(), now));
+        if writer_location.changed().await.is_err() {
             return;
         }
     }
 }
 
-async fn serve(common: Arc<Common>, ports: Ports, mut conn: Box<dyn Conn>) -> io::Result<()> {
+async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn>) -> io::Result<()> {
     let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
     // Another cell keeps an idle connection here to watch this process. It sends nothing, and does not count as a client.
     if conn.read_buf(&mut input).await? == 0 {

@@ -9,10 +9,10 @@ mod freshness;
 mod replies;
 
 use super::port;
-use super::report::Seen;
+use super::report::ServerObservation;
 use crate::session::Session;
 use crate::upstream::Upstream;
-use freshness::{Freshness, Tails, Verdict};
+use freshness::{Freshness, RecentTails, SubscriberStatus};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::net::Listener;
@@ -35,19 +35,19 @@ pub(crate) struct StaleReads {
     pub(crate) age_max: Duration,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// Shows whether the server may take over. If it may not, its data can't be trusted.
-    pub(crate) server: watch::Receiver<Seen>,
+    pub(crate) server: watch::Receiver<ServerObservation>,
 }
 
 /// The state that all connections share.
-struct Common {
+struct SharedState {
     env: Env,
     upstream: Upstream,
     serving: watch::Receiver<Option<Arc<Session>>>,
     freshness: Freshness,
     /// Says whether clients may subscribe or must be closed. The server is polled only while this channel has a receiver.
-    verdicts: watch::Sender<Verdict>,
+    subscriber_status: watch::Sender<SubscriberStatus>,
     /// The commands that the server flags as read-only.
-    reads: watch::Receiver<BTreeSet<String>>,
+    read_commands: watch::Receiver<BTreeSet<String>>,
     /// The name of a command that no server knows and no client can guess.
     marker: String,
 }
@@ -56,9 +56,9 @@ impl StaleReads {
     /// Serves the port for ever.
     pub(crate) async fn run(self) {
         let (env, age_max) = (&self.env, self.age_max);
-        let (followed, tails) = watch::channel(Tails::default());
-        let (learned, reads) = watch::channel(BTreeSet::new());
-        let common = Arc::new(Common {
+        let (tails_sender, tails) = watch::channel(RecentTails::default());
+        let (reads_sender, reads) = watch::channel(BTreeSet::new());
+        let common = Arc::new(SharedState {
             env: env.clone(),
             upstream: self.upstream.clone(),
             serving: self.serving,
@@ -69,8 +69,8 @@ impl StaleReads {
                 server: self.server,
                 tails,
             },
-            verdicts: watch::Sender::default(),
-            reads,
+            subscriber_status: watch::Sender::default(),
+            read_commands: reads,
             marker: format!("REDOUBT-END-{:016x}", env.random_nonzero()),
         });
         let _tasks = [
@@ -78,12 +78,16 @@ impl StaleReads {
                 env.clone(),
                 self.client,
                 age_max,
-                followed,
+                tails_sender,
             )),
-            env.spawn(commands::learn(env.clone(), self.upstream, learned)),
-            env.spawn(freshness::judge_for_subscribers(Arc::clone(&common))),
+            env.spawn(commands::fetch_read_commands(
+                env.clone(),
+                self.upstream,
+                reads_sender,
+            )),
+            env.spawn(freshness::check_for_subscribers(Arc::clone(&common))),
         ];
-        let answer = |conn| connection::serve(Arc::clone(&common), conn);
-        port::serve(env, self.listener, self.limits, "stale reads", answer).await;
+        let serve_connection = |conn| connection::serve(Arc::clone(&common), conn);
+        port::serve(env, self.listener, self.limits, "stale reads", serve_connection).await;
     }
 }

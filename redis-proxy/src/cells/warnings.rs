@@ -36,9 +36,9 @@ impl Warnings {
         all.map(move |name| (name, is_unsafe(name)))
     }
 
-    pub(crate) fn sentences(&self) -> Vec<String> {
-        let of_settings = self.unsafe_settings.iter().map(|(_, why)| why);
-        of_settings.chain(&self.unreadable_rdb).cloned().collect()
+    pub(crate) fn messages(&self) -> Vec<String> {
+        let setting_warnings = self.unsafe_settings.iter().map(|(_, why)| why);
+        setting_warnings.chain(&self.unreadable_rdb).cloned().collect()
     }
 }
 
@@ -85,7 +85,7 @@ impl Audit {
 
     /// Checks the server, whose process is `run_id`, and logs each new warning.
     pub(crate) async fn run(&mut self, server: &mut Server, run_id: RunId) {
-        let known = self.warnings.sentences();
+        let known = self.warnings.messages();
         if self.is_new(run_id) {
             self.warnings.unreadable_rdb = server.unreadable_rdb().await;
             self.checked = Some(run_id);
@@ -102,7 +102,7 @@ impl Audit {
         }
         for name in LOCAL_SETTINGS {
             if let Some(port) = &self.remote_port
-                && server.get(name).await.is_ok_and(|value| value == "local")
+                && server.config_get(name).await.is_ok_and(|value| value == "local")
             {
                 let why = format!(
                     "the server's `{name} local` applies to every client of {port}, because the server sees only the proxy: set it to `no`"
@@ -111,12 +111,7 @@ impl Audit {
             }
         }
         self.warnings.unsafe_settings = found;
-        for new in self
-            .warnings
-            .sentences()
-            .iter()
-            .filter(|why| !known.contains(why))
-        {
+        for new in self.warnings.messages().iter().filter(|why| !known.contains(why)) {
             tracing::warn!("{new}");
         }
     }
@@ -125,12 +120,12 @@ impl Audit {
         if self.upstream.login().is_none() {
             return true;
         }
-        let ask = async {
+        let ping = async {
             let mut anonymous = Control::over(&self.env, self.upstream.connect(&self.env).await?);
             anonymous.call(&[b"PING", OWN], PROVE_DEADLINE).await
         };
-        let answer = self.env.timeout(PROVE_DEADLINE, ask).await;
-        matches!(answer, Ok(Ok(answer)) if answer.as_error().is_none())
+        let reply = self.env.timeout(PROVE_DEADLINE, ping).await;
+        matches!(reply, Ok(Ok(reply)) if reply.as_error().is_none())
     }
 }
 

@@ -16,7 +16,7 @@ const RENEWALS_EVERY: Duration = Duration::from_millis(100);
 
 /// Another cell that serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Elsewhere {
+pub struct ServingCell {
     /// The cell's name.
     pub cell: String,
     /// The cell's proxy process.
@@ -29,34 +29,34 @@ pub struct Elsewhere {
 
 /// This cell's knowledge of the journal's writer.
 #[derive(Clone, Debug)]
-pub struct Whereabouts {
-    me: HolderId,
+pub struct WriterLocation {
+    own_holder: HolderId,
     /// Where clients reach this cell.
-    own: Option<String>,
+    own_address: Option<String>,
     writer: Option<Writer>,
     /// The epoch whose renewal was last seen, and the end of that lease.
     renewed: (Option<Epoch>, BootTime),
 }
 
-impl Whereabouts {
-    /// Creates the state of the process `me`, which knows no writer yet. `own` is its client address.
-    pub fn new(me: HolderId, own: Option<String>) -> Self {
-        Whereabouts {
-            me,
-            own,
+impl WriterLocation {
+    /// Creates the state of the process `own_holder`, which knows no writer yet. `own_address` is its client address.
+    pub fn new(own_holder: HolderId, own_address: Option<String>) -> Self {
+        WriterLocation {
+            own_holder,
+            own_address,
             writer: None,
             renewed: (None, BootTime::default()),
         }
     }
 
     /// Returns this process's holder id.
-    pub(crate) fn me(&self) -> HolderId {
-        self.me
+    pub(crate) fn own_holder(&self) -> HolderId {
+        self.own_holder
     }
 
     /// Whether the serving cell is another one that can't prove its identity.
     fn is_unproven(&self) -> bool {
-        self.elsewhere()
+        self.other_serving_cell()
             .is_some_and(|other| !holder::confirms_itself(other.holder))
     }
 
@@ -74,11 +74,11 @@ impl Whereabouts {
     }
 
     /// Returns the other cell that holds the epoch, if there is one. This cell forwards its clients there.
-    pub fn elsewhere(&self) -> Option<Elsewhere> {
+    pub fn other_serving_cell(&self) -> Option<ServingCell> {
         let writer = self.writer.as_ref()?;
         let address = writer.holder_address.clone()?;
-        let is_other = writer.holder != Some(self.me) && self.own.as_ref() != Some(&address);
-        (is_other && !writer.released).then_some(Elsewhere {
+        let is_other = writer.holder != Some(self.own_holder) && self.own_address.as_ref() != Some(&address);
+        (is_other && !writer.released).then_some(ServingCell {
             cell: writer.holder_name.clone(),
             holder: writer.holder?,
             address,
@@ -92,12 +92,12 @@ impl Whereabouts {
     }
 
     /// Records `writer` if it is newer than the known one. Returns whether it was.
-    pub fn hear(&mut self, writer: Writer) -> bool {
-        let seen = |w: &Writer| {
+    pub fn record_writer(&mut self, writer: Writer) -> bool {
+        let order_key = |w: &Writer| {
             let session = w.session.as_ref().map(|s| s.epoch);
             (w.epoch, w.released, session)
         };
-        let (old, new) = (self.writer.as_ref().map(seen), seen(&writer));
+        let (old, new) = (self.writer.as_ref().map(order_key), order_key(&writer));
         if old.is_some_and(|old| new <= old) {
             return false;
         }
@@ -106,21 +106,21 @@ impl Whereabouts {
     }
 }
 
-/// Keeps `told` up to date, for ever.
-pub async fn follow(client: Client, told: watch::Sender<Whereabouts>) {
+/// Keeps `location` up to date, for ever.
+pub async fn follow_writer(client: Client, location: watch::Sender<WriterLocation>) {
     let mut watch = client.watch_writer();
     loop {
         let writer = watch.next().await;
-        told.send_if_modified(|known| known.hear(writer));
+        location.send_if_modified(|known| known.record_writer(writer));
     }
 }
 
 /// Watches the renewals of a writer that can't prove its identity, for ever. A valid lease alone is not enough, because each new leader
 /// grants a dead writer a full lease.
-pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sender<Whereabouts>) {
+pub(crate) async fn follow_renewals(env: Env, client: Client, location: watch::Sender<WriterLocation>) {
     let (mut last, mut was_gone) = (None, false);
     loop {
-        let (asked, is_unproven) = (env.now(), told.borrow().is_unproven());
+        let (asked_at, is_unproven) = (env.now(), location.borrow().is_unproven());
         if is_unproven && let Ok(journal) = client.describe(RPC_DEADLINE).await {
             if let Some((earlier, asked_before)) = &last
                 && has_renewed(earlier, &journal)
@@ -130,14 +130,14 @@ pub(crate) async fn follow_renewals(env: Env, client: Client, told: watch::Sende
                     BootTime::plus(*asked_before, journal.writer.lease),
                 );
                 // Clients poll this value, so no task needs waking.
-                told.send_if_modified(|known| {
+                location.send_if_modified(|known| {
                     known.renewed = renewed;
                     false
                 });
             }
-            last = Some((journal, asked));
+            last = Some((journal, asked_at));
         }
-        let is_gone = told.borrow().may_be_gone(env.now());
+        let is_gone = location.borrow().may_be_gone(env.now());
         if is_gone && !was_gone {
             tracing::info!(
                 "clients wait until the writer renews its lease: it is of an earlier release, and can't prove its identity"
@@ -179,28 +179,28 @@ mod tests {
     }
 
     #[test]
-    fn h18_a_client_is_sent_only_to_a_newer_writer_than_the_last_and_never_to_this_cell() {
-        let mut known = Whereabouts::new(HolderId::new(1).unwrap(), Some("a:1".into()));
-        assert_eq!(known.elsewhere(), None);
-        assert!(known.hear(writer(5, 2, "b:1")));
-        assert_eq!(known.elsewhere().unwrap().address, "b:1");
+    fn h18_clients_are_forwarded_only_to_a_newer_writer_in_another_cell() {
+        let mut known = WriterLocation::new(HolderId::new(1).unwrap(), Some("a:1".into()));
+        assert_eq!(known.other_serving_cell(), None);
+        assert!(known.record_writer(writer(5, 2, "b:1")));
+        assert_eq!(known.other_serving_cell().unwrap().address, "b:1");
         // A lagging node names the previous writer.
-        assert!(!known.hear(writer(4, 3, "c:1")));
-        assert_eq!(known.elsewhere().unwrap().address, "b:1");
-        assert!(known.hear(Writer {
+        assert!(!known.record_writer(writer(4, 3, "c:1")));
+        assert_eq!(known.other_serving_cell().unwrap().address, "b:1");
+        assert!(known.record_writer(Writer {
             released: true,
             ..writer(5, 2, "b:1")
         }));
-        assert_eq!(known.elsewhere(), None, "it gave its lease back");
-        assert!(!known.hear(writer(5, 2, "b:1")));
-        assert!(known.hear(writer(6, 1, "a:1")));
-        assert_eq!(known.elsewhere(), None, "this cell itself");
+        assert_eq!(known.other_serving_cell(), None, "it gave its lease back");
+        assert!(!known.record_writer(writer(5, 2, "b:1")));
+        assert!(known.record_writer(writer(6, 1, "a:1")));
+        assert_eq!(known.other_serving_cell(), None, "this cell itself");
         // This cell's proxy before its restart.
-        assert!(known.hear(writer(7, 9, "a:1")));
-        assert_eq!(known.elsewhere(), None);
-        assert!(known.hear(writer(8, 2, "")));
+        assert!(known.record_writer(writer(7, 9, "a:1")));
+        assert_eq!(known.other_serving_cell(), None);
+        assert!(known.record_writer(writer(8, 2, "")));
         assert_eq!(
-            known.elsewhere(),
+            known.other_serving_cell(),
             None,
             "an earlier version does not say where it is"
         );

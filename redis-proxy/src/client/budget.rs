@@ -30,12 +30,12 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 /// The budget of one process.
 #[derive(Debug)]
 pub(super) struct Budget {
-    ledger: Mutex<Ledger>,
+    state: Mutex<Accounts>,
     is_exceeded: AtomicBool,
 }
 
 #[derive(Debug, Default)]
-struct Ledger {
+struct Accounts {
     bytes_max: usize,
     accounts: Slab<Account>,
     total: usize,
@@ -68,7 +68,7 @@ impl Account {
     }
 }
 
-impl Ledger {
+impl Accounts {
     fn set(&mut self, key: usize, bytes: usize, largest: usize, now: BootTime) {
         let account = &mut self.accounts[key];
         if account.evicted.load(Ordering::Relaxed) {
@@ -90,21 +90,21 @@ impl Ledger {
 
     fn next_to_evict(&self, now: BootTime) -> Option<usize> {
         let counted: usize = self.accounts.iter().map(|(_, a)| a.counted(now)).sum();
-        let is_over = counted > self.bytes_max || self.total > self.bytes_max.max(OUTBOXES_BYTES_MAX);
-        let most = self
+        let is_exceeded = counted > self.bytes_max || self.total > self.bytes_max.max(OUTBOXES_BYTES_MAX);
+        let largest_account = self
             .accounts
             .iter()
             .max_by_key(|(_, a)| (a.counted(now), a.bytes));
-        most.filter(|_| is_over).map(|(key, _)| key)
+        largest_account.filter(|_| is_exceeded).map(|(key, _)| key)
     }
 }
 
 impl Budget {
     pub(super) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Budget {
-            ledger: Mutex::new(Ledger {
+            state: Mutex::new(Accounts {
                 bytes_max,
-                ..Ledger::default()
+                ..Accounts::default()
             }),
             is_exceeded: AtomicBool::new(false),
         })
@@ -115,14 +115,14 @@ impl Budget {
         self.lock().total
     }
 
-    fn lock(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Accounts> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// One client's share of the budget. It follows the client between shared and dedicated connections.
 #[derive(Debug)]
-pub(super) struct Charge {
+pub(super) struct BudgetShare {
     budget: Arc<Budget>,
     bytes: usize,
     has_unread: bool,
@@ -130,9 +130,9 @@ pub(super) struct Charge {
     account: Option<(usize, Arc<AtomicBool>)>,
 }
 
-impl Charge {
+impl BudgetShare {
     pub(super) fn new(budget: Arc<Budget>) -> Self {
-        Charge {
+        BudgetShare {
             budget,
             bytes: 0,
             has_unread: false,
@@ -151,7 +151,7 @@ impl Charge {
 
     fn set_at(&mut self, (bytes, has_unread): (usize, bool), largest: usize, now: BootTime, waker: Waker) {
         (self.bytes, self.has_unread) = (bytes, has_unread);
-        let mut ledger = self.budget.lock();
+        let mut state = self.budget.lock();
         let (key, _) = *self.account.get_or_insert_with(|| {
             let evicted = Arc::new(AtomicBool::new(false));
             let account = Account {
@@ -161,16 +161,16 @@ impl Charge {
                 evicted: Arc::clone(&evicted),
                 waker: Waker::noop().clone(),
             };
-            (ledger.accounts.insert(account), evicted)
+            (state.accounts.insert(account), evicted)
         });
-        ledger.accounts[key].waker = waker;
-        ledger.accounts[key].unread_since = has_unread.then_some(now);
-        ledger.set(key, bytes, largest, now);
+        state.accounts[key].waker = waker;
+        state.accounts[key].unread_since = has_unread.then_some(now);
+        state.set(key, bytes, largest, now);
         if bytes == 0 {
-            ledger.accounts.remove(key);
+            state.accounts.remove(key);
             self.account = None;
         }
-        let is_exceeded = ledger.total > ledger.bytes_max;
+        let is_exceeded = state.total > state.bytes_max;
         self.budget.is_exceeded.store(is_exceeded, Ordering::Relaxed);
     }
 
@@ -193,7 +193,7 @@ impl Charge {
     }
 }
 
-impl Drop for Charge {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
         if self.account.is_some() {
             self.set_at((0, false), 0, BootTime::default(), Waker::noop().clone());
@@ -214,8 +214,8 @@ mod tests {
 
     const MIB: usize = 1024 * 1024;
 
-    fn charged(budget: &Arc<Budget>, mib: usize, largest_mib: usize, second: u64) -> Charge {
-        let mut charge = Charge::new(Arc::clone(budget));
+    fn charged(budget: &Arc<Budget>, mib: usize, largest_mib: usize, second: u64) -> BudgetShare {
+        let mut charge = BudgetShare::new(Arc::clone(budget));
         let now = BootTime::new(Duration::from_secs(second));
         charge.set_at((mib * MIB, true), largest_mib * MIB, now, Waker::noop().clone());
         charge
@@ -236,17 +236,17 @@ mod tests {
     #[test]
     fn one_large_reply_counts_only_once_its_client_has_stalled() {
         let budget = Budget::new(10 * MIB);
-        let crowd: Vec<_> = (0..5).map(|_| charged(&budget, 8, 8, 0)).collect();
-        assert!(!crowd.iter().any(Charge::is_evicted));
+        let clients: Vec<_> = (0..5).map(|_| charged(&budget, 8, 8, 0)).collect();
+        assert!(!clients.iter().any(BudgetShare::is_evicted));
         let reader = charged(&budget, 100, 100, 3);
-        assert_eq!(crowd.iter().filter(|charge| charge.is_evicted()).count(), 4);
+        assert_eq!(clients.iter().filter(|charge| charge.is_evicted()).count(), 4);
         assert!(!reader.is_evicted());
     }
 
     #[test]
     fn a_client_has_not_stalled_while_the_proxy_holds_its_reply() {
         let budget = Budget::new(10 * MIB);
-        let mut waiting = Charge::new(Arc::clone(&budget));
+        let mut waiting = BudgetShare::new(Arc::clone(&budget));
         waiting.set_at(
             (50 * MIB, false),
             50 * MIB,
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn large_replies_have_a_limit_too() {
         let budget = Budget::new(10 * MIB);
-        let crowd: Vec<_> = (0..3).map(|_| charged(&budget, 500, 500, 0)).collect();
-        assert_eq!(crowd.iter().filter(|charge| charge.is_evicted()).count(), 1);
+        let clients: Vec<_> = (0..3).map(|_| charged(&budget, 500, 500, 0)).collect();
+        assert_eq!(clients.iter().filter(|charge| charge.is_evicted()).count(), 1);
     }
 }

@@ -10,12 +10,12 @@
 mod reading;
 mod waiting;
 
-use super::budget::Charge;
+use super::budget::BudgetShare;
 use super::replies::Replies;
 use super::requests::Requests;
-use super::shared::Names;
+use super::shared::ClientNames;
 use super::ties::PLAIN_STREAK;
-use super::turn::Turn;
+use super::turn::SendPermit;
 use crate::hold::{Cache, Round};
 use crate::pause;
 use crate::session::{Lapse, Session};
@@ -38,7 +38,7 @@ const IDLE_BUFFER_BYTES_MAX: usize = 4 * CLIENT_READ_BYTES_MIN;
 
 /// How a connection ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(super) enum ConnectionEnd {
     /// The server closed its side, and all its replies were delivered.
     Delivered,
     /// The connection is dropped at once, for this reason.
@@ -46,26 +46,26 @@ pub(super) enum Ended {
     /// The client's unread replies exceeded the memory budget.
     Evicted,
     /// The client has all its replies and no longer needs a dedicated connection.
-    Loose,
+    MayShare,
 }
 
 /// A client that no longer needs a dedicated connection.
-pub(super) struct Loose {
+pub(super) struct ReturningClient {
     /// The connection to the client.
     pub(super) client: Box<dyn Conn>,
     /// Input that was not forwarded: nothing, or part of a command.
     pub(super) input: BytesMut,
     /// The names that the client has set for itself.
-    pub(super) names: Names,
+    pub(super) names: ClientNames,
     /// The dedicated connection, if the server must be asked which RESP version it ended with.
-    pub(super) unsure: Option<Box<dyn Conn>>,
+    pub(super) upstream_to_query: Option<Box<dyn Conn>>,
 }
 
 /// The result of polling one direction.
 enum Step {
     Progress,
     Idle,
-    Close(Ended),
+    Close(ConnectionEnd),
 }
 
 /// A client and its dedicated connection.
@@ -87,25 +87,25 @@ pub(super) struct Connection {
     upstream_readable: bool,
     /// The error line that the client gets once the server has closed.
     last_line: Option<String>,
-    turn: Turn,
+    send_permit: SendPermit,
     paused: pause::Watcher,
     /// When the client's requests began to wait.
-    waits_since: Option<BootTime>,
+    waiting_since: Option<BootTime>,
     deadline: Option<Timer>,
     /// Delays the client's next requests during a WAIT for more replicas than exist, or until a CLIENT PAUSE is answered.
     pause: Option<Timer>,
     /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
-    pause_spreads: Option<BoxFuture<'static, ()>>,
+    pause_propagation: Option<BoxFuture<'static, ()>>,
     /// Set when draining begins. It limits the wait for blocked commands.
     drain: Option<Timer>,
     /// Set once the client caches its reads.
     cache: Option<Cache>,
     /// When the client was last read.
-    heard_at: BootTime,
+    last_read_at: BootTime,
     /// Waits for the next barrier (the proxy's `INFO replication`), whose reply shows whether the server is busy.
-    asking: Option<BoxFuture<'static, ()>>,
+    next_barrier: Option<BoxFuture<'static, ()>>,
     /// Whether the reply to that barrier has just arrived.
-    has_asked: bool,
+    has_barrier_reply: bool,
     /// Whether reading from the server is paused, because the memory budget is exceeded.
     waits_for_budget: bool,
     lapse: Watched<Lapse>,
@@ -121,7 +121,7 @@ enum ClientRead {
     Requests,
     /// The client made a protocol error, and is read only to detect when it closes. A blocked command must not outlive its client.
     EndOnly,
-    Ended,
+    ConnectionEnd,
 }
 
 /// Whether the server can be written to.
@@ -137,7 +137,7 @@ enum UpstreamWrite {
 struct ReadSize(usize);
 
 impl ReadSize {
-    fn learn(&mut self, n: usize) {
+    fn adapt(&mut self, n: usize) {
         if n >= self.0 {
             self.0 = (self.0 * 2).min(CLIENT_READ_BYTES_MAX);
         } else if n < self.0 / 4 {
@@ -158,14 +158,14 @@ impl Connection {
         replies: Replies,
     ) -> Self {
         Connection {
-            turn: Turn::new(Arc::clone(&session)),
+            send_permit: SendPermit::new(Arc::clone(&session)),
             paused: pause::Watcher::new(Arc::clone(&session), env.clone()),
             lapse: Watched::new(session.lapse.subscribe()),
             waits_for_budget: false,
             listening_since: None,
             changes_functions: false,
-            waits_since: None,
-            heard_at: env.now(),
+            waiting_since: None,
+            last_read_at: env.now(),
             env,
             session,
             release_deadline,
@@ -183,11 +183,11 @@ impl Connection {
             last_line: None,
             deadline: None,
             pause: None,
-            pause_spreads: None,
+            pause_propagation: None,
             drain: None,
             cache: None,
-            asking: None,
-            has_asked: false,
+            next_barrier: None,
+            has_barrier_reply: false,
         }
     }
 
@@ -199,26 +199,26 @@ impl Connection {
     /// When the connection has ended. The error says how.
     pub(super) async fn run(
         mut self,
-        charge: &mut Charge,
+        charge: &mut BudgetShare,
         drains: impl Future<Output = ()>,
-    ) -> Result<Loose, Ended> {
+    ) -> Result<ReturningClient, ConnectionEnd> {
         let session = Arc::clone(&self.session);
         let mut drains = pin!(drains);
-        let mut over = pin!(session.wait_end());
+        let mut session_end = pin!(session.wait_end());
         poll_fn(|cx| {
             charge.wake_with(cx.waker());
             Poll::Ready(())
         })
         .await;
         let ended = poll_fn(|cx| {
-            if over.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(Ended::Dropped("the session is over"));
+            if session_end.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(ConnectionEnd::Dropped("the session is over"));
             }
             if self.drain.is_none() && drains.as_mut().poll(cx).is_ready() {
                 self.begin_drain(cx);
             }
             if charge.is_evicted() {
-                return Poll::Ready(Ended::Evicted);
+                return Poll::Ready(ConnectionEnd::Evicted);
             }
             // The cache must see each wake-up: see `Cache::waker`.
             match self.cache.as_ref().map(|cache| cache.waker(cx.waker())) {
@@ -235,28 +235,28 @@ impl Connection {
         })
         .await;
         match ended {
-            Ended::Loose => {
-                let (names, said_hello) = self.requests.into_names();
-                return Ok(Loose {
+            ConnectionEnd::MayShare => {
+                let (names, sent_hello) = self.requests.into_names();
+                return Ok(ReturningClient {
                     client: self.client,
                     input: self.input,
                     names,
-                    unsure: said_hello.then_some(self.upstream),
+                    upstream_to_query: sent_hello.then_some(self.upstream),
                 });
             }
-            Ended::Delivered => {
+            ConnectionEnd::Delivered => {
                 drop(self.requests);
                 drop(self.upstream);
                 // The client gets nothing more, so no write may wait for its cache.
                 drop(self.cache);
                 linger(&self.env, self.client).await;
             }
-            Ended::Dropped(_) | Ended::Evicted => {}
+            ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted => {}
         }
         Err(ended)
     }
 
-    fn poll(&mut self, charge: &mut Charge, cx: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(&mut self, charge: &mut BudgetShare, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
         if self.cache.is_some() && planted::held("pause_caching_clients") {
             cx.waker().wake_by_ref();
             return Poll::Pending;
@@ -264,7 +264,7 @@ impl Connection {
         // Register before querying the hold, or a release in between would wake no task.
         self.replies.waiter().register(cx.waker());
         // Note the current invalidation round before reading, so that the reads happen in that round or a later one.
-        let asked = self.cache.as_ref().map(|cache| cache.begin_turn());
+        let invalidation_round = self.cache.as_ref().map(|cache| cache.begin_reading());
         for round in 1.. {
             let mut progress = false;
             // Keep reading for a caching client even over the budget, because the replies to other clients' writes wait for its
@@ -284,12 +284,12 @@ impl Connection {
             }
             charge.set(self.replies.outbox(), 0, &self.env, || cx.waker().clone());
             if !progress {
-                if let Some(ended) = self.answer_round(asked, cx) {
+                if let Some(ended) = self.report_invalidation_round(invalidation_round, cx) {
                     return Poll::Ready(ended);
                 }
                 self.replies.shrink(IDLE_BUFFER_BYTES_MAX);
-                if self.is_loose() {
-                    return Poll::Ready(Ended::Loose);
+                if self.may_share_again() {
+                    return Poll::Ready(ConnectionEnd::MayShare);
                 }
                 break;
             }
@@ -302,21 +302,27 @@ impl Connection {
             return Poll::Ready(ended);
         }
         ready!(self.poll_deadline(cx));
-        Poll::Ready(Ended::Dropped("it waited past the deadline"))
+        Poll::Ready(ConnectionEnd::Dropped("it waited past the deadline"))
     }
 
-    /// Reports whether a caching client has been sent its invalidations up to the round `asked`. Call it when the server connection has no
+    /// Reports whether a caching client has been sent its invalidations up to the round `round`. Call it when the server connection has no
     /// more input.
-    fn answer_round(&mut self, asked: Option<Round>, cx: &mut Context<'_>) -> Option<Ended> {
+    fn report_invalidation_round(
+        &mut self,
+        round: Option<Round>,
+        cx: &mut Context<'_>,
+    ) -> Option<ConnectionEnd> {
         if self.cache.is_none() && self.replies.has_invalidations() {
             // Another connection redirects its invalidations to this one.
             self.cache = Some(self.session.hold.cache());
         }
-        let asked = asked.filter(|asked| self.pause_spreads.is_none() && self.replies.has_told(*asked))?;
+        let round = round.filter(|round| {
+            self.pause_propagation.is_none() && self.replies.has_delivered_invalidations(*round)
+        })?;
         // Another thread may have released an invalidation since the last write.
         match (self.write_client(cx), &self.cache) {
-            (Step::Idle, Some(cache)) if self.replies.has_invalidations() => cache.heard(asked),
-            (Step::Idle, Some(cache)) => cache.rest(asked),
+            (Step::Idle, Some(cache)) if self.replies.has_invalidations() => cache.confirm_round(round),
+            (Step::Idle, Some(cache)) => cache.confirm_and_go_idle(round),
             (Step::Idle, None) => {}
             (Step::Progress, _) => cx.waker().wake_by_ref(),
             (Step::Close(ended), _) => return Some(ended),
@@ -325,21 +331,21 @@ impl Connection {
     }
 
     /// Whether this connection is idle and the client no longer needs it.
-    fn is_loose(&self) -> bool {
+    fn may_share_again(&self) -> bool {
         let quiet = self.client_read_side == ClientRead::Requests
             && self.outbound.is_empty()
             && self.replies.is_empty()
-            && self.replies.small_answers() >= PLAIN_STREAK.into();
-        quiet && self.requests.owes_before_leaving() == Some(self.replies.answers())
+            && self.replies.small_reply_streak() >= PLAIN_STREAK.into();
+        quiet && self.requests.replies_owed_before_sharing() == Some(self.replies.reply_count())
     }
 
     /// Writes released replies to the client.
     fn write_client(&mut self, cx: &mut Context<'_>) -> Step {
-        if let Some(spreads) = &mut self.pause_spreads {
-            if spreads.as_mut().poll(cx).is_pending() {
+        if let Some(propagation) = &mut self.pause_propagation {
+            if propagation.as_mut().poll(cx).is_pending() {
                 return Step::Idle;
             }
-            self.pause_spreads = None;
+            self.pause_propagation = None;
         }
         let released = self.replies.released();
         if !released.is_empty() {
@@ -349,24 +355,24 @@ impl Connection {
                     self.note_written();
                     Step::Progress
                 }
-                Poll::Ready(_) => Step::Close(Ended::Dropped("the client is gone")),
+                Poll::Ready(_) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
                 Poll::Pending => Step::Idle,
             };
         }
         if self.upstream_readable || !self.replies.is_empty() {
             return Step::Idle;
         }
-        Step::Close(Ended::Delivered)
+        Step::Close(ConnectionEnd::Delivered)
     }
 
     /// Updates the state after replies were written to the client.
     fn note_written(&mut self) {
-        if self.listening_since.is_none() && self.listens() {
+        if self.listening_since.is_none() && self.is_listening() {
             self.listening_since = Some(self.env.now());
         }
         if self.changes_functions
             && self.replies.is_empty()
-            && self.requests.is_settled(self.replies.answers())
+            && self.requests.is_settled(self.replies.reply_count())
         {
             self.changes_functions = false;
             self.session.hold.end_function_change();
@@ -375,27 +381,29 @@ impl Connection {
 
     /// Reads the server's replies and holds them.
     fn read_upstream(&mut self, cx: &mut Context<'_>) -> Step {
-        let room = (self.replies.has_room() && !self.waits_for_budget) || planted::on("hold_without_bound");
-        if !self.upstream_readable || !room {
+        let has_space =
+            (self.replies.has_space() && !self.waits_for_budget) || planted::on("hold_without_bound");
+        if !self.upstream_readable || !has_space {
             return Step::Idle;
         }
         let tail = self.replies.tail(self.upstream_read.0);
         let read = poll_read(&mut self.upstream, tail, cx);
         match read {
             Poll::Ready(Ok(n)) if n > 0 => {
-                self.upstream_read.learn(n);
+                self.upstream_read.adapt(n);
                 let now = self.env.now();
                 match self.replies.received(n, now) {
                     Ok(()) => {
-                        for asked in self.replies.take_asked() {
-                            self.session.pause.ask(asked, now);
-                            let spreads = pause::spread(Arc::clone(&self.session), self.env.clone());
-                            self.pause_spreads = Some(Box::pin(spreads));
+                        for pause_request in self.replies.take_asked() {
+                            self.session.pause.apply(pause_request, now);
+                            let propagation =
+                                pause::propagate_pause(Arc::clone(&self.session), self.env.clone());
+                            self.pause_propagation = Some(Box::pin(propagation));
                             self.pause = None;
                         }
                         Step::Progress
                     }
-                    Err(_) => Step::Close(Ended::Dropped("the server's answers can't be read")),
+                    Err(_) => Step::Close(ConnectionEnd::Dropped("the server's answers can't be read")),
                 }
             }
             // Treat an error like a close: the replies before it stay valid.
@@ -450,10 +458,10 @@ impl Connection {
             .replies
             .held_since()
             .into_iter()
-            .chain(self.waits_since)
+            .chain(self.waiting_since)
             .min()
         {
-            let at = self.session.counts_from(since).plus(self.release_deadline);
+            let at = self.session.deadline_start(since).plus(self.release_deadline);
             let timer = self.deadline.get_or_insert_with(|| self.env.timer_until(at));
             ready!(timer.as_mut().poll(cx));
             self.deadline = None;
@@ -471,8 +479,8 @@ impl Connection {
 pub(super) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
     let drained = async {
         client.shutdown().await?;
-        let mut scrap = [0; 4096];
-        while client.read(&mut scrap).await? > 0 {}
+        let mut discarded = [0; 4096];
+        while client.read(&mut discarded).await? > 0 {}
         io::Result::Ok(())
     };
     // The connection is closed whether or not this succeeds.

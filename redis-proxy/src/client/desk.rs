@@ -14,15 +14,15 @@
 //! have been accepted. These replies depend on no data, so they wait for no barrier. A successful `PING` means that the script has ended.
 //! The command then waits for the proven connection, on which the proxy first restores the client's state.
 
-use super::arrival::Arrival;
-use super::own::{Moving, prove_within};
+use super::arrival::IncomingClient;
+use super::own::{MovingClient, prove_until_session_ends};
 use super::protocol::Protocol;
 use super::replies::Replies;
 use super::requests::Requests;
-use super::thread_state::{Common, asked_to_leave};
+use super::thread_state::{ThreadContext, leave_requested};
 use crate::hold::Busy;
 use crate::session::Session;
-use crate::upstream::{Control, OWN, Proven, unproven};
+use crate::upstream::{Control, OWN, Proven, connect_unproven};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
@@ -37,37 +37,37 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 /// A command that no server knows. It aborts a transaction.
-const UNKNOWN: &[&[u8]] = &[b"REDOUBT-ABORTS"];
+const UNKNOWN_COMMAND: &[&[u8]] = &[b"REDOUBT-ABORTS"];
 
 /// The connection state that a client has set up over the unproven connection.
 #[derive(Debug, Default)]
-pub(super) struct Desk {
+pub(super) struct BusyClientState {
     /// The commands that changed the connection's state, as they were sent.
-    said: Vec<(RequestHead, Bytes)>,
+    setup_commands: Vec<(RequestHead, Bytes)>,
     /// `Some` while a transaction is open. The value says whether the transaction is already aborted.
     multi: Option<bool>,
 }
 
 /// The command that a possibly busy server gets for a client's command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Passed {
+enum Forwarding {
     /// The command itself, which concerns the connection or the running script.
     Same,
     /// A `PING` in its place.
     Ping,
 }
 
-impl Passed {
-    fn of(head: &RequestHead, in_multi: bool) -> Self {
+impl Forwarding {
+    fn for_command(head: &RequestHead, in_multi: bool) -> Self {
         let is = |word: &&str| head.is(0, word);
         let kills = (is(&"script") || is(&"function")) && head.is(1, "kill");
         let transacts = ["multi", "exec", "discard", "reset", "quit"].iter().any(is);
         // Inside a transaction, the server would only queue these commands.
         let connects = ["hello", "auth", "unwatch"].iter().any(is) && !in_multi;
         if transacts || connects || (kills && !in_multi) {
-            Passed::Same
+            Forwarding::Same
         } else {
-            Passed::Ping
+            Forwarding::Ping
         }
     }
 }
@@ -76,25 +76,25 @@ impl Passed {
 ///
 /// # Errors
 /// The server's own error when it refuses the connection. `None` when the deadline passes, the session is over or the client has left.
-pub(super) async fn reach(
-    common: &Common,
+pub(super) async fn wait_for_proven_connection(
+    common: &ThreadContext,
     session: &Session,
-    moving: &mut Moving,
+    moving: &mut MovingClient,
 ) -> Result<Proven, Option<String>> {
-    let mut proving = pin!(prove_within(common, session));
+    let mut proving = pin!(prove_until_session_ends(common, session));
     let mut busy = session.hold.busy();
     tokio::select! {
         biased;
         proven = &mut proving => return proven,
-        () = begins(&mut busy) => {}
+        () = wait_until_busy(&mut busy) => {}
         () = common.env.sleep(common.options.release_deadline) => return Err(None),
     }
-    let Moving { arrival, moved, .. } = moving;
+    let MovingClient { arrival, moved, .. } = moving;
     // A client that comes from a shared connection keeps that connection's RESP version.
     let protocol = arrival.protocol;
     let mut client = Client {
         env: &common.env,
-        patience: common.options.release_deadline,
+        write_timeout: common.options.release_deadline,
         arrival,
         scanner: &mut moved.scanner,
         first: &mut moved.first,
@@ -105,20 +105,25 @@ pub(super) async fn reach(
         protocol,
         link: None,
     };
-    client.write(&moved.owed.split()).await.ok_or(None)?;
-    let mut waits_since = None;
+    client.write(&moved.unsent_replies.split()).await.ok_or(None)?;
+    let mut waiting_since = None;
     loop {
         tokio::select! {
             biased;
             // Switch only between commands: a command that began on the unproven connection ends there.
             proven = &mut proving => return proven,
-            () = asked_to_leave(common, session) => return Err(None),
-            heard = client.hear() => heard.ok_or(None)?,
+            () = leave_requested(common, session) => return Err(None),
+            received = client.read_head() => received.ok_or(None)?,
         }
-        match moved.desk.attend(&mut client, &mut server).await.ok_or(None)? {
-            Attended::Answered => waits_since = None,
-            Attended::Later => {
-                let since = *waits_since.get_or_insert(common.env.now());
+        match moved
+            .busy_state
+            .serve_command(&mut client, &mut server)
+            .await
+            .ok_or(None)?
+        {
+            BusyOutcome::Replied => waiting_since = None,
+            BusyOutcome::Deferred => {
+                let since = *waiting_since.get_or_insert(common.env.now());
                 if common.env.now() >= since.plus(common.options.release_deadline) {
                     return Err(None);
                 }
@@ -134,7 +139,7 @@ pub(super) async fn reach(
 }
 
 /// Waits until a script keeps the server busy.
-async fn begins(busy: &mut watch::Receiver<Option<Busy>>) {
+async fn wait_until_busy(busy: &mut watch::Receiver<Option<Busy>>) {
     if busy.wait_for(Option::is_some).await.is_err() {
         // The session is gone, and other code detects that.
         std::future::pending::<()>().await;
@@ -142,10 +147,10 @@ async fn begins(busy: &mut watch::Receiver<Option<Busy>>) {
 }
 
 /// The outcome of a command.
-enum Attended {
-    Answered,
+enum BusyOutcome {
+    Replied,
     /// The command must wait for the proven connection.
-    Later,
+    Deferred,
 }
 
 /// A server that is not proven to be the session's.
@@ -162,15 +167,15 @@ struct Server<'a> {
 struct Client<'a> {
     env: &'a Env,
     /// How long the client may take to read a reply.
-    patience: Duration,
-    arrival: &'a mut Arrival,
+    write_timeout: Duration,
+    arrival: &'a mut IncomingClient,
     scanner: &'a mut RequestScanner,
     first: &'a mut Option<RequestHead>,
 }
 
 impl Client<'_> {
     /// Waits for the head of a command and stores it in `first`. Returns `None` when the client is gone. Cancel-safe.
-    async fn hear(&mut self) -> Option<()> {
+    async fn read_head(&mut self) -> Option<()> {
         while self.first.is_none() {
             match self.scanner.next(&mut self.arrival.input) {
                 Ok(Some(RequestEvent::Head(head))) => *self.first = Some(head),
@@ -189,10 +194,10 @@ impl Client<'_> {
     }
 
     /// Returns all bytes of the command whose head was taken. The command MUST be small.
-    async fn whole(&mut self) -> Option<Bytes> {
+    async fn read_command(&mut self) -> Option<Bytes> {
         let mut whole = BytesMut::new();
         while whole.len() <= REQUEST_HOLD_BYTES_MAX {
-            let (bytes, last) = self.more().await?;
+            let (bytes, last) = self.read_body().await?;
             whole.extend_from_slice(&bytes);
             if last {
                 return Some(whole.freeze());
@@ -203,13 +208,13 @@ impl Client<'_> {
 
     /// Discards all bytes of the command whose head was taken. Otherwise the proven connection would execute a command that the client saw
     /// refused.
-    async fn skip(&mut self) -> Option<()> {
-        while !self.more().await?.1 {}
+    async fn skip_command(&mut self) -> Option<()> {
+        while !self.read_body().await?.1 {}
         Some(())
     }
 
     /// Returns the next bytes of the command whose head was taken, and whether they are the last.
-    async fn more(&mut self) -> Option<(Bytes, bool)> {
+    async fn read_body(&mut self) -> Option<(Bytes, bool)> {
         loop {
             match self.scanner.next(&mut self.arrival.input) {
                 Ok(Some(RequestEvent::Body { bytes, last })) => return Some((bytes, last)),
@@ -228,68 +233,72 @@ impl Client<'_> {
     async fn write(&mut self, bytes: &[u8]) -> Option<()> {
         let written = self
             .env
-            .timeout(self.patience, self.arrival.conn.write_all(bytes))
+            .timeout(self.write_timeout, self.arrival.conn.write_all(bytes))
             .await;
         written.ok()?.ok()
     }
 }
 
-impl Desk {
+impl BusyClientState {
     /// Whether the client has set up no state here.
     pub(super) fn is_untouched(&self) -> bool {
-        self.said.is_empty() && self.multi.is_none()
+        self.setup_commands.is_empty() && self.multi.is_none()
     }
 
     /// Answers the client's next command over the unproven connection. Returns `None` when the client's connection must end.
-    async fn attend(&mut self, client: &mut Client<'_>, server: &mut Server<'_>) -> Option<Attended> {
+    async fn serve_command(
+        &mut self,
+        client: &mut Client<'_>,
+        server: &mut Server<'_>,
+    ) -> Option<BusyOutcome> {
         let head = client.first.take()?;
-        let passed = Passed::of(&head, self.multi.is_some());
-        let command = match passed {
-            Passed::Same => client.whole().await?,
-            Passed::Ping => encoded(&[b"PING", OWN]),
+        let forwarding = Forwarding::for_command(&head, self.multi.is_some());
+        let command = match forwarding {
+            Forwarding::Same => client.read_command().await?,
+            Forwarding::Ping => encoded(&[b"PING", OWN]),
         };
-        let Ok(answer) = self.ask(server, &command).await else {
-            if passed == Passed::Same {
+        let Ok(reply) = self.send_command(server, &command).await else {
+            if forwarding == Forwarding::Same {
                 // The command's outcome is unknown.
                 return None;
             }
             *client.first = Some(head);
-            return Some(Attended::Later);
+            return Some(BusyOutcome::Deferred);
         };
-        let refused = answer.starts_with(b"-");
-        if passed == Passed::Ping {
+        let refused = reply.starts_with(b"-");
+        if forwarding == Forwarding::Ping {
             if !refused {
                 *client.first = Some(head);
-                return Some(Attended::Later);
+                return Some(BusyOutcome::Deferred);
             }
-            client.skip().await?;
+            client.skip_command().await?;
         }
-        client.write(&answer).await?;
+        client.write(&reply).await?;
         let quits = head.is(0, "quit");
-        self.follow(head, command, refused);
-        (!quits).then_some(Attended::Answered)
+        self.track_command(head, command, refused);
+        (!quits).then_some(BusyOutcome::Replied)
     }
 
     /// Sends one command and returns its reply. Opens the connection if needed, and drops it on a failure.
-    async fn ask(&self, server: &mut Server<'_>, command: &[u8]) -> io::Result<Bytes> {
+    async fn send_command(&self, server: &mut Server<'_>, command: &[u8]) -> io::Result<Bytes> {
         let mut control = match server.link.take() {
             Some(control) => control,
             None => {
-                let mut control = unproven(server.session, server.env).await?;
+                let mut control = connect_unproven(server.session, server.env).await?;
                 if server.protocol == Protocol::Resp3 {
                     control.pass(&encoded(&[b"HELLO", b"3"]), PROVE_DEADLINE).await?;
                 }
-                self.say_again(&mut control).await?;
+                self.restore_on(&mut control).await?;
                 control
             }
         };
-        let answer = control.pass(command, PROVE_DEADLINE).await?;
+        let reply = control.pass(command, PROVE_DEADLINE).await?;
         server.link = Some(control);
-        Ok(answer)
+        Ok(reply)
     }
 
     /// Updates the connection state after a command.
-    fn follow(&mut self, head: RequestHead, command: Bytes, refused: bool) {
+    fn track_command(&mut self, head: RequestHead, command: Bytes, refused: bool) {
         let is = |word: &str| head.is(0, word);
         match () {
             () if is("exec") => self.multi = None,
@@ -297,10 +306,10 @@ impl Desk {
             () if is("discard") && !refused => self.multi = None,
             () if is("reset") && !refused => {
                 // Remember the RESET itself, because it also clears state that the client had before the server became busy.
-                *self = Desk::default();
-                self.said.push((head, command));
+                *self = BusyClientState::default();
+                self.setup_commands.push((head, command));
             }
-            () if (is("hello") || is("auth")) && !refused => self.said.push((head, command)),
+            () if (is("hello") || is("auth")) && !refused => self.setup_commands.push((head, command)),
             // A nested MULTI is refused and changes nothing.
             () if is("multi") && head.arg_count == 1 => {}
             () if refused => self.multi = self.multi.map(|_| true),
@@ -312,9 +321,13 @@ impl Desk {
     ///
     /// # Errors
     /// When the connection fails, or the server refuses a command that it accepted before.
-    pub(super) async fn say_again(&self, control: &mut Control) -> io::Result<()> {
+    pub(super) async fn restore_on(&self, control: &mut Control) -> io::Result<()> {
         let multi = self.multi.map(|_| encoded(&[b"MULTI"]));
-        let commands = self.said.iter().map(|(_, command)| command).chain(&multi);
+        let commands = self
+            .setup_commands
+            .iter()
+            .map(|(_, command)| command)
+            .chain(&multi);
         for command in commands {
             if control.pass(command, PROVE_DEADLINE).await?.starts_with(b"-") {
                 return Err(io::Error::other(
@@ -323,16 +336,18 @@ impl Desk {
             }
         }
         if self.multi == Some(true) {
-            control.pass(&encoded(UNKNOWN), PROVE_DEADLINE).await?;
+            control.pass(&encoded(UNKNOWN_COMMAND), PROVE_DEADLINE).await?;
         }
         Ok(())
     }
 
     /// Passes the client's state to `requests` and `replies`.
     pub(super) fn resume(&self, requests: &mut Requests, replies: &mut Replies) {
-        self.said.iter().for_each(|(head, _)| requests.has_said(head));
+        self.setup_commands
+            .iter()
+            .for_each(|(head, _)| requests.record_repeated(head));
         if self.multi.is_some() {
-            requests.has_said(&RequestHead {
+            requests.record_repeated(&RequestHead {
                 args: vec![Bytes::from_static(b"MULTI")],
                 arg_count: 1,
             });
@@ -361,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn h09_nothing_that_touches_data_goes_over_a_connection_that_is_not_proven() {
+    fn h09_no_data_command_uses_an_unproven_connection() {
         for words in [
             "GET k",
             "SET k v",
@@ -372,7 +387,11 @@ mod tests {
             "INFO",
             "x",
         ] {
-            assert_eq!(Passed::of(&head(words), false), Passed::Ping, "{words}");
+            assert_eq!(
+                Forwarding::for_command(&head(words), false),
+                Forwarding::Ping,
+                "{words}"
+            );
         }
         for words in [
             "HELLO 3",
@@ -383,32 +402,36 @@ mod tests {
             "EXEC",
             "QUIT",
         ] {
-            assert_eq!(Passed::of(&head(words), false), Passed::Same, "{words}");
+            assert_eq!(
+                Forwarding::for_command(&head(words), false),
+                Forwarding::Same,
+                "{words}"
+            );
         }
-        assert_eq!(Passed::of(&head("AUTH p"), true), Passed::Ping);
+        assert_eq!(Forwarding::for_command(&head("AUTH p"), true), Forwarding::Ping);
     }
 
     #[test]
-    fn what_is_in_force_is_known() {
-        let mut desk = Desk::default();
-        let mut say = |words: &str, refused| {
-            desk.follow(head(words), Bytes::copy_from_slice(words.as_bytes()), refused);
-            (desk.said.len(), desk.multi)
+    fn connection_state_follows_accepted_and_refused_commands() {
+        let mut state = BusyClientState::default();
+        let mut track = |words: &str, refused| {
+            state.track_command(head(words), Bytes::copy_from_slice(words.as_bytes()), refused);
+            (state.setup_commands.len(), state.multi)
         };
-        assert_eq!(say("HELLO 3", false), (1, None));
-        assert_eq!(say("AUTH wrong", true), (1, None));
-        assert_eq!(say("GET k", true), (1, None));
-        assert_eq!(say("MULTI", false), (1, Some(false)));
+        assert_eq!(track("HELLO 3", false), (1, None));
+        assert_eq!(track("AUTH wrong", true), (1, None));
+        assert_eq!(track("GET k", true), (1, None));
+        assert_eq!(track("MULTI", false), (1, Some(false)));
         assert_eq!(
-            say("MULTI", true),
+            track("MULTI", true),
             (1, Some(false)),
             "one within another changes nothing"
         );
-        assert_eq!(say("MULTI x", true), (1, Some(true)));
-        assert_eq!(say("EXEC", true), (1, None));
-        assert_eq!(say("MULTI", false), (1, Some(false)));
-        assert_eq!(say("GET k", true), (1, Some(true)));
-        assert_eq!(say("RESET", false), (1, None));
-        assert!(desk.said[0].0.is(0, "reset"));
+        assert_eq!(track("MULTI x", true), (1, Some(true)));
+        assert_eq!(track("EXEC", true), (1, None));
+        assert_eq!(track("MULTI", false), (1, Some(false)));
+        assert_eq!(track("GET k", true), (1, Some(true)));
+        assert_eq!(track("RESET", false), (1, None));
+        assert!(state.setup_commands[0].0.is(0, "reset"));
     }
 }

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn h23_each_version_has_its_own_faults() {
+    fn h23_replication_faults_depend_on_the_server_version() {
         for (name, version, want) in [
             ("redis", "7.0.15", ""),
             ("redis", "7.2.4", ""),

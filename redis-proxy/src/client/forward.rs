@@ -12,10 +12,10 @@
 //! names the writer's holder id, and forwards a client only if the other proxy confirms that id. A writer of an earlier release can confirm
 //! only the name of a named journal. Such a writer gets clients only while it renews its lease.
 
-use super::arrival::{Arrival, TOO_MANY, turn_away};
-use super::thread_state::{Common, asked_to_drain};
+use super::arrival::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use super::thread_state::{ThreadContext, drain_requested};
 use crate::cells::holder;
-use crate::cells::whereabouts::{Elsewhere, Whereabouts};
+use crate::cells::whereabouts::{ServingCell, WriterLocation};
 use bytes::{Buf, BytesMut};
 use redoubt_env::net::Conn;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
@@ -28,8 +28,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 /// The command that a cell sends before the client's first byte. Every server replies to it, even without a login.
-const WORD: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
-/// A standby's reply to `WORD`.
+const FORWARD_MARKER: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
+/// A standby's reply to `FORWARD_MARKER`.
 const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
 /// The start of an introduction. The name of a holder or of a journal follows. A server replies to it with an error.
 const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
@@ -37,41 +37,41 @@ const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
 const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
 /// How long a cell of `default` waits for an introduction before it serves a silent client. A standby that is too late tries again.
 const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
-/// The longest reply to `WORD`.
-const ANSWER_BYTES_MAX: usize = 1024;
+/// The longest reply to `FORWARD_MARKER`.
+const REPLY_BYTES_MAX: usize = 1024;
 /// How long to keep a connection to a cell that no longer serves. Replies may still arrive on it.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
 /// The pause before an unreachable cell is tried again.
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The outcome of forwarding a client.
-pub(super) enum Passed {
+pub(super) enum RelayOutcome {
     /// The client's connection has ended.
-    On,
+    Ended,
     /// No serving cell was reached. The caller gets the client back, with the bytes that were read from it.
-    Back(Arrival),
+    NotRelayed(IncomingClient),
 }
 
 /// The introductions that this cell confirms.
 pub(super) struct Introductions {
-    of_holder: Vec<u8>,
+    holder_introduction: Vec<u8>,
     /// `None` for the journal `default`. Its cells of earlier releases neither send nor confirm an introduction.
-    of_journal: Option<Vec<u8>>,
+    journal_introduction: Option<Vec<u8>>,
 }
 
 impl Introductions {
-    pub(super) fn new(me: HolderId, journal: &JournalName) -> Self {
+    pub(super) fn new(own_holder: HolderId, journal: &JournalName) -> Self {
         Introductions {
-            of_holder: introduction_of_holder(me),
-            of_journal: (!journal.is_default()).then(|| introduction(journal.as_str())),
+            holder_introduction: introduction_of_holder(own_holder),
+            journal_introduction: (!journal.is_default()).then(|| introduction(journal.as_str())),
         }
     }
 
     /// Returns the strongest introduction that `writer` can confirm.
-    fn towards(&self, writer: HolderId) -> Option<Vec<u8>> {
+    fn for_writer(&self, writer: HolderId) -> Option<Vec<u8>> {
         match holder::confirms_itself(writer) {
             true => Some(introduction_of_holder(writer)),
-            false => self.of_journal.clone(),
+            false => self.journal_introduction.clone(),
         }
     }
 }
@@ -96,104 +96,112 @@ async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &
 
 /// Confirms an introduction that names this process or its journal. Returns `None` when the client is gone, or is a cell that looks for
 /// another writer.
-pub(super) async fn hear_introduction(common: &Common, arrival: &mut Arrival) -> Option<()> {
+pub(super) async fn confirm_introduction(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
     let Introductions {
-        of_holder,
-        of_journal,
+        holder_introduction,
+        journal_introduction,
     } = &common.introductions;
-    if of_journal.is_none() {
+    if journal_introduction.is_none() {
         let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
         // A client that sends part of a command and closes is served too. The server decides what to do with those bytes.
         if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
             return Some(());
         }
     }
-    for introduction in std::iter::once(of_holder).chain(of_journal) {
+    for introduction in std::iter::once(holder_introduction).chain(journal_introduction) {
         if begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
             arrival.input.advance(introduction.len());
             return arrival.conn.write_all(CONFIRMED).await.ok();
         }
     }
-    hear_first(common, arrival).await
+    read_first_bytes(common, arrival).await
 }
 
 /// Reads a client's first bytes. Returns `None` when the client is gone, or is another cell, which is refused.
-pub(super) async fn hear_first(common: &Common, arrival: &mut Arrival) -> Option<()> {
-    let Arrival { conn, input, .. } = arrival;
-    if begins_with(conn, input, WORD).await? || begins_with(conn, input, INTRODUCTION).await? {
-        let told = arrival.conn.write_all(STANDBY);
+pub(super) async fn read_first_bytes(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+    let IncomingClient { conn, input, .. } = arrival;
+    if begins_with(conn, input, FORWARD_MARKER).await? || begins_with(conn, input, INTRODUCTION).await? {
+        let refusal = arrival.conn.write_all(STANDBY);
         // Ignore the result: the other side closes too.
-        let _ = common.env.timeout(CLIENT_LINGER, told).await;
+        let _ = common.env.timeout(CLIENT_LINGER, refusal).await;
         return None;
     }
     Some(())
 }
 
 /// Forwards a client to the cell `to`, for as long as that cell serves.
-pub(super) async fn pass_on(common: &Common, mut arrival: Arrival, to: &Elsewhere) -> Passed {
+pub(super) async fn relay_client(
+    common: &ThreadContext,
+    mut arrival: IncomingClient,
+    to: &ServingCell,
+) -> RelayOutcome {
     if common.whereabouts.borrow().may_be_gone(common.env.now()) {
-        common.env.sleep(AGAIN).await;
-        return Passed::Back(arrival);
+        common.env.sleep(RETRY_PAUSE).await;
+        return RelayOutcome::NotRelayed(arrival);
     }
     // A forwarded client needs a second file descriptor, as a client with a dedicated connection does.
-    let Ok(_place) = Arc::clone(&common.own).try_acquire_owned() else {
-        turn_away(&common.env, arrival.conn, TOO_MANY).await;
-        return Passed::On;
+    let Ok(_permit) = Arc::clone(&common.dedicated_permits).try_acquire_owned() else {
+        reject_client(&common.env, arrival.conn, TOO_MANY_CLIENTS).await;
+        return RelayOutcome::Ended;
     };
-    let mut known = common.whereabouts.clone();
+    let mut location = common.whereabouts.clone();
     let reached = tokio::select! {
         biased;
-        reached = reach(common, &arrival.peer, to) => reached.inspect_err(|error| {
+        reached = connect_to_cell(common, &arrival.peer, to) => reached.inspect_err(|error| {
             common.log.warn(format!("clients can't be passed on to {} at {}: {error}", to.cell, to.address));
         }),
-        () = moved(&mut known, to) => Err(io::Error::other("another cell serves by now")),
-        () = asked_to_drain(common) => return Passed::On,
+        () = wait_until_replaced(&mut location, to) => Err(io::Error::other("another cell serves by now")),
+        () = drain_requested(common) => return RelayOutcome::Ended,
     };
-    let (mut there, early) = match reached {
+    let (mut remote, early) = match reached {
         Ok(reached) => reached,
         Err(error) => {
             tracing::debug!(%error, cell = to.cell, address = to.address, "a client can't be passed on yet");
-            common.env.sleep(AGAIN).await;
-            return Passed::Back(arrival);
+            common.env.sleep(RETRY_PAUSE).await;
+            return RelayOutcome::NotRelayed(arrival);
         }
     };
     let begun = async {
-        there.write_all(&arrival.input).await?;
+        remote.write_all(&arrival.input).await?;
         arrival.conn.write_all(&early).await
     };
     if begun.await.is_err() {
-        return Passed::On;
+        return RelayOutcome::Ended;
     }
-    let over = async {
+    let relay_end = async {
         tokio::select! {
             biased;
-            () = moved(&mut known, to) => {}
-            () = asked_to_drain(common) => {}
+            () = wait_until_replaced(&mut location, to) => {}
+            () = drain_requested(common) => {}
         }
-        common.env.sleep(LAST_ANSWERS).await;
+        common.env.sleep(LAST_REPLIES_WAIT).await;
     };
     tokio::select! {
         biased;
-        _ = tokio::io::copy_bidirectional(&mut arrival.conn, &mut there) => {}
-        () = over => {}
+        _ = tokio::io::copy_bidirectional(&mut arrival.conn, &mut remote) => {}
+        () = relay_end => {}
     }
-    Passed::On
+    RelayOutcome::Ended
 }
 
 /// Waits until the process `to` no longer serves. If the same process begins a new epoch, it closes its old connections itself.
-async fn moved(known: &mut watch::Receiver<Whereabouts>, to: &Elsewhere) {
-    let goes = known.wait_for(|known| {
-        known
-            .elsewhere()
+async fn wait_until_replaced(location: &mut watch::Receiver<WriterLocation>, to: &ServingCell) {
+    let replaced = location.wait_for(|location| {
+        location
+            .other_serving_cell()
             .is_none_or(|now| (now.holder, &now.address) != (to.holder, &to.address))
     });
-    if goes.await.is_err() {
+    if replaced.await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-/// Connects to the cell `to` and waits for its reply to `WORD`. Returns the connection and the bytes that the client must get first.
-async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<dyn Conn>, BytesMut)> {
+/// Connects to the cell `to` and waits for its reply to `FORWARD_MARKER`. Returns the connection and the bytes that the client must get first.
+async fn connect_to_cell(
+    common: &ThreadContext,
+    peer: &str,
+    to: &ServingCell,
+) -> io::Result<(Box<dyn Conn>, BytesMut)> {
     let peer_port = common.options.peer_port.as_ref();
     let connecting = async {
         match peer_port {
@@ -204,44 +212,44 @@ async fn reach(common: &Common, peer: &str, to: &Elsewhere) -> io::Result<(Box<d
     let connected = common.env.timeout(CONNECT_DEADLINE, connecting).await;
     let mut conn = connected.map_err(io::Error::other)??;
     if common.options.proxy_protocol || peer_port.is_some() {
-        conn.write_all(header_of(peer).as_bytes()).await?;
+        conn.write_all(proxy_header(peer).as_bytes()).await?;
     }
-    let introduction = common.introductions.towards(to.holder);
-    conn.write_all(&[introduction.as_deref().unwrap_or_default(), WORD].concat())
+    let introduction = common.introductions.for_writer(to.holder);
+    conn.write_all(&[introduction.as_deref().unwrap_or_default(), FORWARD_MARKER].concat())
         .await?;
-    let mut answer = BytesMut::with_capacity(ANSWER_BYTES_MAX);
+    let mut reply = BytesMut::with_capacity(REPLY_BYTES_MAX);
     if introduction.is_some() {
-        match begins_with(&mut conn, &mut answer, CONFIRMED).await {
-            Some(true) => answer.advance(CONFIRMED.len()),
-            Some(false) if is_full(&answer) => {}
+        match begins_with(&mut conn, &mut reply, CONFIRMED).await {
+            Some(true) => reply.advance(CONFIRMED.len()),
+            Some(false) if is_full(&reply) => {}
             Some(false) => return Err(io::Error::other("another program answers there")),
             None => return Err(io::Error::other("it closed the connection")),
         }
     }
     // There is no deadline: a cell that is about to serve makes this connection wait like any client.
     loop {
-        if is_full(&answer) {
+        if is_full(&reply) {
             // The client gets this error.
-            return Ok((conn, answer));
+            return Ok((conn, reply));
         }
-        if let Some(end) = end_of_answer(&answer)? {
-            return Ok((conn, answer.split_off(end)));
+        if let Some(end) = end_of_reply(&reply)? {
+            return Ok((conn, reply.split_off(end)));
         }
-        if answer.len() >= ANSWER_BYTES_MAX || conn.read_buf(&mut answer).await? == 0 {
+        if reply.len() >= REPLY_BYTES_MAX || conn.read_buf(&mut reply).await? == 0 {
             return Err(io::Error::other("it closed the connection"));
         }
     }
 }
 
 /// Whether the other cell refused the connection because it has too many clients.
-fn is_full(answer: &[u8]) -> bool {
-    answer
+fn is_full(reply: &[u8]) -> bool {
+    reply
         .strip_prefix(b"-")
-        .is_some_and(|said| said.starts_with(TOO_MANY.as_bytes()))
+        .is_some_and(|error| error.starts_with(TOO_MANY_CLIENTS.as_bytes()))
 }
 
 /// Returns the PROXY header that a load balancer would send for the client at `peer`.
-fn header_of(peer: &str) -> String {
+fn proxy_header(peer: &str) -> String {
     match peer.parse() {
         Ok(SocketAddr::V4(at)) => format!("PROXY TCP4 {} 0.0.0.0 {} 0\r\n", at.ip(), at.port()),
         Ok(SocketAddr::V6(at)) => format!("PROXY TCP6 {} :: {} 0\r\n", at.ip(), at.port()),
@@ -249,19 +257,19 @@ fn header_of(peer: &str) -> String {
     }
 }
 
-/// Returns the end of the reply to `WORD`, if all of it has arrived.
+/// Returns the end of the reply to `FORWARD_MARKER`, if all of it has arrived.
 ///
 /// # Errors
 /// When the reply says that the cell does not serve.
-fn end_of_answer(answer: &[u8]) -> io::Result<Option<usize>> {
-    if answer.starts_with(b"-STANDBY") {
+fn end_of_reply(reply: &[u8]) -> io::Result<Option<usize>> {
+    if reply.starts_with(b"-STANDBY") {
         return Err(io::Error::other("it does not serve"));
     }
     let line = |from: usize| {
-        let at = answer[from..].windows(2).position(|w| w == b"\r\n")?;
+        let at = reply[from..].windows(2).position(|w| w == b"\r\n")?;
         Some(from + at + 2)
     };
-    Ok(match answer.first() {
+    Ok(match reply.first() {
         // The echoed marker has no line break, so its length need not be parsed.
         Some(b'$') => line(0).and_then(line),
         // An error, for example because a login is required.
@@ -274,16 +282,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_ends_where_it_does() {
+    fn end_of_the_marker_reply_is_found() {
         let echoed = b"$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n+PONG\r\n";
         let end = echoed.len() - 7;
         for cut in 0..end {
-            assert_eq!(end_of_answer(&echoed[..cut]).unwrap(), None, "{cut}");
+            assert_eq!(end_of_reply(&echoed[..cut]).unwrap(), None, "{cut}");
         }
-        assert_eq!(end_of_answer(echoed).unwrap(), Some(end));
+        assert_eq!(end_of_reply(echoed).unwrap(), Some(end));
         let refused = b"-NOAUTH Authentication required.\r\n";
-        assert_eq!(end_of_answer(refused).unwrap(), Some(refused.len()));
-        assert!(end_of_answer(STANDBY).is_err());
-        assert!(WORD.starts_with(b"*2\r\n$4\r\nECHO\r\n$27\r\n") && WORD.len() == 19 + 27 + 2);
+        assert_eq!(end_of_reply(refused).unwrap(), Some(refused.len()));
+        assert!(end_of_reply(STANDBY).is_err());
+        assert!(
+            FORWARD_MARKER.starts_with(b"*2\r\n$4\r\nECHO\r\n$27\r\n") && FORWARD_MARKER.len() == 19 + 27 + 2
+        );
     }
 }

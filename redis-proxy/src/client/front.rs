@@ -27,13 +27,13 @@ pub async fn listen(
         .as_ref()
         .zip(tls)
         .map(|(at, tls)| (at, Some(tls)));
-    let mut all: Vec<Box<dyn Listener>> = Vec::new();
+    let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     for (at, tls) in plain.into_iter().chain(secure) {
         let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
         let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role);
         let roles = roles.map_err(|e| (at.clone(), e))?;
-        all.push(
+        listeners.push(
             match prepare(
                 env,
                 config.proxy_protocol,
@@ -53,35 +53,35 @@ pub async fn listen(
             address = listener.local_addr(),
             "takes the clients of other cells over TLS"
         );
-        all.push(Box::new(Prepared::new(env.clone(), listener, port.prepare())));
+        listeners.push(Box::new(Prepared::new(env.clone(), listener, port.prepare())));
     }
-    Ok(Box::new(Listeners::new(all)))
+    Ok(Box::new(Listeners::new(listeners)))
 }
 
 /// Returns the steps that precede a connection's first command, if there are any: the load balancer's PROXY header, and then the TLS
 /// handshake.
 pub(crate) fn prepare(
     env: &Env,
-    header: bool,
+    expects_proxy_header: bool,
     tls: Option<(TlsServer, PortRoles, Role)>,
     journal: JournalName,
 ) -> Option<Prepare> {
-    if !header && tls.is_none() {
+    if !expects_proxy_header && tls.is_none() {
         return None;
     }
     let log = PacedLog::new(env);
     Some(Box::new(move |mut conn, mut peer| {
         let (tls, journal, log) = (tls.clone(), journal.clone(), log.clone());
         Box::pin(async move {
-            if header && let Some(client) = read_header(&mut conn).await? {
+            if expects_proxy_header && let Some(client) = read_header(&mut conn).await? {
                 peer = client.to_string();
             }
             let conn = match tls {
                 Some((tls, roles, needed)) => {
                     let refused = |error: &_| log.refused_handshake(&peer, error);
-                    let (conn, shown) = tls.accept_known(conn).await.inspect_err(refused)?;
+                    let (conn, certificate) = tls.accept_known(conn).await.inspect_err(refused)?;
                     roles
-                        .check(shown.as_deref(), needed, journal.as_str())
+                        .check(certificate.as_deref(), needed, journal.as_str())
                         .inspect_err(refused)?;
                     conn
                 }

@@ -11,7 +11,7 @@ mod options;
 
 use super::peers::Peers;
 use super::wait::{self, Wait};
-use crate::pause::{self, Asked};
+use crate::pause::{self, PauseRequest};
 use crate::upstream::DEFAULT_USER;
 use bytes::Bytes;
 use redoubt_env::planted;
@@ -21,7 +21,7 @@ use std::ops::Range;
 
 /// What to do with a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CommandAction {
     /// Forward it.
     Forward,
     /// Forward it. The server then reports the commands of all clients on this connection.
@@ -32,7 +32,7 @@ pub enum Verdict {
     Answer(Wait),
     /// Pause clients in the proxy, if the server would allow this client to do so. If the proxy can't see the server's reply, it refuses
     /// the command with this code.
-    Pause(Asked, RefusalCode),
+    Pause(PauseRequest, RefusalCode),
     /// Refuse it.
     Refuse(RefusalCode),
 }
@@ -249,7 +249,7 @@ static RULES: &[Rule] = &[
 ];
 
 /// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
-pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> Verdict {
+pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> CommandAction {
     let name = head.name();
     for (code, rule) in RULES.iter().enumerate() {
         // This runs for every command, and most names already differ in length.
@@ -258,33 +258,33 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
             if planted::on("h11_nothing_is_refused") {
                 continue;
             }
-            let mut judged = judge(&rule.check, head, REQUEST_HEAD_ARG_BYTES_MAX, peers);
-            if let Judged::Unseen = judged
+            let mut outcome = apply_check(&rule.check, head, REQUEST_HEAD_ARG_BYTES_MAX, peers);
+            if let CheckOutcome::Unseen = outcome
                 && let Some(whole) = whole()
             {
-                judged = judge(&rule.check, &whole, usize::MAX, peers);
+                outcome = apply_check(&rule.check, &whole, usize::MAX, peers);
             }
-            match judged {
-                Judged::Passes => {}
+            match outcome {
+                CheckOutcome::Passes => {}
                 // The server rejects this command for its number of arguments, and sends its own error.
-                Judged::Refused if peers.has_wrong_arity(head) => {}
-                Judged::Refused => return Verdict::Refuse(code),
-                Judged::Unseen if matches!(rule.check, Check::Script { .. }) => {
-                    return Verdict::ForwardUnlessSetRepl(code);
+                CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
+                CheckOutcome::Refused => return CommandAction::Refuse(code),
+                CheckOutcome::Unseen if matches!(rule.check, Check::Script { .. }) => {
+                    return CommandAction::ForwardUnlessSetRepl(code);
                 }
-                Judged::Unseen => return Verdict::Refuse(RefusalCode::UNSEEN),
-                Judged::Pauses(asked) => return Verdict::Pause(asked, code),
+                CheckOutcome::Unseen => return CommandAction::Refuse(RefusalCode::UNSEEN),
+                CheckOutcome::Pauses(request) => return CommandAction::Pause(request, code),
             }
         }
     }
-    if let Some(wait) = wait::judge(head)
+    if let Some(wait) = wait::replacement_for(head)
         && !planted::on("h12_wait_is_the_servers")
     {
-        Verdict::Answer(wait)
+        CommandAction::Answer(wait)
     } else if head.is(0, "monitor") {
-        Verdict::ForwardMonitor
+        CommandAction::ForwardMonitor
     } else {
-        Verdict::Forward
+        CommandAction::Forward
     }
 }
 
@@ -295,23 +295,27 @@ pub fn names_set_repl(bytes: &[u8]) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Judged {
+enum CheckOutcome {
     Passes,
     Refused,
     /// The outcome depends on arguments that the head does not fully show.
     Unseen,
-    Pauses(Asked),
+    Pauses(PauseRequest),
 }
 
-impl From<bool> for Judged {
+impl From<bool> for CheckOutcome {
     fn from(refused: bool) -> Self {
-        if refused { Judged::Refused } else { Judged::Passes }
+        if refused {
+            CheckOutcome::Refused
+        } else {
+            CheckOutcome::Passes
+        }
     }
 }
 
 /// Applies one check. `head` shows at most `shown_max` bytes of each argument.
-fn judge(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> Judged {
-    let among = |words: &[&str]| words.iter().any(|word| head.is(1, word));
+fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> CheckOutcome {
+    let has_subcommand_in = |words: &[&str]| words.iter().any(|word| head.is(1, word));
     let is_whole = head.args.len() == head.arg_count;
     let has_subcommands = !matches!(
         check,
@@ -319,26 +323,26 @@ fn judge(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> 
     );
     // A subcommand that is not shown could be anything.
     if has_subcommands && head.args.len() < head.arg_count.min(2) {
-        return Judged::Unseen;
+        return CheckOutcome::Unseen;
     }
     match check {
-        Check::Always => Judged::Refused,
-        Check::Subcommands(words) => among(words).into(),
+        Check::Always => CheckOutcome::Refused,
+        Check::Subcommands(words) => has_subcommand_in(words).into(),
         // The server itself refuses the command without a subcommand.
-        Check::SubcommandsExcept(words) => (head.arg_count > 1 && !among(words)).into(),
-        Check::ConfigSet if !head.is(1, "set") => Judged::Passes,
-        Check::ConfigSet => judge_parameters(head, peers),
-        Check::ClientPause => match pause::judge(head) {
-            Some(pause::Judged::Asks(asked)) => Judged::Pauses(asked),
-            Some(pause::Judged::Odd) => Judged::Refused,
-            Some(pause::Judged::Wrong) | None => Judged::Passes,
+        Check::SubcommandsExcept(words) => (head.arg_count > 1 && !has_subcommand_in(words)).into(),
+        Check::ConfigSet if !head.is(1, "set") => CheckOutcome::Passes,
+        Check::ConfigSet => check_parameters(head, peers),
+        Check::ClientPause => match pause::classify_pause_command(head) {
+            Some(pause::PauseAction::Asks(request)) => CheckOutcome::Pauses(request),
+            Some(pause::PauseAction::Odd) => CheckOutcome::Refused,
+            Some(pause::PauseAction::Wrong) | None => CheckOutcome::Passes,
         },
-        Check::ClientUnblock if !head.is(1, "unblock") => Judged::Passes,
-        Check::ClientKill if !head.is(1, "kill") => Judged::Passes,
-        Check::ClientTracking if !head.is(1, "tracking") => Judged::Passes,
-        Check::ClientUnblock | Check::ClientKill | Check::ClientTracking if !is_whole => Judged::Unseen,
+        Check::ClientUnblock if !head.is(1, "unblock") => CheckOutcome::Passes,
+        Check::ClientKill if !head.is(1, "kill") => CheckOutcome::Passes,
+        Check::ClientTracking if !head.is(1, "tracking") => CheckOutcome::Passes,
+        Check::ClientUnblock | Check::ClientKill | Check::ClientTracking if !is_whole => CheckOutcome::Unseen,
         Check::ClientUnblock => (head.arg_count > 2 && kill::is_own_id(head.arg(2), peers)).into(),
-        Check::ClientKill => kill::may_end_own(&head.args[2..], peers).into(),
+        Check::ClientKill => kill::may_kill_own_connection(&head.args[2..], peers).into(),
         Check::ClientTracking => {
             let mut pairs = head.args[2..].windows(2);
             pairs
@@ -346,53 +350,53 @@ fn judge(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> 
                 .into()
         }
         Check::ScriptDebugSync => (head.is(1, "debug") && head.is(2, "sync")).into(),
-        Check::Acl => judge_users(head, peers),
+        Check::Acl => check_users(head, peers),
         Check::Hpersist => peers.faults().late_hpersist.into(),
-        Check::HgetexPersist => match options::takes_time_away(head) {
-            Some(false) => Judged::Passes,
-            _ if !peers.faults().late_hpersist => Judged::Passes,
-            found => found.map_or(Judged::Unseen, Judged::from),
+        Check::HgetexPersist => match options::has_persist_option(head) {
+            Some(false) => CheckOutcome::Passes,
+            _ if !peers.faults().late_hpersist => CheckOutcome::Passes,
+            found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
         },
-        Check::XaddIdempotent => match options::recognises_duplicates(head) {
-            Some(false) => Judged::Passes,
-            _ if !peers.faults().late_idmp => Judged::Passes,
-            found => found.map_or(Judged::Unseen, Judged::from),
+        Check::XaddIdempotent => match options::has_idmp_option(head) {
+            Some(false) => CheckOutcome::Passes,
+            _ if !peers.faults().late_idmp => CheckOutcome::Passes,
+            found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
         },
         Check::Script { subcommand } => match subcommand {
-            Some(word) if !head.is(1, word) => Judged::Passes,
+            Some(word) if !head.is(1, word) => CheckOutcome::Passes,
             // FUNCTION LOAD may have options before its code.
-            Some(_) => judge_scripts(head, 2..head.arg_count, shown_max),
-            None => judge_scripts(head, 1..head.arg_count.min(2), shown_max),
+            Some(_) => check_scripts(head, 2..head.arg_count, shown_max),
+            None => check_scripts(head, 1..head.arg_count.min(2), shown_max),
         },
     }
 }
 
-/// Judges the arguments in `which` as scripts, as far as the head shows them.
-fn judge_scripts(head: &RequestHead, which: Range<usize>, shown_max: usize) -> Judged {
+/// Judges the arguments in `positions` as scripts, as far as the head shows them.
+fn check_scripts(head: &RequestHead, positions: Range<usize>, shown_max: usize) -> CheckOutcome {
     let shown = head
         .args
-        .get(which.start..which.end.min(head.args.len()))
+        .get(positions.start..positions.end.min(head.args.len()))
         .unwrap_or_default();
     if shown.iter().any(|arg| names_set_repl(arg)) {
-        Judged::Refused
-    } else if shown.len() < which.len() || shown.iter().any(|arg| arg.len() >= shown_max) {
-        Judged::Unseen
+        CheckOutcome::Refused
+    } else if shown.len() < positions.len() || shown.iter().any(|arg| arg.len() >= shown_max) {
+        CheckOutcome::Unseen
     } else {
-        Judged::Passes
+        CheckOutcome::Passes
     }
 }
 
 /// Judges the parameters of a `CONFIG SET`, however many there are.
-fn judge_parameters(head: &RequestHead, peers: &Peers) -> Judged {
-    let mut judged = Judged::Passes;
+fn check_parameters(head: &RequestHead, peers: &Peers) -> CheckOutcome {
+    let mut outcome = CheckOutcome::Passes;
     for at in (2..head.arg_count).step_by(2) {
         match head.args.get(at) {
-            Some(name) if is_relied_on(name, head.args.get(at + 1), peers) => return Judged::Refused,
+            Some(name) if is_relied_on(name, head.args.get(at + 1), peers) => return CheckOutcome::Refused,
             Some(_) => {}
-            None => judged = Judged::Unseen,
+            None => outcome = CheckOutcome::Unseen,
         }
     }
-    judged
+    outcome
 }
 
 /// Whether Redoubt relies on this parameter's value.
@@ -401,17 +405,17 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
     const PREFIXES: &[&str] = &["repl", "slave", "min-replicas", "min-slaves"];
     /// Only the limits of replicas are protected. Those of other clients may be set.
     const LIMITS: &[u8] = b"client-output-buffer-limit";
-    const OF_REPLICAS: &[&[u8]] = &[b"replica", b"slave"];
+    const REPLICA_CLASSES: &[&[u8]] = &[b"replica", b"slave"];
     /// This parameter changes the default user.
     const PASSWORD: &[u8] = b"requirepass";
-    let begins = |with: &&str| {
-        name.get(..with.len())
-            .is_some_and(|n| n.eq_ignore_ascii_case(with.as_bytes()))
+    let begins = |prefix: &&str| {
+        name.get(..prefix.len())
+            .is_some_and(|n| n.eq_ignore_ascii_case(prefix.as_bytes()))
     };
     if name.eq_ignore_ascii_case(LIMITS) {
         let classes = value.map(|value| value.to_ascii_lowercase());
         return classes.is_none_or(|text| {
-            OF_REPLICAS
+            REPLICA_CLASSES
                 .iter()
                 .any(|class| text.windows(class.len()).any(|word| word == *class))
         });
@@ -421,21 +425,21 @@ fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
 }
 
 /// Judges an `ACL` command that changes all users, or named ones.
-fn judge_users(head: &RequestHead, peers: &Peers) -> Judged {
+fn check_users(head: &RequestHead, peers: &Peers) -> CheckOutcome {
     let names = match () {
-        () if head.is(1, "load") => return Judged::Refused,
+        () if head.is(1, "load") => return CheckOutcome::Refused,
         () if head.is(1, "setuser") => 2..head.arg_count.min(3),
         () if head.is(1, "deluser") => 2..head.arg_count,
-        () => return Judged::Passes,
+        () => return CheckOutcome::Passes,
     };
     let shown = head.args.get(names.start..names.end.min(head.args.len()));
     let shown = shown.unwrap_or_default();
     if shown.iter().any(|name| peers.guards(name)) {
-        Judged::Refused
+        CheckOutcome::Refused
     } else if shown.len() < names.len() {
-        Judged::Unseen
+        CheckOutcome::Unseen
     } else {
-        Judged::Passes
+        CheckOutcome::Passes
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! Clients connect at [`front`], `seats` gives each a thread, and `route` finds the task that serves it.
 //!
-//! Most clients share a server connection ([`shared`]). A client whose command needs a dedicated connection gets one (`own`), and keeps it
+//! Most clients share a server connection ([`shared`]). A client whose command needs a dedicated connection gets one (`dedicated_permits`), and keeps it
 //! while its `ties` last. While a script keeps the server busy, `desk` serves the clients that need one.
 //!
 //! A dedicated connection has these parts, in data-path order:
@@ -46,64 +46,67 @@ pub mod wait;
 
 pub use thread_state::Options;
 
-use crate::cells::whereabouts::Whereabouts;
+use crate::cells::whereabouts::WriterLocation;
 use crate::session::Session;
-use arrival::{Arrival, TOO_MANY, turn_away};
+use arrival::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use places::Places;
+use places::ClientLimit;
 use redoubt_env::net::Listener;
 use redoubt_env::{Env, Task};
 use redoubt_security::PacedLog;
 use redoubt_types::limits::ACCEPT_PAUSE;
-use route::serve_one;
-use seats::Seats;
-use shared::keep_worker;
+use route::serve_client;
+use seats::ThreadLoads;
+use shared::run_workers;
 use std::pin::pin;
 use std::sync::Arc;
-use thread_state::{Common, asked_to_drain};
+use thread_state::{ThreadContext, drain_requested};
 use tokio::sync::{Semaphore, watch};
 
-/// Accepts as many clients as `places` allows, and serves each under the session in `serving`. Dropping the future drops every connection.
+/// Accepts as many clients as `client_limit` allows, and serves each under the session in `serving`. Dropping the future drops every connection.
 ///
 /// Once `draining` is true, it accepts no more clients. Connected clients get the replies to their commands so far, and are closed. The
 /// future is then ready.
 pub async fn serve(
     mut listener: Box<dyn Listener>,
-    (serving, whereabouts): (
+    (serving, writer_location): (
         watch::Receiver<Option<Arc<Session>>>,
-        watch::Receiver<Whereabouts>,
+        watch::Receiver<WriterLocation>,
     ),
     options: Options,
-    places: Places,
+    client_limit: ClientLimit,
     env: Env,
     draining: watch::Receiver<bool>,
 ) {
     let nonce = u128::from_le_bytes(env.random_bytes());
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
-    let own = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
+    let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
     let log = Arc::new(PacedLog::new(&env));
-    let (mut threads, mut keepers) = (Vec::new(), Vec::new());
+    let (mut threads, mut worker_tasks) = (Vec::new(), Vec::new());
     for thread in 0..env.threads() {
-        let common = Arc::new(Common {
+        let common = Arc::new(ThreadContext {
             serving: serving.clone(),
-            whereabouts: whereabouts.clone(),
+            whereabouts: writer_location.clone(),
             options: options.clone(),
             draining: draining.clone(),
             marker_prefix: Arc::clone(&marker_prefix),
-            introductions: forward::Introductions::new(whereabouts.borrow().me(), &options.journal),
-            door: watch::Sender::new(None),
-            own: Arc::clone(&own),
+            introductions: forward::Introductions::new(
+                writer_location.borrow().own_holder(),
+                &options.journal,
+            ),
+            worker_sender: watch::Sender::new(None),
+            dedicated_permits: Arc::clone(&dedicated_permits),
             log: Arc::clone(&log),
             env: env.clone(),
         });
         if options.shared {
-            keepers.push(env.spawn_on(thread, keep_worker(Arc::clone(&common))));
+            worker_tasks.push(env.spawn_on(thread, run_workers(Arc::clone(&common))));
         }
         threads.push(common);
     }
-    let seats = Seats::new(threads.len(), options.clients_per_thread);
+    let thread_loads = ThreadLoads::new(threads.len(), options.clients_per_thread);
     let mut clients: FuturesUnordered<Task<()>> = FuturesUnordered::new();
-    let mut stops = pin!(asked_to_drain(&threads[0]));
+    let mut stops = pin!(drain_requested(&threads[0]));
     loop {
         tokio::select! {
             // Remove finished clients first, so that they don't count against the next one.
@@ -112,14 +115,14 @@ pub async fn serve(
             () = &mut stops => break,
             accepted = listener.accept() => match accepted {
                 Ok((conn, peer)) => {
-                    let seat = seats.take();
-                    let thread = seat.thread();
-                    if let Some(permit) = places.take(seat) {
-                        let arrival = Arrival::new(conn, peer, permit);
-                        clients.push(env.spawn_on(thread, serve_one(Arc::clone(&threads[thread]), arrival)));
+                    let thread_slot = thread_loads.assign();
+                    let thread = thread_slot.thread();
+                    if let Some(permit) = client_limit.try_admit(thread_slot) {
+                        let arrival = IncomingClient::new(conn, peer, permit);
+                        clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), arrival)));
                     } else {
-                        log.warn(format!("a client was refused: {} are connected (--clients-max)", places.taken()));
-                        turn_away(&env, conn, TOO_MANY).await;
+                        log.warn(format!("a client was refused: {} are connected (--clients-max)", client_limit.taken()));
+                        reject_client(&env, conn, TOO_MANY_CLIENTS).await;
                     }
                 }
                 Err(error) => {
@@ -131,5 +134,5 @@ pub async fn serve(
     }
     // The operating system now refuses new clients, and they go elsewhere.
     drop(listener);
-    places.all_left().await;
+    client_limit.wait_until_empty().await;
 }

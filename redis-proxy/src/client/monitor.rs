@@ -53,17 +53,17 @@ impl Monitor {
     }
 
     /// Appends the visible part of `bytes` to `out`. `frames` lists the frames that end in `bytes`.
-    pub fn show(&mut self, bytes: &[u8], frames: &[FrameEnd], out: &mut BytesMut) {
+    pub fn filter(&mut self, bytes: &[u8], frames: &[FrameEnd], out: &mut BytesMut) {
         let mut start = 0;
         for frame in frames {
-            self.take(&bytes[start..frame.end], out);
+            self.append_part(&bytes[start..frame.end], out);
             start = frame.end;
             match std::mem::replace(&mut self.frame, Frame::Undecided(BytesMut::new())) {
-                Frame::Undecided(line) => self.judge(&line, out),
+                Frame::Undecided(line) => self.filter_frame(&line, out),
                 Frame::Passing => {}
             }
         }
-        self.take(&bytes[start..], out);
+        self.append_part(&bytes[start..], out);
         if let Frame::Undecided(line) = &self.frame
             && (line.len() > OWN_LINE_BYTES_MAX || line.first().is_some_and(|b| *b != b'+'))
         {
@@ -73,7 +73,7 @@ impl Monitor {
         }
     }
 
-    fn take(&mut self, bytes: &[u8], out: &mut BytesMut) {
+    fn append_part(&mut self, bytes: &[u8], out: &mut BytesMut) {
         match &mut self.frame {
             Frame::Undecided(line) => line.extend_from_slice(bytes),
             Frame::Passing => out.extend_from_slice(bytes),
@@ -81,11 +81,11 @@ impl Monitor {
     }
 
     /// Shows a whole frame, or leaves it out.
-    fn judge(&mut self, frame: &[u8], out: &mut BytesMut) {
-        let line = line_of(frame);
+    fn filter_frame(&mut self, frame: &[u8], out: &mut BytesMut) {
+        let line = parse_line(frame);
         if let Some(auth) = self.auth.take() {
             let is_followed = line.is_some_and(|(from, command)| {
-                line_of(&auth).is_some_and(|l| l.0 == from) && is_marked(command)
+                parse_line(&auth).is_some_and(|l| l.0 == from) && is_marked(command)
             });
             if !is_followed {
                 out.extend_from_slice(&auth);
@@ -98,9 +98,9 @@ impl Monitor {
             self.auth = Some(frame.into());
             return;
         }
-        if self.own.is_next(from, command) {
+        if self.own.is_own_command(from, command) {
             // Hide the line.
-        } else if let Some(at) = find(command, super::wait::SHOWN_BEFORE) {
+        } else if let Some(at) = matching_prefix_len(command, super::wait::MONITOR_PREFIXES) {
             // The script replaces a WAIT, and has the client's original command as its arguments. Show only that command.
             let begin = frame.len() - 2 - command.len();
             out.extend_from_slice(&frame[..begin]);
@@ -112,14 +112,14 @@ impl Monitor {
     }
 }
 
-/// Returns the length of the first of `beginnings` that `text` starts with.
-fn find(text: &[u8], beginnings: [&str; 2]) -> Option<usize> {
-    let found = beginnings.iter().find(|b| text.starts_with(b.as_bytes()));
+/// Returns the length of the first of `prefixes` that `text` starts with.
+fn matching_prefix_len(text: &[u8], prefixes: [&str; 2]) -> Option<usize> {
+    let found = prefixes.iter().find(|b| text.starts_with(b.as_bytes()));
     found.map(|b| b.len())
 }
 
 /// Returns the origin and the command of a line such as `+1700000000.123456 [0 127.0.0.1:5000] "PING"`.
-fn line_of(frame: &[u8]) -> Option<(&[u8], &[u8])> {
+fn parse_line(frame: &[u8]) -> Option<(&[u8], &[u8])> {
     let text = frame.strip_prefix(b"+")?.strip_suffix(b"\r\n")?;
     let time = text
         .iter()

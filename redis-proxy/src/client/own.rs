@@ -3,16 +3,16 @@
 //! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. If no
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
 
-use super::arrival::{Arrival, TOO_MANY, turn_away};
+use super::arrival::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
 use super::budget::warn_of_eviction;
-use super::connection::{Connection, Ended};
-use super::desk::{self, Desk};
+use super::connection::{Connection, ConnectionEnd};
+use super::desk::{self, BusyClientState};
 use super::protocol::{Protocol, version_of};
 use super::replies::Replies;
 use super::requests::Requests;
-use super::shared::Names;
-use super::shared::plain::Plain;
-use super::thread_state::{Common, asked_to_leave, elsewhere, session_before_drain};
+use super::shared::ClientNames;
+use super::shared::plain::ShareableCommands;
+use super::thread_state::{ThreadContext, leave_requested, other_serving_cell, session_before_drain};
 use crate::session::Session;
 use crate::upstream::{Control, ProveError, Proven, prove_for_client};
 use bytes::BytesMut;
@@ -24,53 +24,56 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A client that is moving to a dedicated connection.
-pub(super) struct Moving {
-    pub(super) arrival: Arrival,
-    pub(super) moved: Moved,
+pub(super) struct MovingClient {
+    pub(super) arrival: IncomingClient,
+    pub(super) moved: RequestPosition,
     /// A spare connection, if one was available.
     pub(super) spare: Option<Proven>,
 }
 
 /// A moving client's position in its requests.
-pub(super) struct Moved {
+pub(super) struct RequestPosition {
     /// The scanner, which holds the bytes of `first`.
     pub(super) scanner: RequestScanner,
     /// The client's next command, if its head was already scanned.
     pub(super) first: Option<RequestHead>,
-    pub(super) plain: Arc<Plain>,
+    pub(super) shareable: Arc<ShareableCommands>,
     /// Released replies that the client has not yet taken.
-    pub(super) owed: BytesMut,
+    pub(super) unsent_replies: BytesMut,
     /// The state that the client set up while the server was busy.
-    pub(super) desk: Desk,
+    pub(super) busy_state: BusyClientState,
 }
 
 /// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing.
-pub(super) async fn serve_own(
-    common: Arc<Common>,
+pub(super) async fn serve_dedicated(
+    common: Arc<ThreadContext>,
     session: Arc<Session>,
-    mut moving: Moving,
-) -> Option<Arrival> {
-    let room = Arc::clone(&common.own).try_acquire_owned();
+    mut moving: MovingClient,
+) -> Option<IncomingClient> {
+    let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
     let proven = match moving.spare.take() {
-        _ if room.is_err() => Err(Some(TOO_MANY.to_owned())),
+        _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
         Some(proven) => Ok(proven),
-        None => desk::reach(&common, &session, &mut moving).await,
+        None => desk::wait_for_proven_connection(&common, &session, &mut moving).await,
     };
-    go_on(&common, session, proven, moving).await
+    serve_or_reject(&common, session, proven, moving).await
 }
 
 /// Serves a client over a dedicated connection from the start. If the session ends before any of its commands was read, a later session
 /// serves it. Returns the client if another cell serves by now.
-pub(super) async fn serve_alone(common: &Common, arrival: Arrival) -> Option<Arrival> {
-    let mut moving = Moving {
+pub(super) async fn serve_dedicated_only(
+    common: &ThreadContext,
+    arrival: IncomingClient,
+) -> Option<IncomingClient> {
+    let mut moving = MovingClient {
         arrival,
-        moved: Moved {
+        moved: RequestPosition {
             scanner: RequestScanner::new(),
             first: None,
             // An empty table marks no command as shareable, so the client never moves to a shared connection.
-            plain: Arc::default(),
-            owed: BytesMut::new(),
-            desk: Desk::default(),
+            shareable: Arc::default(),
+            unsent_replies: BytesMut::new(),
+            busy_state: BusyClientState::default(),
         },
         spare: None,
     };
@@ -81,15 +84,15 @@ pub(super) async fn serve_alone(common: &Common, arrival: Arrival) -> Option<Arr
         let session = tokio::select! {
             biased;
             session = env.timeout(left, session_before_drain(common, &mut serving)) => session,
-            _ = elsewhere(common) => return Some(moving.arrival),
+            _ = other_serving_cell(common) => return Some(moving.arrival),
         };
         let Ok(Some(session)) = session else {
             break;
         };
-        let proven = desk::reach(common, &session, &mut moving).await;
-        let is_untouched = moving.moved.scanner.at_boundary() && moving.moved.desk.is_untouched();
+        let proven = desk::wait_for_proven_connection(common, &session, &mut moving).await;
+        let is_untouched = moving.moved.scanner.at_boundary() && moving.moved.busy_state.is_untouched();
         if !matches!(proven, Err(None)) || session.ended().is_none() || !is_untouched {
-            go_on(common, session, proven, moving).await;
+            serve_or_reject(common, session, proven, moving).await;
             return None;
         }
     }
@@ -98,18 +101,18 @@ pub(super) async fn serve_alone(common: &Common, arrival: Arrival) -> Option<Arr
 }
 
 /// Serves a client over the connection that was found for it, or sends it the reason why there is none.
-async fn go_on(
-    common: &Common,
+async fn serve_or_reject(
+    common: &ThreadContext,
     session: Arc<Session>,
     proven: Result<Proven, Option<String>>,
-    moving: Moving,
-) -> Option<Arrival> {
+    moving: MovingClient,
+) -> Option<IncomingClient> {
     let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
     let mut proven = match proven {
         Ok(proven) => proven,
         // Send the error only if no replies are pending. Otherwise the client would mistake it for one of them, or for part of one.
-        Err(Some(error)) if moving.moved.owed.is_empty() => {
-            turn_away(&common.env, arrival.conn, &error).await;
+        Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
+            reject_client(&common.env, arrival.conn, &error).await;
             return None;
         }
         Err(_) => {
@@ -117,11 +120,13 @@ async fn go_on(
             return None;
         }
     };
-    if let Err(error) = introduce(&mut proven, &arrival.names, arrival.protocol, deadline).await {
+    if let Err(error) =
+        restore_names_and_protocol(&mut proven, &arrival.names, arrival.protocol, deadline).await
+    {
         tracing::debug!(arrival.peer, %error, "the server was not told who the client is");
         return None;
     }
-    if let Err(error) = moving.moved.desk.say_again(&mut proven.control).await {
+    if let Err(error) = moving.moved.busy_state.restore_on(&mut proven.control).await {
         tracing::debug!(arrival.peer, %error, "the server was not told what the client had said");
         return None;
     }
@@ -129,9 +134,9 @@ async fn go_on(
 }
 
 /// Restores the client's names and RESP version on its dedicated connection.
-async fn introduce(
+async fn restore_names_and_protocol(
     proven: &mut Proven,
-    names: &Names,
+    names: &ClientNames,
     protocol: Protocol,
     deadline: Duration,
 ) -> io::Result<()> {
@@ -143,10 +148,10 @@ async fn introduce(
         return Ok(());
     }
     let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
-    let answers = proven.control.call_all(&commands, deadline).await?;
+    let replies = proven.control.call_all(&commands, deadline).await?;
     // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
     let granted =
-        protocol == Protocol::Resp2 || answers.first().and_then(version_of) == Some(Protocol::Resp3);
+        protocol == Protocol::Resp2 || replies.first().and_then(version_of) == Some(Protocol::Resp3);
     if granted {
         Ok(())
     } else {
@@ -158,7 +163,10 @@ async fn introduce(
 ///
 /// # Errors
 /// The server's own error when it refuses the connection. `None` when the session is over.
-pub(super) async fn prove_within(common: &Common, session: &Session) -> Result<Proven, Option<String>> {
+pub(super) async fn prove_until_session_ends(
+    common: &ThreadContext,
+    session: &Session,
+) -> Result<Proven, Option<String>> {
     while session.ended().is_none() {
         match prove_for_client(session, &common.env).await {
             Ok(proven) => return Ok(proven),
@@ -175,13 +183,13 @@ pub(super) async fn prove_within(common: &Common, session: &Session) -> Result<P
 
 /// Serves a client over a proven connection. Returns the client if it no longer needs that connection.
 async fn serve_proven(
-    common: &Common,
+    common: &ThreadContext,
     session: Arc<Session>,
     proven: Proven,
-    arrival: Arrival,
-    moved: Moved,
-) -> Option<Arrival> {
-    let Arrival {
+    arrival: IncomingClient,
+    moved: RequestPosition,
+) -> Option<IncomingClient> {
+    let IncomingClient {
         conn,
         peer,
         input,
@@ -190,8 +198,8 @@ async fn serve_proven(
         mut permit,
     } = arrival;
     permit.enter(&session.presence);
-    let leaves = asked_to_leave(common, &session);
-    let connection = match connect(common, session, proven, (conn, input), moved, names) {
+    let leaves = leave_requested(common, &session);
+    let connection = match build_connection(common, session, proven, (conn, input), moved, names) {
         Ok(connection) => connection,
         Err(error) => {
             tracing::debug!(peer, %error, "no connection to the server");
@@ -199,22 +207,22 @@ async fn serve_proven(
         }
     };
     match connection.run(&mut permit.charge, leaves).await {
-        Ok(loose) => Some(Arrival {
-            conn: loose.client,
+        Ok(returning) => Some(IncomingClient {
+            conn: returning.client,
             peer,
-            input: loose.input,
-            names: loose.names,
-            protocol: match loose.unsure {
+            input: returning.input,
+            names: returning.names,
+            protocol: match returning.upstream_to_query {
                 None => protocol,
-                Some(upstream) => protocol_at(common, upstream).await?,
+                Some(upstream) => query_protocol(common, upstream).await?,
             },
             permit,
         }),
-        Err(Ended::Dropped(why)) => {
+        Err(ConnectionEnd::Dropped(why)) => {
             tracing::debug!(peer, why, "client connection dropped");
             None
         }
-        Err(Ended::Evicted) => {
+        Err(ConnectionEnd::Evicted) => {
             warn_of_eviction(&common.log, &peer);
             None
         }
@@ -223,29 +231,29 @@ async fn serve_proven(
 }
 
 /// Asks an idle connection for its RESP version. Returns `None` if the server does not report it.
-async fn protocol_at(common: &Common, upstream: Box<dyn Conn>) -> Option<Protocol> {
+async fn query_protocol(common: &ThreadContext, upstream: Box<dyn Conn>) -> Option<Protocol> {
     let mut control = Control::over(&common.env, upstream);
-    let answer = control.call(&[b"HELLO"], common.options.release_deadline).await;
-    answer.ok().and_then(|answer| version_of(&answer))
+    let reply = control.call(&[b"HELLO"], common.options.release_deadline).await;
+    reply.ok().and_then(|reply| version_of(&reply))
 }
 
-fn connect(
-    common: &Common,
+fn build_connection(
+    common: &ThreadContext,
     session: Arc<Session>,
     proven: Proven,
     (client, input): (Box<dyn Conn>, BytesMut),
-    moved: Moved,
-    names: Names,
+    moved: RequestPosition,
+    names: ClientNames,
 ) -> io::Result<Connection> {
     let (upstream, early) = proven.into_conn()?;
     if !early.is_empty() {
         return Err(io::Error::other("the server sent more than it was asked for"));
     }
     let requests = Requests::new(session.peers.clone(), Arc::clone(&common.marker_prefix));
-    let mut requests = requests.moved(moved.scanner, moved.first, moved.plain, names);
+    let mut requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, names);
     let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
-    let mut replies = replies.behind(moved.owed);
-    moved.desk.resume(&mut requests, &mut replies);
+    let mut replies = replies.with_unsent(moved.unsent_replies);
+    moved.busy_state.resume(&mut requests, &mut replies);
     let deadline = common.options.release_deadline;
     Ok(Connection::new(
         common.env.clone(),

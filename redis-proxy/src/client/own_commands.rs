@@ -6,9 +6,9 @@
 
 use std::collections::VecDeque;
 
-/// The end of a marked command, as the server shows it. The command must also start with one of `OWN_BEGINS`.
-const OWN_END: &[u8] = b" \"redoubt\"";
-const OWN_BEGINS: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
+/// The end of a marked command, as the server shows it. The command must also start with one of `MARKED_PREFIXES`.
+const MARKED_SUFFIX: &[u8] = b" \"redoubt\"";
+const MARKED_PREFIXES: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
 /// For each marked command, its *followers*: the commands that come after it and can't carry the marker word. Some outputs omit some of
 /// them.
 const FOLLOWERS: [(&[u8], Followers); 5] = [
@@ -51,9 +51,9 @@ pub(super) struct OwnCommands {
 
 impl OwnCommands {
     /// Whether the next command, shown as `"GET" "key"`, is the proxy's own. It came from the address `from`.
-    pub(super) fn is_next(&mut self, from: &[u8], command: &[u8]) -> bool {
-        let heard = self.recent.iter().position(|(address, _)| address == from);
-        let followers = heard.and_then(|at| self.recent.remove(at)).map(|(_, f)| f);
+    pub(super) fn is_own_command(&mut self, from: &[u8], command: &[u8]) -> bool {
+        let position = self.recent.iter().position(|(address, _)| address == from);
+        let followers = position.and_then(|at| self.recent.remove(at)).map(|(_, f)| f);
         let followers = followers.unwrap_or_default();
         if let Some(at) = followers.iter().position(|follower| *follower == command) {
             self.expect(from, &followers[at + 1..]);
@@ -80,7 +80,8 @@ impl OwnCommands {
 
 /// Whether the command is one that the proxy sends, and ends with its marker word.
 pub(super) fn is_marked(command: &[u8]) -> bool {
-    let is_word = command.ends_with(OWN_END) && OWN_BEGINS.iter().any(|begin| command.starts_with(begin));
+    let has_marker =
+        command.ends_with(MARKED_SUFFIX) && MARKED_PREFIXES.iter().any(|begin| command.starts_with(begin));
     // This `ECHO` carries the number of a pipeline batch.
-    is_word || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
+    has_marker || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
 }

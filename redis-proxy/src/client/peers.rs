@@ -5,7 +5,7 @@
 //! counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
 
 use super::faults::Faults;
-use crate::commands::ByName;
+use crate::commands::CommandMap;
 use crate::upstream::DEFAULT_USER;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -49,9 +49,9 @@ pub struct Peers {
 #[derive(Debug, Default)]
 struct Shared {
     own: BTreeMap<u64, OwnConnection>,
-    guarded: BTreeSet<Vec<u8>>,
+    protected_users: BTreeSet<Vec<u8>>,
     faults: Option<Faults>,
-    arities: ByName<i64>,
+    arities: CommandMap<i64>,
 }
 
 /// A guard that marks a connection as the proxy's own until it is dropped.
@@ -109,12 +109,12 @@ impl Peers {
 
     /// Records that the proxy also relies on the connections of `user`.
     pub fn guard(&self, user: &str) {
-        self.lock().guarded.insert(user.as_bytes().to_vec());
+        self.lock().protected_users.insert(user.as_bytes().to_vec());
     }
 
     /// Whether the proxy relies on connections of the user `name`. Clients may neither change that user nor kill its connections.
     pub fn guards(&self, name: &[u8]) -> bool {
-        self.lock().guarded.contains(name)
+        self.lock().protected_users.contains(name)
     }
 
     /// Records the faults of the server's version. Returns whether they were unknown before.
@@ -129,7 +129,7 @@ impl Peers {
 
     /// Records how many arguments each command takes, from the server's reply to `COMMAND`.
     pub(crate) fn set_arities(&self, commands: &Value) {
-        self.lock().arities = ByName::of(commands, |command| {
+        self.lock().arities = CommandMap::from_reply(commands, |command| {
             command.arity().filter(|_| !command.has_subcommands())
         });
     }
@@ -190,7 +190,7 @@ impl Drop for Registered {
 mod tests {
     use super::*;
 
-    fn told(text: &'static str, purpose: Purpose) -> Option<OwnConnection> {
+    fn parse_client_info(text: &'static str, purpose: Purpose) -> Option<OwnConnection> {
         OwnConnection::of(&Value::Bulk(text.into()), purpose)
     }
 
@@ -198,7 +198,7 @@ mod tests {
     fn a_connection_is_the_proxys_own_until_it_is_dropped() {
         let peers = Peers::default();
         let text = "id=7 addr=127.0.0.1:5000 laddr=127.0.0.1:6379 fd=8 name= age=0\n";
-        let own = told(text, Purpose::Asks).unwrap();
+        let own = parse_client_info(text, Purpose::Asks).unwrap();
         assert_eq!(
             (own.id, &*own.addr, &*own.laddr),
             (7, "127.0.0.1:5000", "127.0.0.1:6379")
@@ -209,12 +209,12 @@ mod tests {
         assert_eq!((own.len(), own[0].id, own[0].purpose), (1, 7, Purpose::Shared));
         drop(registered);
         assert_eq!(peers.own(), []);
-        assert_eq!(told("fd=8", Purpose::Asks), None);
+        assert_eq!(parse_client_info("fd=8", Purpose::Asks), None);
         assert_eq!(OwnConnection::of(&Value::Null, Purpose::Asks), None);
     }
 
     #[test]
-    fn an_address_that_others_have_too_is_not_its_own() {
+    fn unix_socket_address_identifies_no_single_connection() {
         for (addr, is_alone) in [
             ("127.0.0.1:5000", true),
             ("[::1]:5000", true),
@@ -233,16 +233,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_captures_is_shown_as_a_replica() {
+    fn only_the_capture_link_is_shown_as_a_replica() {
         let at = |addr: &'static str, purpose| {
-            let own = told(addr, purpose).unwrap();
+            let own = parse_client_info(addr, purpose).unwrap();
             own.is_replica_at("127.0.0.1", "7001")
         };
         assert!(at("id=1 addr=127.0.0.1:5000", Purpose::Captures(7001)));
         assert!(!at("id=1 addr=127.0.0.1:5000", Purpose::Captures(7002)));
         assert!(!at("id=1 addr=10.0.0.1:5000", Purpose::Captures(7001)));
         assert!(!at("id=1 addr=127.0.0.1:7001", Purpose::Asks));
-        let own = told("id=1 addr=/run/redis.sock:0", Purpose::Captures(7001)).unwrap();
+        let own = parse_client_info("id=1 addr=/run/redis.sock:0", Purpose::Captures(7001)).unwrap();
         assert!(own.is_replica_at("?", "7001") && !own.is_replica_at("127.0.0.1", "7001"));
     }
 }

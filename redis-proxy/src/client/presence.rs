@@ -5,28 +5,28 @@ use tokio::sync::watch;
 
 /// The number of a session's clients.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Presence(Arc<watch::Sender<usize>>);
+pub(crate) struct ClientCount(Arc<watch::Sender<usize>>);
 
 /// A guard that counts one client until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Present(Presence);
+pub(crate) struct ClientCountGuard(ClientCount);
 
-impl Presence {
+impl ClientCount {
     /// Counts one more client.
-    pub(crate) fn enter(&self) -> Present {
-        self.0.send_modify(|there| *there += 1);
-        Present(self.clone())
+    pub(crate) fn enter(&self) -> ClientCountGuard {
+        self.0.send_modify(|count| *count += 1);
+        ClientCountGuard(self.clone())
     }
 
     /// Waits until no client is left.
-    pub(crate) async fn all_left(&self) {
+    pub(crate) async fn wait_until_empty(&self) {
         // This can't fail, because `self` holds the sender.
-        let _ = self.0.subscribe().wait_for(|there| *there == 0).await;
+        let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
 
-impl Drop for Present {
+impl Drop for ClientCountGuard {
     fn drop(&mut self) {
-        self.0.0.send_modify(|there| *there -= 1);
+        self.0.0.send_modify(|count| *count -= 1);
     }
 }

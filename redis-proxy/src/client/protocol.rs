@@ -23,11 +23,11 @@ pub(super) enum Hello<'a> {
     /// It sets only a version, if the server accepts that version, and possibly this client name.
     Version(Option<&'a [u8]>),
     /// It may set other state too.
-    More,
+    OtherState,
 }
 
 /// Returns the state that this command sets, if it is a `HELLO`.
-pub(super) fn hello(head: &RequestHead) -> Option<Hello<'_>> {
+pub(super) fn parse_hello(head: &RequestHead) -> Option<Hello<'_>> {
     if !head.is(0, "hello") {
         return None;
     }
@@ -36,7 +36,7 @@ pub(super) fn hello(head: &RequestHead) -> Option<Hello<'_>> {
         4 if head.is(2, "setname") && !head.is_partial() && is_plain_name(head.arg(3)) => {
             Hello::Version(Some(head.arg(3)))
         }
-        _ => Hello::More,
+        _ => Hello::OtherState,
     })
 }
 
@@ -46,14 +46,14 @@ pub(super) fn is_plain_name(name: &[u8]) -> bool {
 }
 
 /// Returns the version in the reply to `HELLO`.
-pub(super) fn version_of(answer: &Value) -> Option<Protocol> {
-    match answer.field("proto").and_then(Value::as_int) {
+pub(super) fn version_of(reply: &Value) -> Option<Protocol> {
+    match reply.field("proto").and_then(Value::as_int) {
         Some(2) => Some(Protocol::Resp2),
         Some(3) => Some(Protocol::Resp3),
         Some(_) => None,
         // A server without the command speaks RESP2.
         None => {
-            let unknown = answer
+            let unknown = reply
                 .as_error()
                 .is_some_and(|e| e.starts_with("ERR unknown command"));
             unknown.then_some(Protocol::Resp2)
@@ -66,23 +66,23 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn left(words: &str) -> Option<Option<String>> {
+    fn name_set_by(words: &str) -> Option<Option<String>> {
         let args: Vec<Bytes> = words
             .split(' ')
             .map(|w| Bytes::copy_from_slice(w.as_bytes()))
             .collect();
         let arg_count = args.len();
-        match hello(&RequestHead { args, arg_count })? {
+        match parse_hello(&RequestHead { args, arg_count })? {
             Hello::Version(name) => Some(name.map(|n| String::from_utf8_lossy(n).into_owned())),
-            Hello::More => None,
+            Hello::OtherState => None,
         }
     }
 
     #[test]
-    fn a_version_and_a_name_may_be_brought_along() {
-        assert_eq!(left("HELLO"), Some(None));
-        assert_eq!(left("hello 3"), Some(None));
-        assert_eq!(left("HELLO 2 setname me"), Some(Some("me".to_owned())));
+    fn hello_with_only_a_version_and_name_allows_sharing() {
+        assert_eq!(name_set_by("HELLO"), Some(None));
+        assert_eq!(name_set_by("hello 3"), Some(None));
+        assert_eq!(name_set_by("HELLO 2 setname me"), Some(Some("me".to_owned())));
         for more in [
             "HELLO 3 AUTH u p",
             "HELLO 3 SETNAME m\u{e9}",
@@ -90,12 +90,12 @@ mod tests {
             "HELLO 3 SETNAME",
             "GET k",
         ] {
-            assert_eq!(left(more), None, "{more}");
+            assert_eq!(name_set_by(more), None, "{more}");
         }
     }
 
     #[test]
-    fn what_a_server_does_not_say_is_not_known() {
+    fn version_is_unknown_unless_the_reply_shows_it() {
         let map = |n| Value::Map(vec![(Value::Bulk("proto".into()), Value::Int(n))]);
         assert_eq!(version_of(&map(2)), Some(Protocol::Resp2));
         assert_eq!(version_of(&map(3)), Some(Protocol::Resp3));

@@ -31,7 +31,7 @@ pub(crate) async fn read_header(conn: &mut Box<dyn Conn>) -> io::Result<Option<S
         let begin = head.len();
         head.resize(begin + len, 0);
         conn.read_exact(&mut head[begin..]).await?;
-        return of_v2(&head);
+        return parse_v2(&head);
     }
     while !head.ends_with(b"\r\n") {
         if head.len() >= V1_BYTES_MAX || !head.starts_with(b"PROXY ") {
@@ -39,24 +39,24 @@ pub(crate) async fn read_header(conn: &mut Box<dyn Conn>) -> io::Result<Option<S
         }
         head.push(conn.read_u8().await?);
     }
-    of_v1(&head)
+    parse_v1(&head)
 }
 
-fn of_v2(head: &[u8]) -> io::Result<Option<SocketAddr>> {
+fn parse_v2(head: &[u8]) -> io::Result<Option<SocketAddr>> {
     let header = v2::Header::try_from(head).map_err(malformed)?;
-    let told = match header.addresses {
-        v2::Addresses::IPv4(of) => Some((of.source_address, of.source_port).into()),
-        v2::Addresses::IPv6(of) => Some((of.source_address, of.source_port).into()),
+    let client = match header.addresses {
+        v2::Addresses::IPv4(addresses) => Some((addresses.source_address, addresses.source_port).into()),
+        v2::Addresses::IPv6(addresses) => Some((addresses.source_address, addresses.source_port).into()),
         v2::Addresses::Unix(_) | v2::Addresses::Unspecified => None,
     };
-    Ok(told.filter(|_| header.command == v2::Command::Proxy))
+    Ok(client.filter(|_| header.command == v2::Command::Proxy))
 }
 
-fn of_v1(head: &[u8]) -> io::Result<Option<SocketAddr>> {
+fn parse_v1(head: &[u8]) -> io::Result<Option<SocketAddr>> {
     let header = v1::Header::try_from(head).map_err(malformed)?;
     Ok(match header.addresses {
-        v1::Addresses::Tcp4(of) => Some((of.source_address, of.source_port).into()),
-        v1::Addresses::Tcp6(of) => Some((of.source_address, of.source_port).into()),
+        v1::Addresses::Tcp4(addresses) => Some((addresses.source_address, addresses.source_port).into()),
+        v1::Addresses::Tcp6(addresses) => Some((addresses.source_address, addresses.source_port).into()),
         v1::Addresses::Unknown => None,
     })
 }
@@ -97,10 +97,10 @@ mod tests {
     const V4: [u8; 12] = [10, 0, 0, 7, 10, 0, 0, 1, 0x1f, 0x90, 0x1b, 0x58];
 
     #[tokio::test]
-    async fn a_header_names_the_client_and_nothing_behind_it_is_taken() {
+    async fn header_names_the_client_and_later_bytes_stay_unread() {
         let v6: Vec<u8> = [[0; 15].as_slice(), &[1], &[0; 15], &[2], &[0, 80, 0, 81]].concat();
         let with_more: Vec<u8> = [&V4[..], &[4, 0, 1, b'x']].concat();
-        for (header, who) in [
+        for (header, expected) in [
             (
                 b"PROXY TCP4 10.0.0.7 10.0.0.1 8080 7000\r\n".to_vec(),
                 Some("10.0.0.7:8080"),
@@ -114,14 +114,14 @@ mod tests {
             (v2_header(0, 0x11, &V4), None),
         ] {
             let (read, rest) = read(&[&header[..], b"PING\r\n"].concat()).await;
-            let who: Option<SocketAddr> = who.map(|w| w.parse().unwrap());
-            assert_eq!(read.unwrap(), who, "{header:?}");
+            let expected: Option<SocketAddr> = expected.map(|w| w.parse().unwrap());
+            assert_eq!(read.unwrap(), expected, "{header:?}");
             assert_eq!(rest, b"PING\r\n");
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_header_is_refused() {
+    async fn invalid_header_is_refused() {
         let long = format!("PROXY UNKNOWN {}\r\n", "x".repeat(V1_BYTES_MAX));
         for bytes in [
             &b""[..],
@@ -141,7 +141,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_are_too_odd(bytes in proptest::collection::vec(any::<u8>(), 0..64), known in 0..3usize) {
+        fn arbitrary_bytes_cause_no_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64), known in 0..3usize) {
             let begin = [&b""[..], b"PROXY ", v2::PROTOCOL_PREFIX][known];
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let _ = runtime.block_on(read(&[begin, &bytes].concat()));

@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 /// How many replies are examined by content when the proxy does not know the position of the reply to redact. The number exceeds the
 /// messages that usually come first. It is kept small, because a client may have stored a value that looks like such a reply.
-const LOOKS: u32 = 64;
+const REPLIES_TO_EXAMINE: u32 = 64;
 /// The default number of entries that `SLOWLOG GET` shows.
 const SLOWLOG_ENTRIES: usize = 10;
 
@@ -71,27 +71,27 @@ impl Redacted {
     /// Returns the redacted `frame`, or `None` if it stays unchanged.
     fn show(&self, frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
         match self {
-            Redacted::Role => role(frame, &peers.own()),
-            Redacted::Info => text(frame, |text| info(text, &peers.own())),
-            Redacted::ClientList => text(frame, |text| client_list(text, &peers.own())),
+            Redacted::Role => redact_role(frame, &peers.own()),
+            Redacted::Info => text(frame, |text| redact_info(text, &peers.own())),
+            Redacted::ClientList => text(frame, |text| redact_client_list(text, &peers.own())),
             Redacted::SlowLog(max) => {
-                let mut entries = slow_log(frame, &peers.own())?;
+                let mut entries = redact_slow_log(frame, &peers.own())?;
                 entries.truncate(max.unwrap_or(usize::MAX));
                 Some(array(&entries))
             }
             Redacted::SlowLogLength => {
-                let count = slow_log(frame, &peers.own())?.len();
+                let count = redact_slow_log(frame, &peers.own())?.len();
                 Some(format!(":{count}\r\n").into_bytes())
             }
             Redacted::Exec(queued) => {
-                let mut answers: Vec<Vec<u8>> = elements(frame)?.into_iter().map(<[u8]>::to_vec).collect();
+                let mut replies: Vec<Vec<u8>> = elements(frame)?.into_iter().map(<[u8]>::to_vec).collect();
                 for (at, redacted) in queued {
-                    let answer = answers.get_mut(*at)?;
-                    if let Some(shown) = redacted.show(answer, peers) {
-                        *answer = shown;
+                    let reply = replies.get_mut(*at)?;
+                    if let Some(shown) = redacted.show(reply, peers) {
+                        *reply = shown;
                     }
                 }
-                Some(array(&answers))
+                Some(array(&replies))
             }
         }
     }
@@ -113,11 +113,11 @@ pub struct Redactor {
     /// The replies to redact, with their numbers.
     awaited: VecDeque<(u64, Redacted)>,
     /// How many more replies are examined by their content.
-    looks: u32,
+    replies_to_examine: u32,
     /// The bytes so far of a reply that may need redacting.
-    begun: BytesMut,
+    partial_reply: BytesMut,
     /// Whether that reply is too large to examine, and passes unchanged.
-    passes: bool,
+    is_too_large: bool,
 }
 
 impl Redactor {
@@ -128,12 +128,12 @@ impl Redactor {
 
     /// Expects a reply whose position is unknown, so that it must be recognised by its content.
     pub fn expect_any(&mut self) {
-        self.looks = LOOKS;
+        self.replies_to_examine = REPLIES_TO_EXAMINE;
     }
 
     /// Whether a reply to redact may still come.
     pub fn is_waiting(&self) -> bool {
-        self.looks > 0 || !self.awaited.is_empty()
+        self.replies_to_examine > 0 || !self.awaited.is_empty()
     }
 
     /// Appends the redacted `bytes` to `out`. `frames` lists the frames that end in `bytes`, and is updated to their new ends. `answered`
@@ -148,49 +148,52 @@ impl Redactor {
     ) {
         let (mut start, shown_from) = (0, out.len());
         for frame in frames {
-            self.take(&bytes[start..frame.end], answered + 1, out);
+            self.buffer_or_pass(&bytes[start..frame.end], answered + 1, out);
             start = frame.end;
-            let begun = std::mem::take(&mut self.begun);
+            let partial_reply = std::mem::take(&mut self.partial_reply);
             if frame.is_push() {
-                out.put(begun);
+                out.put(partial_reply);
             } else {
                 answered += 1;
-                self.passes = false;
+                self.is_too_large = false;
                 let is_awaited = self
                     .awaited
                     .front()
                     .is_some_and(|(number, _)| *number <= answered);
                 let awaited = is_awaited.then(|| self.awaited.pop_front()).flatten();
                 let shown = match awaited {
-                    Some((_, redacted)) => redacted.show(&begun, peers),
-                    None if self.looks > 0 => known(&begun, peers).or_else(|| known_within(&begun, peers)),
+                    Some((_, redacted)) => redacted.show(&partial_reply, peers),
+                    None if self.replies_to_examine > 0 => redact_by_content(&partial_reply, peers)
+                        .or_else(|| redact_exec_by_content(&partial_reply, peers)),
                     None => None,
                 };
                 // The awaited reply may be inside an EXEC's reply, after any number of `+QUEUED`.
-                self.looks = self.looks.saturating_sub(u32::from(begun != b"+QUEUED\r\n"[..]));
+                self.replies_to_examine = self
+                    .replies_to_examine
+                    .saturating_sub(u32::from(partial_reply != b"+QUEUED\r\n"[..]));
                 match shown {
                     Some(shown) => out.extend_from_slice(&shown),
-                    None => out.put(begun),
+                    None => out.put(partial_reply),
                 }
             }
             frame.end = out.len() - shown_from;
         }
-        self.take(&bytes[start..], answered + 1, out);
+        self.buffer_or_pass(&bytes[start..], answered + 1, out);
     }
 
     /// Buffers the bytes of an awaited reply, and passes all others on.
-    fn take(&mut self, bytes: &[u8], number: u64, out: &mut BytesMut) {
+    fn buffer_or_pass(&mut self, bytes: &[u8], number: u64, out: &mut BytesMut) {
         let is_awaited = self
             .awaited
             .front()
             .is_some_and(|(awaited, _)| *awaited == number);
-        if !(is_awaited || self.looks > 0) || self.passes {
+        if !(is_awaited || self.replies_to_examine > 0) || self.is_too_large {
             return out.extend_from_slice(bytes);
         }
-        self.begun.extend_from_slice(bytes);
-        if self.begun.len() > REDACTED_BYTES_MAX {
-            self.passes = true;
-            out.put(std::mem::take(&mut self.begun));
+        self.partial_reply.extend_from_slice(bytes);
+        if self.partial_reply.len() > REDACTED_BYTES_MAX {
+            self.is_too_large = true;
+            out.put(std::mem::take(&mut self.partial_reply));
         }
     }
 }
@@ -205,9 +208,9 @@ fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut all, mut rest) = (Vec::new(), &frame[line_end + 2..]);
     for _ in 0..count {
         let end = ReplyScanner::new().next_frame(rest).ok()??.end;
-        let (element, behind) = rest.split_at(end);
+        let (element, remaining) = rest.split_at(end);
         all.push(element);
-        rest = behind;
+        rest = remaining;
     }
     Some(all)
 }
@@ -221,19 +224,22 @@ fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
 }
 
 /// Like [`Redacted::show`], for a reply that is recognised by its content.
-fn known(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+fn redact_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
     let mut kinds = Redacted::KNOWN.iter();
     kinds.find_map(|kind| kind.show(frame, peers))
 }
 
-/// Like `known`, for the replies inside an `EXEC`'s reply.
-fn known_within(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
-    let answers = elements(frame)?;
-    let shown: Vec<_> = answers.iter().map(|answer| known(answer, peers)).collect();
+/// Like `redact_by_content`, for the replies inside an `EXEC`'s reply.
+fn redact_exec_by_content(frame: &[u8], peers: &Peers) -> Option<Vec<u8>> {
+    let replies = elements(frame)?;
+    let shown: Vec<_> = replies
+        .iter()
+        .map(|reply| redact_by_content(reply, peers))
+        .collect();
     let is_changed = shown.iter().any(Option::is_some);
-    let all = answers.into_iter().zip(shown);
+    let all = replies.into_iter().zip(shown);
     let all: Vec<_> = all
-        .map(|(answer, shown)| shown.unwrap_or_else(|| answer.to_vec()))
+        .map(|(reply, shown)| shown.unwrap_or_else(|| reply.to_vec()))
         .collect();
     is_changed.then(|| array(&all))
 }
@@ -254,32 +260,32 @@ fn string(frame: &[u8]) -> Option<&[u8]> {
 /// Applies `change` to the text of a bulk or verbatim string. If `change` returns `None`, the text is unchanged and the result is `None`.
 fn text(frame: &[u8], change: impl FnOnce(&str) -> Option<String>) -> Option<Vec<u8>> {
     let kind = char::from(*frame.first().filter(|kind| matches!(kind, b'$' | b'='))?);
-    let said = std::str::from_utf8(string(frame)?).ok()?;
+    let content = std::str::from_utf8(string(frame)?).ok()?;
     // A verbatim string begins with its format.
-    let (format, said) = if kind == '=' {
-        said.split_at_checked(4)?
+    let (format, content) = if kind == '=' {
+        content.split_at_checked(4)?
     } else {
-        ("", said)
+        ("", content)
     };
-    let said = change(said)?;
-    Some(format!("{kind}{}\r\n{format}{said}\r\n", format.len() + said.len()).into_bytes())
+    let content = change(content)?;
+    Some(format!("{kind}{}\r\n{format}{content}\r\n", format.len() + content.len()).into_bytes())
 }
 
 /// Removes the capture link from the reply to `ROLE`.
-fn role(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<u8>> {
-    let [role, offset, replicas] = elements(frame)?[..] else {
+fn redact_role(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<u8>> {
+    let [role_name, offset, replicas] = elements(frame)?[..] else {
         return None;
     };
-    if string(role)? != b"master" {
+    if string(role_name)? != b"master" {
         return None;
     }
     let mut shown = elements(replicas)?;
     shown.retain(|replica| {
-        let of = elements(replica).unwrap_or_default();
-        let field = |n: usize| of.get(n).and_then(|f| std::str::from_utf8(string(f)?).ok());
+        let fields = elements(replica).unwrap_or_default();
+        let field = |n: usize| fields.get(n).and_then(|f| std::str::from_utf8(string(f)?).ok());
         !is_own_replica(own, field(0), field(1))
     });
-    Some(array(&[role, offset, &array(&shown)]))
+    Some(array(&[role_name, offset, &array(&shown)]))
 }
 
 fn is_own_replica(own: &[OwnConnection], ip: Option<&str>, port: Option<&str>) -> bool {
@@ -288,7 +294,7 @@ fn is_own_replica(own: &[OwnConnection], ip: Option<&str>, port: Option<&str>) -
 }
 
 /// Removes the capture link from the text of `INFO`: `slave0:ip=127.0.0.1,port=7001,state=online,…`.
-fn info(text: &str, own: &[OwnConnection]) -> Option<String> {
+fn redact_info(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &str| {
         let (name, fields) = line.split_once(':')?;
         name.strip_prefix("slave")?.parse::<u32>().ok()?;
@@ -325,7 +331,7 @@ fn info(text: &str, own: &[OwnConnection]) -> Option<String> {
 
 /// Removes the proxy's own connections from `CLIENT LIST`. Shared connections stay, since they represent clients. Returns `None` if nothing
 /// is removed.
-fn client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
+fn redact_client_list(text: &str, own: &[OwnConnection]) -> Option<String> {
     let is_own = |line: &&str| {
         let id = line
             .split(' ')
@@ -342,17 +348,17 @@ struct Entry<'a> {
     fields: Vec<&'a [u8]>,
     from: &'a [u8],
     /// The command as MONITOR shows it.
-    said: String,
+    command: String,
 }
 
 impl<'a> Entry<'a> {
-    fn of(frame: &'a [u8]) -> Option<Self> {
+    fn parse(frame: &'a [u8]) -> Option<Self> {
         let fields = elements(frame)?;
         let args = elements(fields.get(3)?)?;
         let word = |arg: &&[u8]| format!("\"{}\"", string(arg).unwrap_or_default().escape_ascii());
         Some(Entry {
             from: fields.get(4).and_then(|addr| string(addr)).unwrap_or_default(),
-            said: args.iter().map(word).collect::<Vec<_>>().join(" "),
+            command: args.iter().map(word).collect::<Vec<_>>().join(" "),
             fields,
         })
     }
@@ -360,9 +366,9 @@ impl<'a> Entry<'a> {
     /// Returns the entry as the client sees it. The script that answers a WAIT is shown as that WAIT, which is in its arguments.
     fn show(&self) -> Option<Vec<u8>> {
         let mut fields: Vec<Vec<u8>> = self.fields.iter().map(|field| field.to_vec()).collect();
-        if wait::SHOWN_BEFORE
+        if wait::MONITOR_PREFIXES
             .iter()
-            .any(|script| self.said.starts_with(script))
+            .any(|script| self.command.starts_with(script))
         {
             fields[3] = array(elements(&fields[3])?.get(3..)?);
         }
@@ -371,22 +377,22 @@ impl<'a> Entry<'a> {
 }
 
 /// Returns the entries of clients' commands, newest first as on the server.
-fn slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
+fn redact_slow_log(frame: &[u8], own: &[OwnConnection]) -> Option<Vec<Vec<u8>>> {
     /// The proxy refuses these commands from clients.
     const REPLICAS: [&str; 2] = ["\"REPLCONF\"", "\"PSYNC\""];
-    let entries: Option<Vec<Entry<'_>>> = elements(frame)?.into_iter().map(Entry::of).collect();
+    let entries: Option<Vec<Entry<'_>>> = elements(frame)?.into_iter().map(Entry::parse).collect();
     let (entries, mut commands) = (entries?, OwnCommands::default());
     let mut shown = Vec::new();
     for (at, entry) in entries.iter().enumerate().rev() {
-        let is_own = commands.is_next(entry.from, entry.said.as_bytes())
-            || REPLICAS.iter().any(|word| entry.said.starts_with(word))
+        let is_own = commands.is_own_command(entry.from, entry.command.as_bytes())
+            || REPLICAS.iter().any(|word| entry.command.starts_with(word))
             || is_from_own(entry.from, own);
         // The next command on the same connection shows whether an AUTH is the proxy's.
         let mut later = entries[..at].iter().rev();
-        let authenticates = entry.said.starts_with("\"AUTH\"")
+        let authenticates = entry.command.starts_with("\"AUTH\"")
             && later
                 .find(|e| e.from == entry.from)
-                .is_some_and(|e| is_marked(e.said.as_bytes()));
+                .is_some_and(|e| is_marked(e.command.as_bytes()));
         if !is_own && !authenticates {
             shown.push(entry.show()?);
         }

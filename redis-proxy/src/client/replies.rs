@@ -8,15 +8,17 @@ use super::inspect::RefusalCode;
 use super::monitor::Monitor;
 use super::peers::Peers;
 use super::redacted::{Redacted, Redactor};
-use crate::hold::{Answered, Asked as AskedFor, Expected, Invalidates, Outbox, ReplyKind, Round, Waiter};
-use crate::pause::Asked;
+use crate::hold::{
+    ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind as AskedFor, Round, Waiter,
+};
+use crate::pause::PauseRequest;
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_resp::reply::{FrameEnd, ReplyError, ReplyRewriter};
 use redoubt_types::BootTime;
-use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, GUEST_ANSWER_BYTES_MAX};
+use redoubt_types::limits::{CLIENT_HELD_BYTES_MAX, CLIENT_HELD_PIECES_MAX, SHARED_CLIENT_REPLY_BYTES_MAX};
 
 /// A partial reply up to this size waits for its end, so that the proxy can see whether it reveals data. Every refusal is shorter.
-const BEGUN_BYTES_MAX: usize = 1024;
+const PARTIAL_BYTES_MAX: usize = 1024;
 
 /// The state of one client's reply path.
 pub struct Replies {
@@ -27,25 +29,25 @@ pub struct Replies {
     outbox: Outbox,
     waiter: Waiter,
     /// The number of whole replies received, without pushes.
-    answers: u64,
+    reply_count: u64,
     /// The client's pause requests that the server has allowed.
-    asked: Vec<Asked>,
+    pause_requests: Vec<PauseRequest>,
     /// Set once the client has sent MONITOR.
     monitor: Option<Monitor>,
     /// Set once the client has sent a command whose reply is redacted.
     redactor: Option<(Redactor, Peers)>,
     /// The size so far of the incoming reply.
-    begun: usize,
+    partial_len: usize,
     /// The number of replies up to and including the last large one.
-    until_large: u64,
+    last_large_reply: u64,
     /// The commands that the next replies belong to.
-    expected: Expected,
+    expected: ExpectedReplies,
     /// The ends of the replies in the last read.
     frames: Vec<FrameEnd>,
     /// Whether the start of the incoming reply is already held.
-    within: bool,
+    is_partly_held: bool,
     /// Whether that start shows an invalidation.
-    within_invalidates: Option<Invalidates>,
+    partial_invalidates: Option<Invalidates>,
 }
 
 impl Replies {
@@ -56,47 +58,47 @@ impl Replies {
             markers: 0,
             outbox: Outbox::default(),
             waiter,
-            answers: 0,
-            asked: Vec::new(),
+            reply_count: 0,
+            pause_requests: Vec::new(),
             monitor: None,
             redactor: None,
-            begun: 0,
-            until_large: 0,
-            expected: Expected::default(),
+            partial_len: 0,
+            last_large_reply: 0,
+            expected: ExpectedReplies::default(),
             frames: Vec::new(),
-            within: false,
-            within_invalidates: None,
+            is_partly_held: false,
+            partial_invalidates: None,
         }
     }
 
     /// Returns the commands that the next replies belong to.
-    pub fn expected(&mut self) -> &mut Expected {
+    pub fn expected(&mut self) -> &mut ExpectedReplies {
         &mut self.expected
     }
 
     /// Records commands that were sent. `None` means that replies can no longer be matched to commands.
-    pub fn expect(&mut self, asked: Option<impl Iterator<Item = AskedFor>>) {
-        match asked {
-            Some(asked) => asked.for_each(|asked| self.expected.ask(asked)),
+    pub fn expect(&mut self, kinds: Option<impl Iterator<Item = AskedFor>>) {
+        match kinds {
+            Some(kinds) => kinds.for_each(|kinds| self.expected.ask(kinds)),
             None => self.expected.lose_count(),
         }
     }
 
-    /// Puts `owed` in front of all replies. These bytes were released on a shared connection.
+    /// Puts `unsent` in front of all replies. These bytes were released on a shared connection.
     #[must_use]
-    pub(super) fn behind(mut self, owed: BytesMut) -> Self {
-        self.outbox = Outbox::owing(owed);
+    pub(super) fn with_unsent(mut self, unsent: BytesMut) -> Self {
+        self.outbox = Outbox::with_released(unsent);
         self
     }
 
     /// Returns the number of whole replies received, without pushes.
-    pub fn answers(&self) -> u64 {
-        self.answers
+    pub fn reply_count(&self) -> u64 {
+        self.reply_count
     }
 
     /// Returns how many of the latest replies in a row were small enough for a shared connection.
-    pub fn small_answers(&self) -> u64 {
-        self.answers - self.until_large
+    pub fn small_reply_streak(&self) -> u64 {
+        self.reply_count - self.last_large_reply
     }
 
     /// Returns the waiter through which the hold wakes this connection.
@@ -110,8 +112,8 @@ impl Replies {
     }
 
     /// Takes the client's pause requests that the server has allowed since the last call.
-    pub fn take_asked(&mut self) -> Vec<Asked> {
-        std::mem::take(&mut self.asked)
+    pub fn take_asked(&mut self) -> Vec<PauseRequest> {
+        std::mem::take(&mut self.pause_requests)
     }
 
     /// Records that MONITOR was sent, and hides the proxy's own commands from now on. `authenticates` says whether the proxy sends AUTH
@@ -123,8 +125,8 @@ impl Replies {
     }
 
     /// Marks replies for redaction by their numbers. `any` says that one more reply, at an unknown position, must be redacted.
-    pub fn expect_redacted(&mut self, answers: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
-        if answers.is_empty() && !any {
+    pub fn expect_redacted(&mut self, replies: Vec<(u64, Redacted)>, any: bool, peers: &Peers) {
+        if replies.is_empty() && !any {
             return;
         }
         let (redactor, _) = self
@@ -133,13 +135,13 @@ impl Replies {
         if any {
             redactor.expect_any();
         }
-        for (number, redacted) in answers {
+        for (number, redacted) in replies {
             redactor.expect(number, redacted);
         }
     }
 
     /// Whether the server connection may be read.
-    pub fn has_room(&self) -> bool {
+    pub fn has_space(&self) -> bool {
         self.outbox.len() < CLIENT_HELD_BYTES_MAX && self.outbox.pieces() < CLIENT_HELD_PIECES_MAX
     }
 
@@ -154,14 +156,14 @@ impl Replies {
     /// When they are not valid replies. None of them is ever released then.
     pub fn received(&mut self, n: usize, now: BootTime) -> Result<(), ReplyError> {
         let start = self.outbox.incoming().len() - n;
-        let (answers, until_large) = (&mut self.answers, &mut self.until_large);
-        let (mut begun, mut counted, mut frames) = (self.begun, 0, std::mem::take(&mut self.frames));
+        let (reply_count, last_large_reply) = (&mut self.reply_count, &mut self.last_large_reply);
+        let (mut begun, mut counted, mut frames) = (self.partial_len, 0, std::mem::take(&mut self.frames));
         frames.clear();
-        let answered = *answers;
+        let replies_before = *reply_count;
         let mut count = |frame: FrameEnd| {
-            *answers += u64::from(!frame.is_push());
-            if begun + frame.end - counted > GUEST_ANSWER_BYTES_MAX {
-                *until_large = *answers;
+            *reply_count += u64::from(!frame.is_push());
+            if begun + frame.end - counted > SHARED_CLIENT_REPLY_BYTES_MAX {
+                *last_large_reply = *reply_count;
             }
             (begun, counted) = (0, frame.end);
             frames.push(frame);
@@ -169,11 +171,11 @@ impl Replies {
         if self.markers == 0 && !self.rewriter.is_holding() {
             self.rewriter.pass(&self.outbox.incoming()[start..], &mut count)?;
         } else {
-            let (markers, pauses) = (&mut self.markers, &mut self.asked);
-            let instead = |code: &[u8]| {
+            let (markers, pauses) = (&mut self.markers, &mut self.pause_requests);
+            let replacement = |code: &[u8]| {
                 let code = std::str::from_utf8(code).ok()?;
-                let line = if let Some(asked) = Asked::of_code(code) {
-                    pauses.push(asked);
+                let line = if let Some(request) = PauseRequest::of_code(code) {
+                    pauses.push(request);
                     Bytes::from_static(b"+OK")
                 } else {
                     format!("-{}", RefusalCode::new(code.parse().ok()?)?.text()).into()
@@ -181,30 +183,31 @@ impl Replies {
                 *markers = markers.saturating_sub(1);
                 Some(line)
             };
-            self.outbox
-                .rewrite(start, |raw, out| self.rewriter.rewrite(raw, out, instead, count))?;
+            self.outbox.rewrite(start, |raw, out| {
+                self.rewriter.rewrite(raw, out, replacement, count)
+            })?;
         }
-        self.begun = begun + self.outbox.incoming().len() - start - counted;
+        self.partial_len = begun + self.outbox.incoming().len() - start - counted;
         if let Some(monitor) = &mut self.monitor {
             self.outbox
-                .rewrite(start, |all, out| monitor.show(all, &frames, out));
+                .rewrite(start, |all, out| monitor.filter(all, &frames, out));
             self.end_begun(now);
         } else {
             if let Some((redactor, peers)) = &mut self.redactor
                 && redactor.is_waiting()
             {
                 self.outbox.rewrite(start, |all, out| {
-                    redactor.show(all, &mut frames, answered, peers, out)
+                    redactor.show(all, &mut frames, replies_before, peers, out)
                 });
             }
-            self.hold_answers(start, &frames, now);
+            self.hold_replies(start, &frames, now);
         }
         self.frames = frames;
         Ok(())
     }
 
     /// Holds the incoming replies. They end at `frames`, counted from `start`, where the new bytes begin.
-    fn hold_answers(&mut self, start: usize, frames: &[FrameEnd], now: BootTime) {
+    fn hold_replies(&mut self, start: usize, frames: &[FrameEnd], now: BootTime) {
         if self.outbox.incoming().len() == start {
             return;
         }
@@ -215,23 +218,23 @@ impl Replies {
         for frame in frames {
             let len = start + frame.end - held;
             let bytes = &self.outbox.incoming()[..len];
-            let mut answered = match frame.is_push() {
-                true => Answered::default(),
-                false => self.expected.answered(bytes),
+            let mut class = match frame.is_push() {
+                true => ReplyClass::default(),
+                false => self.expected.classify_reply(bytes),
             };
             let invalidates = self
-                .within_invalidates
+                .partial_invalidates
                 .take()
                 .or_else(|| invalidation(bytes, frame.is_push()));
-            answered.changes &= has_caches && invalidates.is_none();
-            answered.reveals_nothing &= !std::mem::take(&mut self.within);
+            class.changes &= has_caches && invalidates.is_none();
+            class.reveals_nothing &= !std::mem::take(&mut self.is_partly_held);
             if let Some(running) = running_function(bytes) {
                 // "No function is running" reveals that the function has ended, and its writes may be uncommitted.
-                answered.reveals_nothing &=
+                class.reveals_nothing &=
                     matches!(running, b'*' | b'%') && self.waiter.functions_are_committed();
             }
             let kind = ReplyKind {
-                answered,
+                answered: class,
                 reads: None,
                 invalidates,
             };
@@ -239,16 +242,16 @@ impl Replies {
             held += len;
         }
         let rest = self.outbox.incoming();
-        if (self.within && !rest.is_empty()) || rest.len() > BEGUN_BYTES_MAX {
-            if !std::mem::replace(&mut self.within, true) {
-                self.within_invalidates = invalidation(rest, rest.starts_with(b">"));
+        if (self.is_partly_held && !rest.is_empty()) || rest.len() > PARTIAL_BYTES_MAX {
+            if !std::mem::replace(&mut self.is_partly_held, true) {
+                self.partial_invalidates = invalidation(rest, rest.starts_with(b">"));
             }
-            let mut answered = self.expected.begins();
-            answered.changes &= self.within_invalidates.is_none();
+            let mut class = self.expected.begins();
+            class.changes &= self.partial_invalidates.is_none();
             let kind = ReplyKind {
-                answered,
+                answered: class,
                 reads: None,
-                invalidates: self.within_invalidates,
+                invalidates: self.partial_invalidates,
             };
             self.outbox.hold(rest.len(), ticket, kind, now);
         }
@@ -265,8 +268,8 @@ impl Replies {
 
     /// Whether this client's invalidations count as delivered for `round`. They do if only the client itself, or replies that wait for
     /// `round`, delay them. An unread invalidation behind a very large reply is ignored, because a server would deliver it just as late.
-    pub fn has_told(&self, round: Round) -> bool {
-        !self.has_invalidations() || self.waiter.has_told(&self.outbox, round)
+    pub fn has_delivered_invalidations(&self, round: Round) -> bool {
+        !self.has_invalidations() || self.waiter.has_delivered_invalidations(&self.outbox, round)
     }
 
     /// Whether an invalidation is held.
@@ -275,8 +278,8 @@ impl Replies {
     }
 
     /// Whether no byte of the next reply has arrived.
-    pub fn is_between_answers(&self) -> bool {
-        !self.within && self.outbox.incoming().is_empty() && self.rewriter.at_boundary()
+    pub fn is_between_replies(&self) -> bool {
+        !self.is_partly_held && self.outbox.incoming().is_empty() && self.rewriter.at_boundary()
     }
 
     /// Appends a line of the proxy's own, given without its CR LF. It waits like any reply.
@@ -323,8 +326,8 @@ impl Replies {
 
 /// Recognizes the reply to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of that
 /// function's entry.
-fn running_function(answer: &[u8]) -> Option<u8> {
-    answer
+fn running_function(reply: &[u8]) -> Option<u8> {
+    reply
         .get(4..)?
         .strip_prefix(b"$14\r\nrunning_script\r\n")?
         .first()

@@ -9,18 +9,18 @@
 
 mod kinds;
 
-use super::inspect::{RefusalCode, Verdict, inspect, names_set_repl};
+use super::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
 use super::peers::Peers;
-use super::protocol::{Hello, hello};
+use super::protocol::{Hello, parse_hello};
 use super::redacted::Redacted;
-use super::shared::Names;
-use super::shared::plain::{Fit, Plain};
-use super::ties::Ties;
+use super::shared::ClientNames;
+use super::shared::plain::{ConnectionNeed, ShareableCommands};
+use super::ties::ClientState;
 use super::wait::Wait;
-use crate::hold::{Asked, ServerCommands, ServerIs};
-use crate::pause::Writes;
+use crate::hold::{BusyState, RequestKind, ServerCommands};
+use crate::pause::WriteCommands;
 use bytes::{BufMut, BytesMut};
-use kinds::{Answering, answering, begins_to_cache, changes_functions, subscribes};
+use kinds::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
 use redoubt_env::planted;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
@@ -55,12 +55,12 @@ pub struct Passed {
     /// Whether a reply at an unknown position must be redacted.
     pub redacts_any: bool,
     /// The client's protocol error. It is reported once.
-    pub error: Option<Offence>,
+    pub error: Option<ProtocolError>,
 }
 
 /// A client's protocol error. None of its later bytes are forwarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Offence {
+pub enum ProtocolError {
     /// The server got bytes that make it reply with the same error and close the connection.
     LeftToServer,
     /// The error is inside a command that the server has partly received. The server must get no more, so that it never executes that part.
@@ -70,7 +70,7 @@ pub enum Offence {
 
 /// Why a command is not forwarded now. This concerns commands such as scripts, whose reply could look like a busy server's refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doubt {
+pub enum NotForwarded {
     /// The server is busy. The command must be refused once all earlier ones are answered.
     Refusable,
     /// The proxy must first ask whether the server is busy.
@@ -95,16 +95,16 @@ pub struct Requests {
     /// The next command, if its head was already scanned. A client may bring it from a shared connection.
     first: Option<RequestHead>,
     /// The table of commands that may use a shared connection, if the client may return to one.
-    plain: Option<Arc<Plain>>,
-    ties: Ties,
+    plain: Option<Arc<ShareableCommands>>,
+    client_state: ClientState,
     /// The names that the client has set for itself.
-    names: Names,
+    names: ClientNames,
     /// The number of commands that the server has received, wholly or in part.
     commands: u64,
     /// The number of the last whole command.
-    whole: u64,
+    last_whole_command: u64,
     /// The number of the last command that may block.
-    waits_until: u64,
+    last_blocking_command: u64,
     /// Whether replies can no longer be matched to commands.
     uncountable: bool,
     /// A WAIT that is answered once its pause is over.
@@ -114,19 +114,19 @@ pub struct Requests {
     /// The number of queued commands, and those whose replies must be redacted.
     queued: (usize, Vec<(usize, Redacted)>),
     /// Set while commands that may write are held back.
-    held: Option<Arc<Writes>>,
+    held_writes: Option<Arc<WriteCommands>>,
     /// Whether the next command is held back because it may write.
     stalled: bool,
     /// Whether a script keeps the server busy.
-    server_is: ServerIs,
+    server_is: BusyState,
     /// Why the next command is not forwarded, if that depends on `server_is`.
-    doubt: Option<Doubt>,
+    not_forwarded: Option<NotForwarded>,
     /// Whether the proxy has answered the next command, which is therefore dropped.
-    skips: bool,
+    drops_next: bool,
     /// The commands whose replies come from the server itself, and not from a script or module.
     server: Option<Arc<ServerCommands>>,
     /// The kinds of the commands that were sent since the last `take_asked`.
-    asked: Vec<Asked>,
+    asked: Vec<RequestKind>,
     /// Whether the client has ever asked for messages.
     has_subscribed: bool,
     /// Whether a command that changes functions was forwarded since the last `take_function_change`.
@@ -148,20 +148,20 @@ impl Requests {
             failed: false,
             first: None,
             plain: None,
-            ties: Ties::default(),
-            names: Names::default(),
+            client_state: ClientState::default(),
+            names: ClientNames::default(),
             commands: 0,
-            whole: 0,
-            waits_until: 0,
+            last_whole_command: 0,
+            last_blocking_command: 0,
             uncountable: false,
             paused: None,
             multi: None,
             queued: Default::default(),
-            held: None,
+            held_writes: None,
             stalled: false,
-            server_is: ServerIs::Free,
-            doubt: None,
-            skips: false,
+            server_is: BusyState::Free,
+            not_forwarded: None,
+            drops_next: false,
             server: None,
             asked: Vec::new(),
             has_subscribed: false,
@@ -181,25 +181,25 @@ impl Requests {
 
     /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
     /// commands.
-    pub fn take_asked(&mut self) -> Option<impl Iterator<Item = Asked>> {
+    pub fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
         let asked = self.asked.drain(..);
         (!self.uncountable).then_some(asked)
     }
 
     /// Records a command that the client sent on an earlier connection, and that the proxy repeated on this one.
-    pub(super) fn has_said(&mut self, head: &RequestHead) {
-        self.follow(head);
-        self.ties.passed(head, false, true);
+    pub(super) fn record_repeated(&mut self, head: &RequestHead) {
+        self.track_transaction(head);
+        self.client_state.record_command(head, false, true);
     }
 
     /// Continues the requests of a client that comes from a shared connection and may return there. `first` is its next command, whose
     /// bytes are still in `scanner`.
-    pub(super) fn moved(
+    pub(super) fn continue_from_shared(
         self,
         scanner: RequestScanner,
         first: Option<RequestHead>,
-        plain: Arc<Plain>,
-        names: Names,
+        plain: Arc<ShareableCommands>,
+        names: ClientNames,
     ) -> Self {
         Requests {
             scanner,
@@ -211,8 +211,8 @@ impl Requests {
     }
 
     /// Returns the client's names, and whether it may have changed its RESP version.
-    pub(super) fn into_names(self) -> (Names, bool) {
-        (self.names, self.ties.said_hello())
+    pub(super) fn into_names(self) -> (ClientNames, bool) {
+        (self.names, self.client_state.sent_hello())
     }
 
     /// Whether a command is waiting to be forwarded, even without new input.
@@ -221,8 +221,8 @@ impl Requests {
     }
 
     /// Holds back the commands that may write. `None` lets them pass again.
-    pub fn hold_writes(&mut self, writes: Option<Arc<Writes>>) {
-        self.held = writes;
+    pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
+        self.held_writes = writes;
     }
 
     /// Whether the next command waits because it may write.
@@ -233,42 +233,42 @@ impl Requests {
     /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that did run could return the same
     /// error. So scripts are forwarded only to a free server. While it is busy, the proxy refuses them itself and so knows that they did
     /// not run.
-    pub fn server_is(&mut self, server_is: ServerIs) {
+    pub fn server_is(&mut self, server_is: BusyState) {
         self.server_is = server_is;
     }
 
     /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
-    pub fn doubt(&self) -> Option<Doubt> {
-        self.doubt
+    pub fn not_forwarded(&self) -> Option<NotForwarded> {
+        self.not_forwarded
     }
 
     /// Drops the next command, which the proxy has refused.
     pub fn refuse_next(&mut self) {
-        self.skips = true;
-        self.doubt = None;
+        self.drops_next = true;
+        self.not_forwarded = None;
     }
 
     /// Returns the total number of replies that the client is owed, if it may return to a shared connection once it has them.
-    pub(super) fn owes_before_leaving(&self) -> Option<u64> {
+    pub(super) fn replies_owed_before_sharing(&self) -> Option<u64> {
         let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
-        (self.plain.is_some() && quiet && self.ties.are_loose()).then_some(self.commands)
+        (self.plain.is_some() && quiet && self.client_state.may_share_again()).then_some(self.commands)
     }
 
-    /// Returns the number of replies that the client is owed for whole commands. `answers` is the number that it has received. Returns
+    /// Returns the number of replies that the client is owed for whole commands. `reply_count` is the number that it has received. Returns
     /// `None` while that is unknown, for example for a subscriber.
-    pub(super) fn owes(&self, answers: u64) -> Option<u64> {
-        let blocked = self.paused.is_some() || answers < self.waits_until;
-        (!self.uncountable && !blocked).then_some(self.whole)
+    pub(super) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
+        let blocked = self.paused.is_some() || reply_count < self.last_blocking_command;
+        (!self.uncountable && !blocked).then_some(self.last_whole_command)
     }
 
-    /// Whether a blocking command is unanswered after `answers` replies.
-    pub(super) fn is_blocked(&self, answers: u64) -> bool {
-        answers < self.waits_until
+    /// Whether a blocking command is unanswered after `reply_count` replies.
+    pub(super) fn is_blocked(&self, reply_count: u64) -> bool {
+        reply_count < self.last_blocking_command
     }
 
-    /// Whether the server has executed every command after `answers` replies.
-    pub(super) fn is_settled(&self, answers: u64) -> bool {
-        !self.uncountable && self.multi.is_none() && answers >= self.commands
+    /// Whether the server has executed every command after `reply_count` replies.
+    pub(super) fn is_settled(&self, reply_count: u64) -> bool {
+        !self.uncountable && self.multi.is_none() && reply_count >= self.commands
     }
 
     pub(super) fn has_subscribed(&self) -> bool {
@@ -287,10 +287,10 @@ impl Requests {
 
     /// Takes the commands that can be decided from `input`, and appends the server's bytes to `output`. It stops when `output` has
     /// `output_bytes_max`, which bounds the memory for a client that sends faster than the server reads. It forwards nothing after an
-    /// [`Offence`]. If it returns a pause, call it again when the pause is over, and not before.
+    /// [`ProtocolError`]. If it returns a pause, call it again when the pause is over, and not before.
     pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
         let mut passed = Passed::default();
-        (self.stalled, self.doubt) = (false, None);
+        (self.stalled, self.not_forwarded) = (false, None);
         if let Some(wait) = self.paused.take() {
             wait.encode(output);
         }
@@ -304,12 +304,12 @@ impl Requests {
                 None => self.scanner.next(input),
             };
             match event {
-                Ok(Some(RequestEvent::Head(_))) if std::mem::take(&mut self.skips) => {
+                Ok(Some(RequestEvent::Head(_))) if std::mem::take(&mut self.drops_next) => {
                     self.body_due = true;
                     self.route = Route::Drop;
                 }
-                Ok(Some(RequestEvent::Head(head))) if self.doubt_of(&head).is_some() => {
-                    self.doubt = self.doubt_of(&head);
+                Ok(Some(RequestEvent::Head(head))) if self.why_not_forwarded(&head).is_some() => {
+                    self.not_forwarded = self.why_not_forwarded(&head);
                     self.first = Some(head);
                     break;
                 }
@@ -320,44 +320,45 @@ impl Requests {
                 }
                 Ok(Some(RequestEvent::Head(head))) => {
                     self.body_due = true;
-                    self.follow(&head);
+                    self.track_transaction(&head);
                     self.commands += 1;
-                    let asked = self.server.as_ref().map(|server| server.asked(&head));
-                    self.asked.push(asked.unwrap_or(Asked::Anything));
+                    let asked = self.server.as_ref().map(|server| server.kind_of(&head));
+                    self.asked.push(asked.unwrap_or(RequestKind::Anything));
                     passed.caches |= begins_to_cache(&head);
                     self.has_subscribed |= subscribes(&head);
                     self.changes_functions |= changes_functions(&head);
-                    match answering(&head) {
-                        Answering::AtOnce => {}
-                        Answering::MayWait => self.waits_until = self.commands,
-                        Answering::Otherwise => self.uncountable = true,
+                    match reply_pattern(&head) {
+                        ReplyPattern::AtOnce => {}
+                        ReplyPattern::MayBlock => self.last_blocking_command = self.commands,
+                        ReplyPattern::NoneOrMany => self.uncountable = true,
                     }
                     if let Some(plain) = &self.plain {
-                        let fit = plain.fit(&head);
+                        let need = plain.connection_need(&head);
                         // Libraries try SETINFO on every server. It sets no state on a server that does not know it.
-                        let tries =
+                        let is_unknown_setinfo =
                             head.is(0, "client") && head.is(1, "setinfo") && !plain.knows("client|setinfo");
-                        let remembers = fit == Fit::Names && self.ties.is_executed();
+                        let remembers = need == ConnectionNeed::Names && self.client_state.is_executed();
                         if remembers {
                             self.names.remember(&head);
                         }
-                        if let Some(Hello::Version(Some(name))) = hello(&head) {
+                        if let Some(Hello::Version(Some(name))) = parse_hello(&head) {
                             self.names.remember_name(name);
                         }
-                        let is_plain = fit == Fit::Plain || remembers || tries;
-                        let may_be_shared = fit == Fit::Plain && self.scanner.holds_whole_multibulk();
-                        self.ties.passed(&head, is_plain, may_be_shared);
+                        let is_plain = need == ConnectionNeed::Plain || remembers || is_unknown_setinfo;
+                        let may_be_shared =
+                            need == ConnectionNeed::Plain && self.scanner.holds_whole_multibulk();
+                        self.client_state.record_command(&head, is_plain, may_be_shared);
                     }
                     self.route = match inspect(&head, || self.scanner.whole_head(), &self.peers) {
-                        Verdict::Forward => self.redact(&head, output, &mut passed),
-                        Verdict::ForwardMonitor => {
+                        CommandAction::Forward => self.redact(&head, output, &mut passed),
+                        CommandAction::ForwardMonitor => {
                             passed.monitor = true;
                             Route::Forward
                         }
-                        Verdict::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
-                        Verdict::Answer(wait) => {
+                        CommandAction::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
+                        CommandAction::Answer(wait) => {
                             // The proxy's own script answers it, and returns only the fixed reply.
-                            self.ask_instead(Asked::Command);
+                            self.replace_last_kind(RequestKind::Command);
                             passed.pause = wait.pause;
                             match wait.pause {
                                 Some(_) => self.paused = Some(wait),
@@ -365,16 +366,16 @@ impl Requests {
                             }
                             Route::Drop
                         }
-                        Verdict::Pause(asked, _) if self.multi.is_none() => {
+                        CommandAction::Pause(asked, _) if self.multi.is_none() => {
                             let marker = format!("{}{}", self.marker_prefix, asked.code());
                             // This command needs the same permissions as a pause, and its error repeats the marker.
                             encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
-                            self.ask_instead(Asked::Command);
+                            self.replace_last_kind(RequestKind::Command);
                             passed.markers += 1;
                             passed.asked = true;
                             Route::Drop
                         }
-                        Verdict::Pause(_, code) | Verdict::Refuse(code) => {
+                        CommandAction::Pause(_, code) | CommandAction::Refuse(code) => {
                             self.refuse(code, output, &mut passed)
                         }
                     };
@@ -382,7 +383,7 @@ impl Requests {
                 Ok(Some(RequestEvent::Body { mut bytes, last })) => {
                     self.body_due = false;
                     if last {
-                        self.whole = self.commands;
+                        self.last_whole_command = self.commands;
                     }
                     if let Route::ForwardUnlessSetRepl(code) = self.route {
                         // Always search the same number of bytes, however the command was split into reads.
@@ -406,7 +407,7 @@ impl Requests {
                 Ok(None) => break,
                 Err(error) => {
                     self.failed = true;
-                    passed.error = Some(self.offend(error, output));
+                    passed.error = Some(self.handle_protocol_error(error, output));
                 }
             }
         }
@@ -415,18 +416,18 @@ impl Requests {
 
     /// Returns why this command must not be forwarded now, if a busy server's refusal could be confused with the command's own replies. For
     /// example, a script can return any reply, and MONITOR any number of replies.
-    fn doubt_of(&self, head: &RequestHead) -> Option<Doubt> {
-        let doubt = match self.server_is {
-            ServerIs::Free => return None,
-            ServerIs::Busy => Doubt::Refusable,
-            ServerIs::Unasked => Doubt::Unasked,
+    fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
+        let reason = match self.server_is {
+            BusyState::Free => return None,
+            BusyState::Busy => NotForwarded::Refusable,
+            BusyState::Unasked => NotForwarded::Unasked,
         };
-        let asked = self.server.as_ref().map(|server| server.asked(head));
-        let is_lost = matches!(answering(head), Answering::Otherwise);
-        let is_doubtful = !self.uncountable
+        let asked = self.server.as_ref().map(|server| server.kind_of(head));
+        let loses_count = matches!(reply_pattern(head), ReplyPattern::NoneOrMany);
+        let must_wait = !self.uncountable
             && self.multi.is_none()
-            && (asked == Some(Asked::Anything) || (is_lost && asked.is_some()));
-        is_doubtful.then_some(doubt)
+            && (asked == Some(RequestKind::Anything) || (loses_count && asked.is_some()));
+        must_wait.then_some(reason)
     }
 
     /// Records a reply that must be redacted, and asks the server for more than the client did if necessary.
@@ -444,23 +445,23 @@ impl Requests {
             passed.redacts_any = true;
             return Route::Forward;
         }
-        let question = redacted.question(head);
+        let replacement = redacted.question(head);
         if self.multi.is_some() {
             self.queued.1.push((self.queued.0 - 1, redacted));
         } else {
             passed.redacted.push((self.commands, redacted));
         }
-        let Some(question) = question else {
+        let Some(replacement) = replacement else {
             return Route::Forward;
         };
-        let question: Vec<&[u8]> = question.iter().map(|arg| &arg[..]).collect();
-        encode_command(&question, output);
+        let replacement: Vec<&[u8]> = replacement.iter().map(|arg| &arg[..]).collect();
+        encode_command(&replacement, output);
         Route::Drop
     }
 
     /// Whether a write pause holds this command back.
     fn is_held(&self, head: &RequestHead) -> bool {
-        let Some(writes) = &self.held else {
+        let Some(writes) = &self.held_writes else {
             return false;
         };
         writes.may_write(head) || (head.is(0, "exec") && self.multi == Some(true))
@@ -468,7 +469,7 @@ impl Requests {
 
     /// Tracks the commands that are queued in a transaction. The table of writes is known only during a pause, so otherwise every command
     /// counts as a write.
-    fn follow(&mut self, head: &RequestHead) {
+    fn track_transaction(&mut self, head: &RequestHead) {
         let is = |word: &str| head.is(0, word);
         if is("multi") && head.arg_count == 1 {
             if self.multi.is_none() {
@@ -480,19 +481,22 @@ impl Requests {
         } else if let Some(may_write) = &mut self.multi {
             // WATCH is never queued.
             self.queued.0 += usize::from(!is("watch"));
-            *may_write |= self.held.as_ref().is_none_or(|writes| writes.may_write(head));
+            *may_write |= self
+                .held_writes
+                .as_ref()
+                .is_none_or(|writes| writes.may_write(head));
         }
     }
 
     /// Records that the server gets another command in place of the client's last one.
-    fn ask_instead(&mut self, asked: Asked) {
+    fn replace_last_kind(&mut self, asked: RequestKind) {
         if let Some(last) = self.asked.last_mut() {
             *last = asked;
         }
     }
 
     fn refuse(&mut self, code: RefusalCode, output: &mut BytesMut, passed: &mut Passed) -> Route {
-        self.ask_instead(Asked::NoData);
+        self.replace_last_kind(RequestKind::NoData);
         if planted::on("refused_without_a_reply") {
             return Route::Drop;
         }
@@ -502,19 +506,19 @@ impl Requests {
         Route::Drop
     }
 
-    fn offend(&mut self, error: RequestError, output: &mut BytesMut) -> Offence {
+    fn handle_protocol_error(&mut self, error: RequestError, output: &mut BytesMut) -> ProtocolError {
         if self.midway {
-            return Offence::Midway(format!("-ERR {error}"));
+            return ProtocolError::Midway(format!("-ERR {error}"));
         }
-        provoke(error, output);
-        self.asked.push(Asked::NoData);
-        Offence::LeftToServer
+        append_error_trigger(error, output);
+        self.asked.push(RequestKind::NoData);
+        ProtocolError::LeftToServer
     }
 }
 
 /// Appends the shortest bytes that make a server reply with `error` at the start of a command. The client's own bytes can't be used,
 /// because the server may be less strict than the proxy's scanner.
-fn provoke(error: RequestError, output: &mut BytesMut) {
+fn append_error_trigger(error: RequestError, output: &mut BytesMut) {
     let endless = |begin: &[u8], output: &mut BytesMut| {
         output.put_slice(begin);
         output.put_bytes(b'1', LINE_BYTES_MAX + 1);

@@ -1,9 +1,9 @@
 //! The settings and the state that the client connections of one thread share, and the events that those connections wait for.
 
-use super::arrival::Arrival;
+use super::arrival::IncomingClient;
 use super::forward;
 use crate::cells::peer::PeerPort;
-use crate::cells::whereabouts::{Elsewhere, Whereabouts};
+use crate::cells::whereabouts::{ServingCell, WriterLocation};
 use crate::config::Config;
 use crate::session::Session;
 use redoubt_env::Env;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, watch};
 
 /// The delay before draining begins, during which the runtime polls the network.
-const DRAIN_LISTENS: Duration = Duration::from_millis(1);
+const DRAIN_DELAY: Duration = Duration::from_millis(1);
 
 /// The settings for serving clients.
 #[derive(Clone, Debug)]
@@ -56,10 +56,10 @@ impl From<&Config> for Options {
 }
 
 /// The state that the connections of one thread share.
-pub(super) struct Common {
+pub(super) struct ThreadContext {
     pub(super) serving: watch::Receiver<Option<Arc<Session>>>,
     /// Which cell serves, if not this one.
-    pub(super) whereabouts: watch::Receiver<Whereabouts>,
+    pub(super) whereabouts: watch::Receiver<WriterLocation>,
     pub(super) options: Options,
     /// Whether the proxy is stopping. It then accepts no new clients and no new commands.
     pub(super) draining: watch::Receiver<bool>,
@@ -69,16 +69,16 @@ pub(super) struct Common {
     /// The introductions that this cell confirms or sends when a client is forwarded.
     pub(super) introductions: forward::Introductions,
     /// The channel to the current session's worker.
-    pub(super) door: watch::Sender<Option<mpsc::Sender<Arrival>>>,
+    pub(super) worker_sender: watch::Sender<Option<mpsc::Sender<IncomingClient>>>,
     /// Limits the number of dedicated connections and forwarded clients.
-    pub(super) own: Arc<Semaphore>,
+    pub(super) dedicated_permits: Arc<Semaphore>,
     /// The rate-limited log for warnings that any client can cause.
     pub(super) log: Arc<PacedLog>,
     pub(super) env: Env,
 }
 
 /// Waits until the proxy must stop.
-pub(super) fn asked_to_drain(common: &Common) -> impl Future<Output = ()> + Send + use<> {
+pub(super) fn drain_requested(common: &ThreadContext) -> impl Future<Output = ()> + Send + use<> {
     let (env, mut draining) = (common.env.clone(), common.draining.clone());
     async move {
         if draining.wait_for(|drains| *drains).await.is_err() {
@@ -87,20 +87,23 @@ pub(super) fn asked_to_drain(common: &Common) -> impl Future<Output = ()> + Send
         }
         // Let the runtime poll the network, so that all bytes that have arrived can be read. A timer fires only after such a poll. Yielding
         // is not enough, because the caller may poll this future again before the runtime polls the network.
-        env.sleep(DRAIN_LISTENS).await;
+        env.sleep(DRAIN_DELAY).await;
     }
 }
 
 /// Waits until the clients of `session` must leave, because the proxy stops or another cell takes over.
-pub(super) fn asked_to_leave(common: &Common, session: &Session) -> impl Future<Output = ()> + Send + use<> {
-    let (env, stops, mut leaving) = (common.env.clone(), asked_to_drain(common), session.leaving());
+pub(super) fn leave_requested(
+    common: &ThreadContext,
+    session: &Session,
+) -> impl Future<Output = ()> + Send + use<> {
+    let (env, stops, mut leaving) = (common.env.clone(), drain_requested(common), session.leaving());
     async move {
         let leaves = async {
             if leaving.wait_for(|leaves| *leaves).await.is_err() {
                 std::future::pending::<()>().await;
             }
-            // Let the runtime poll the network, as in `asked_to_drain`.
-            env.sleep(DRAIN_LISTENS).await;
+            // Let the runtime poll the network, as in `drain_requested`.
+            env.sleep(DRAIN_DELAY).await;
         };
         tokio::select! {
             biased;
@@ -112,19 +115,21 @@ pub(super) fn asked_to_leave(common: &Common, session: &Session) -> impl Future<
 
 /// Waits for an open session. Returns `None` if the proxy must stop first.
 pub(super) async fn session_before_drain(
-    common: &Common,
+    common: &ThreadContext,
     serving: &mut watch::Receiver<Option<Arc<Session>>>,
 ) -> Option<Arc<Session>> {
     tokio::select! {
         // An existing session takes priority over the stop.
         biased;
-        session = session_of(serving) => session,
-        () = asked_to_drain(common) => None,
+        session = wait_for_session(serving) => session,
+        () = drain_requested(common) => None,
     }
 }
 
 /// Waits for an open session.
-pub(super) async fn session_of(serving: &mut watch::Receiver<Option<Arc<Session>>>) -> Option<Arc<Session>> {
+pub(super) async fn wait_for_session(
+    serving: &mut watch::Receiver<Option<Arc<Session>>>,
+) -> Option<Arc<Session>> {
     let current = serving
         .wait_for(|s| s.as_ref().is_some_and(|s| s.is_open()))
         .await;
@@ -132,12 +137,12 @@ pub(super) async fn session_of(serving: &mut watch::Receiver<Option<Arc<Session>
 }
 
 /// Waits until another cell serves.
-pub(super) async fn elsewhere(common: &Common) -> Elsewhere {
+pub(super) async fn other_serving_cell(common: &ThreadContext) -> ServingCell {
     let mut whereabouts = common.whereabouts.clone();
-    let known = whereabouts.wait_for(|known| known.elsewhere().is_some());
-    let known = known.await.ok().and_then(|known| known.elsewhere());
+    let known = whereabouts.wait_for(|known| known.other_serving_cell().is_some());
+    let known = known.await.ok().and_then(|known| known.other_serving_cell());
     match known {
-        Some(elsewhere) => elsewhere,
+        Some(other_serving_cell) => other_serving_cell,
         None => std::future::pending().await,
     }
 }

@@ -3,7 +3,7 @@
 //! The client may share again when its commands have left no state on the connection, and it has sent only *plain* commands for a while.
 //! Those are commands that a shared connection accepts. This module must not know a connection.
 
-use super::protocol::{Hello, hello};
+use super::protocol::{Hello, parse_hello};
 use redoubt_resp::request::RequestHead;
 
 /// The number of plain commands in a row after which a client shares again. Without it, a client that needs a dedicated connection now and
@@ -11,7 +11,7 @@ use redoubt_resp::request::RequestHead;
 pub(super) const PLAIN_STREAK: u32 = 16;
 
 /// Commands that need a dedicated connection while they run, but leave no state on it. MULTI and WATCH are tracked separately.
-const LEAVES_NOTHING: &[&str] = &[
+const STATELESS_COMMANDS: &[&str] = &[
     "acl",
     "bgrewriteaof",
     "bgsave",
@@ -51,20 +51,20 @@ const LEAVES_NOTHING: &[&str] = &[
 
 /// The state that a client has on its dedicated connection.
 #[derive(Debug, Default)]
-pub(super) struct Ties {
+pub(super) struct ClientState {
     multi: bool,
     watching: bool,
     /// Whether the connection has state that the proxy can't track to its end.
-    bound: bool,
+    has_untracked_state: bool,
     /// Whether the connection's RESP version may have changed.
-    said_hello: bool,
+    sent_hello: bool,
     plain_streak: u32,
 }
 
-impl Ties {
+impl ClientState {
     /// Records a forwarded command. A plain command leaves no state. It counts towards sharing again only if it arrived whole and as an
     /// array, since a shared connection accepts no other form.
-    pub(super) fn passed(&mut self, head: &RequestHead, is_plain: bool, is_whole_array: bool) {
+    pub(super) fn record_command(&mut self, head: &RequestHead, is_plain: bool, is_whole_array: bool) {
         if is_plain && is_whole_array {
             self.plain_streak = self.plain_streak.saturating_add(1);
             return;
@@ -74,24 +74,26 @@ impl Ties {
             return;
         }
         let is = |word: &&str| head.is(0, word);
-        let alone = head.arg_count == 1;
+        let has_no_arguments = head.arg_count == 1;
         match () {
             // MULTI with arguments is an error, and changes nothing.
-            () if is(&"multi") && alone => self.multi = true,
+            () if is(&"multi") && has_no_arguments => self.multi = true,
             () if is(&"watch") => self.watching = true,
             // Inside a MULTI, EXEC and DISCARD clear the queue and the watches, even if they fail. Outside a MULTI they are errors.
-            () if is(&"exec") || (is(&"discard") && alone) => {
+            () if is(&"exec") || (is(&"discard") && has_no_arguments) => {
                 self.watching &= !self.multi;
                 self.multi = false;
             }
             // Inside a MULTI, UNWATCH is only queued.
-            () if is(&"unwatch") && alone => self.watching &= self.multi,
+            () if is(&"unwatch") && has_no_arguments => self.watching &= self.multi,
             () if is(&"multi") || is(&"discard") || is(&"unwatch") => {}
-            () if is(&"script") && head.is(1, "debug") => self.bound = true,
+            () if is(&"script") && head.is(1, "debug") => self.has_untracked_state = true,
             // Inside a MULTI, HELLO might never be executed.
-            () if matches!(hello(head), Some(Hello::Version(_))) && !self.multi => self.said_hello = true,
-            () if LEAVES_NOTHING.iter().any(is) => {}
-            () => self.bound = true,
+            () if matches!(parse_hello(head), Some(Hello::Version(_))) && !self.multi => {
+                self.sent_hello = true
+            }
+            () if STATELESS_COMMANDS.iter().any(is) => {}
+            () => self.has_untracked_state = true,
         }
     }
 
@@ -101,13 +103,13 @@ impl Ties {
     }
 
     /// Whether the connection's RESP version may have changed.
-    pub(super) fn said_hello(&self) -> bool {
-        self.said_hello
+    pub(super) fn sent_hello(&self) -> bool {
+        self.sent_hello
     }
 
     /// Whether the connection has no state, so that the client can leave it once it is idle.
-    pub(super) fn are_loose(&self) -> bool {
-        self.plain_streak >= PLAIN_STREAK && !self.multi && !self.watching && !self.bound
+    pub(super) fn may_share_again(&self) -> bool {
+        self.plain_streak >= PLAIN_STREAK && !self.multi && !self.watching && !self.has_untracked_state
     }
 }
 
@@ -116,25 +118,25 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn pass(ties: &mut Ties, words: &str) {
+    fn pass(state: &mut ClientState, words: &str) {
         let args: Vec<Bytes> = words
             .split(' ')
             .map(|w| Bytes::copy_from_slice(w.as_bytes()))
             .collect();
         let arg_count = args.len();
         let is_plain = matches!(words, "GET k");
-        ties.passed(&RequestHead { args, arg_count }, is_plain, true);
+        state.record_command(&RequestHead { args, arg_count }, is_plain, true);
     }
 
-    fn after(words: &[&str]) -> bool {
-        let mut ties = Ties::default();
-        words.iter().for_each(|w| pass(&mut ties, w));
-        (0..PLAIN_STREAK).for_each(|_| pass(&mut ties, "GET k"));
-        ties.are_loose()
+    fn may_share_after(words: &[&str]) -> bool {
+        let mut state = ClientState::default();
+        words.iter().for_each(|w| pass(&mut state, w));
+        (0..PLAIN_STREAK).for_each(|_| pass(&mut state, "GET k"));
+        state.may_share_again()
     }
 
     #[test]
-    fn what_is_undone_or_leaves_nothing_does_not_tie() {
+    fn client_shares_again_after_stateless_or_undone_commands() {
         for words in [
             &["BLPOP l 1"][..],
             &["MULTI", "EXEC"],
@@ -145,12 +147,12 @@ mod tests {
             &["HELLO"],
             &["HELLO 3 SETNAME me"],
         ] {
-            assert!(after(words), "{words:?}");
+            assert!(may_share_after(words), "{words:?}");
         }
     }
 
     #[test]
-    fn what_stays_on_the_connection_ties() {
+    fn connection_state_keeps_the_client_dedicated() {
         for words in [
             &["MULTI"][..],
             &["MULTI", "DISCARD x"],
@@ -168,32 +170,32 @@ mod tests {
             &["AUTH u p"],
             &["WHO knows"],
         ] {
-            assert!(!after(words), "{words:?}");
+            assert!(!may_share_after(words), "{words:?}");
         }
     }
 
     #[test]
-    fn a_plain_command_that_no_shared_connection_takes_does_not_tie_and_is_no_step_back() {
+    fn inline_plain_commands_neither_count_nor_prevent_sharing() {
         let head = RequestHead {
             args: vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")],
             arg_count: 2,
         };
-        let mut ties = Ties::default();
+        let mut state = ClientState::default();
         for _ in 0..100 {
-            ties.passed(&head, true, false);
-            assert!(!ties.are_loose());
+            state.record_command(&head, true, false);
+            assert!(!state.may_share_again());
         }
-        (0..PLAIN_STREAK).for_each(|_| ties.passed(&head, true, true));
-        assert!(ties.are_loose());
+        (0..PLAIN_STREAK).for_each(|_| state.record_command(&head, true, true));
+        assert!(state.may_share_again());
     }
 
     #[test]
-    fn one_that_needs_its_own_every_now_and_then_keeps_it() {
-        let mut ties = Ties::default();
+    fn client_that_often_blocks_stays_dedicated() {
+        let mut state = ClientState::default();
         for _ in 0..100 {
-            pass(&mut ties, "BLPOP l 1");
-            pass(&mut ties, "GET k");
-            assert!(!ties.are_loose());
+            pass(&mut state, "BLPOP l 1");
+            pass(&mut state, "GET k");
+            assert!(!state.may_share_again());
         }
     }
 }

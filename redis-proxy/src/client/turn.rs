@@ -9,20 +9,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 /// Makes one client wait until its requests may be forwarded.
-pub(super) struct Turn {
+pub(super) struct SendPermit {
     session: Arc<Session>,
     backpressure: Watched<bool>,
     /// The future that waits for the next barrier. It is set while the client must wait for a barrier.
-    fence: Option<BoxFuture<'static, ()>>,
+    barrier_wait: Option<BoxFuture<'static, ()>>,
 }
 
-impl Turn {
+impl SendPermit {
     pub(super) fn new(session: Arc<Session>) -> Self {
         let backpressure = Watched::new(session.pressure.watch());
-        Turn {
+        SendPermit {
             session,
             backpressure,
-            fence: None,
+            barrier_wait: None,
         }
     }
 
@@ -33,14 +33,19 @@ impl Turn {
         }
         while !self.session.pressure.may_pass() {
             let session = Arc::clone(&self.session);
-            let fence = self.fence.get_or_insert_with(|| Box::pin(next_fence(session)));
-            ready!(fence.as_mut().poll(cx));
-            self.fence = None;
+            let barrier_wait = self
+                .barrier_wait
+                .get_or_insert_with(|| Box::pin(next_barrier(session)));
+            ready!(barrier_wait.as_mut().poll(cx));
+            self.barrier_wait = None;
         }
         Poll::Ready(())
     }
 }
 
-async fn next_fence(session: Arc<Session>) {
-    session.pressure.wait_fence(|| session.hold.ask_for_fence()).await;
+async fn next_barrier(session: Arc<Session>) {
+    session
+        .pressure
+        .wait_for_barrier(|| session.hold.request_barrier())
+        .await;
 }

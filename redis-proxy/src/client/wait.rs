@@ -15,7 +15,7 @@ const WAIT: &str = "return 1 -- Redoubt: WAIT";
 const WAITAOF: &str = "return {1,1} -- Redoubt: WAITAOF";
 
 /// The text with which MONITOR shows each script. The client's original command follows this text.
-pub(super) const SHOWN_BEFORE: [&str; 2] = [
+pub(super) const MONITOR_PREFIXES: [&str; 2] = [
     "\"EVAL_RO\" \"return 1 -- Redoubt: WAIT\" \"0\" ",
     "\"EVAL_RO\" \"return {1,1} -- Redoubt: WAITAOF\" \"0\" ",
 ];
@@ -42,7 +42,7 @@ impl Wait {
 
 /// Returns the replacement for a `WAIT` or `WAITAOF`. Returns `None` for any other command, and for invalid arguments, which the server
 /// refuses.
-pub fn judge(head: &RequestHead) -> Option<Wait> {
+pub fn replacement_for(head: &RequestHead) -> Option<Wait> {
     let (script, replicas_at) = match head.name().len() {
         4 if head.is(0, "wait") => (WAIT, 1),
         7 if head.is(0, "waitaof") => (WAITAOF, 2),
@@ -51,11 +51,11 @@ pub fn judge(head: &RequestHead) -> Option<Wait> {
     if head.arg_count != replicas_at + 2 {
         return None;
     }
-    if replicas_at == 2 && !(0..=1).contains(&number(head.arg(1))?) {
+    if replicas_at == 2 && !(0..=1).contains(&parse_number(head.arg(1))?) {
         return None;
     }
-    let replicas = number(head.arg(replicas_at))?;
-    let ms = u64::try_from(number(head.arg(replicas_at + 1))?).ok()?;
+    let replicas = parse_number(head.arg(replicas_at))?;
+    let ms = u64::try_from(parse_number(head.arg(replicas_at + 1))?).ok()?;
     if replicas_at == 2 && replicas < 0 {
         return None;
     }
@@ -72,7 +72,7 @@ pub fn judge(head: &RequestHead) -> Option<Wait> {
 }
 
 /// Parses a number as strictly as the server does: no `+` and no leading zero.
-fn number(arg: &[u8]) -> Option<i64> {
+fn parse_number(arg: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(arg).ok()?;
     text.parse::<i64>().ok().filter(|n| n.to_string() == text)
 }
@@ -82,20 +82,20 @@ mod tests {
     use super::*;
     use bytes::Bytes;
 
-    fn judged(line: &str) -> Option<Wait> {
+    fn replacement_for_line(line: &str) -> Option<Wait> {
         let args: Vec<Bytes> = line
             .split(' ')
             .map(|w| Bytes::copy_from_slice(w.as_bytes()))
             .collect();
-        judge(&RequestHead {
+        replacement_for(&RequestHead {
             arg_count: args.len(),
             args,
         })
     }
 
     #[test]
-    fn the_journal_is_one_replica_and_the_fsync() {
-        let at_once = |line| judged(line).map(|wait| (wait.script, wait.pause));
+    fn the_journal_counts_as_a_replica_and_as_the_fsync() {
+        let at_once = |line| replacement_for_line(line).map(|wait| (wait.script, wait.pause));
         for line in ["WAIT 0 0", "wait 1 0", "WAIT 1 100", "WAIT -3 5"] {
             assert_eq!(at_once(line), Some((WAIT, None)), "{line}");
         }
@@ -105,8 +105,8 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_more_waits_for_as_long_as_it_said() {
-        let pause = |line| judged(line).unwrap().pause;
+    fn waiting_for_more_replicas_lasts_the_whole_timeout() {
+        let pause = |line| replacement_for_line(line).unwrap().pause;
         assert_eq!(pause("WAIT 2 250"), Some(Duration::from_millis(250)));
         assert_eq!(pause("WAITAOF 1 2 30"), Some(Duration::from_millis(30)));
         assert_eq!(pause("WAIT 2 0"), Some(Duration::MAX));
@@ -114,13 +114,13 @@ mod tests {
 
     #[test]
     fn monitor_knows_the_scripts() {
-        for (script, shown) in [WAIT, WAITAOF].iter().zip(SHOWN_BEFORE) {
+        for (script, shown) in [WAIT, WAITAOF].iter().zip(MONITOR_PREFIXES) {
             assert_eq!(format!("\"EVAL_RO\" \"{script}\" \"0\" "), shown);
         }
     }
 
     #[test]
-    fn what_is_wrong_is_left_to_the_server() {
+    fn invalid_arguments_are_left_to_the_server() {
         for line in [
             "WAIT",
             "WAIT 1",
@@ -137,7 +137,7 @@ mod tests {
             "WAITAOF 1 1",
             "PING",
         ] {
-            assert_eq!(judged(line), None, "{line}");
+            assert_eq!(replacement_for_line(line), None, "{line}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The addresses that a cell reports for Sentinel clients. Plain ports and TLS ports have separate fields in a report.
 
-use super::{Config, is_for_all};
+use super::{Config, is_wildcard};
 
 /// The addresses of a cell's TLS ports. An address is empty if the port does not exist, or if other hosts can't reach it.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl Config {
         let Some(listen) = self.sentinel_tls_listen.as_ref().and(self.tls_listen.as_deref()) else {
             return Ok(());
         };
-        let step = if !self.is_reachable(listen) {
+        let advice = if !self.is_reachable(listen) {
             "set --tls-listen to an address that other hosts can reach"
         } else if reached_at.is_none() || self.announced(Some(listen)).is_empty() {
             "set --advertise to the HOST:PORT at which other hosts reach this cell"
@@ -53,7 +53,7 @@ impl Config {
             return Ok(());
         };
         Err(format!(
-            "--sentinel-tls-listen has no address of this cell to tell its clients: {step}"
+            "--sentinel-tls-listen has no address of this cell to tell its clients: {advice}"
         ))
     }
 
@@ -67,7 +67,7 @@ impl Config {
             return String::new();
         };
         let advertised = self.advertise.as_ref().and_then(|at| at.rsplit_once(':'));
-        match (is_for_all(host), advertised) {
+        match (is_wildcard(host), advertised) {
             (false, _) => format!("{host}:{port}"),
             (true, Some((host, _))) => format!("{host}:{port}"),
             (true, None) => String::new(),
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_tls_sentinel_is_refused_if_its_cell_has_no_address() {
-        for (flags, step) in [
+        for (flags, advice) in [
             ("--listen=none --tls-listen=b:11", Some("set --advertise")),
             ("--listen=b:1 --tls-listen=0.0.0.0:11", Some("set --advertise")),
             ("--listen=b:1 --tls-listen=127.0.0.1:11", Some("set --tls-listen")),
@@ -144,8 +144,8 @@ mod tests {
             );
             let config = Config::parse_from(line.split(' '));
             let checked = config.check_tls_sentinel(config.reached_at("b:1").as_deref());
-            match step {
-                Some(step) => assert!(checked.unwrap_err().contains(step), "{flags}"),
+            match advice {
+                Some(advice) => assert!(checked.unwrap_err().contains(advice), "{flags}"),
                 None => assert_eq!(checked, Ok(()), "{flags}"),
             }
         }

@@ -56,7 +56,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn a_client_with_its_own_server_connection_takes_two_files() {
+    fn a_client_with_a_dedicated_connection_takes_two_files() {
         let config = |line: &str| {
             let args = ["redoubt-proxy", "--endpoints", "a:1"].into_iter();
             Config::try_parse_from(args.chain(line.split_whitespace())).unwrap()
@@ -68,7 +68,7 @@ mod tests {
             threaded.clients_that_fit(Some(2000 + OTHER_OPEN_FILES)),
             1000 - THREAD_FILES
         );
-        for (files, of_own, of_shared) in [
+        for (files, dedicated_clients, shared_clients) in [
             (None, 1000, 1000),
             (Some(2000 + OTHER_OPEN_FILES), 1000, 1000),
             (Some(1999 + OTHER_OPEN_FILES), 999, 1000),
@@ -76,10 +76,10 @@ mod tests {
             (Some(OTHER_OPEN_FILES), 0, 0),
             (Some(1), 0, 0),
         ] {
-            assert_eq!(own.clients_that_fit(files), of_own, "{files:?} files");
-            assert_eq!(shared.clients_that_fit(files), of_shared, "{files:?} files");
+            assert_eq!(own.clients_that_fit(files), dedicated_clients, "{files:?} files");
+            assert_eq!(shared.clients_that_fit(files), shared_clients, "{files:?} files");
             if let Some(files) = files {
-                let taken = shared.own_that_fit(Some(files)) + of_shared;
+                let taken = shared.own_that_fit(Some(files)) + shared_clients;
                 assert!(
                     taken <= files.saturating_sub(OTHER_OPEN_FILES) as usize,
                     "{files}"

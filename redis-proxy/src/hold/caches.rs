@@ -36,10 +36,10 @@ use tokio::sync::{Notify, watch};
 
 /// The wait before clients are asked to confirm a round. A timer fires only after the runtime has polled the network, so all bytes that
 /// arrived before the wait can then be read.
-const LISTENS: Duration = Duration::from_millis(1);
-/// The server needs about `LISTENS` to write to this many clients. While clients keep waking, the wait is repeated, at most once for every
+const SETTLE_TIME: Duration = Duration::from_millis(1);
+/// The server needs about `SETTLE_TIME` to write to this many clients. While clients keep waking, the wait is repeated, at most once for every
 /// this many caching clients.
-const CLIENTS_PER_LISTEN: usize = 200;
+const CLIENTS_PER_SETTLE_TIME: usize = 200;
 
 /// The number of a round of invalidations. Each barrier begins a new round, and 0 means that none has begun.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,29 +48,29 @@ pub struct Round(u64);
 /// All caching clients of a session.
 #[derive(Debug, Default)]
 pub(super) struct Caches {
-    state: Mutex<State>,
+    state: Mutex<RoundState>,
     /// The last round that all clients have confirmed.
-    heard: watch::Sender<Round>,
+    confirmed_round: watch::Sender<Round>,
     /// The number of caching clients.
     count: AtomicUsize,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct RoundState {
     /// The last round that was begun.
-    begun: Round,
+    latest_round: Round,
     /// The last round that clients were asked to confirm.
-    asked: Round,
+    requested_round: Round,
     /// The clients that are not idle, by id, each with the last round that it has confirmed.
-    active: BTreeMap<u64, (Round, Arc<Member>)>,
+    active: BTreeMap<u64, (Round, Arc<CachingClient>)>,
     /// How many times an idle client was woken.
     wakes: u64,
     next_id: u64,
 }
 
 #[derive(Debug)]
-struct Member {
+struct CachingClient {
     id: u64,
     caches: Arc<Caches>,
     /// Whether the client was woken since its task last began to read.
@@ -80,16 +80,16 @@ struct Member {
     task: AtomicWaker,
 }
 
-impl Wake for Member {
+impl Wake for CachingClient {
     fn wake(self: Arc<Self>) {
-        // Set the flag before taking the lock. A concurrent `Cache::rest` then either sees the flag or finishes before we get the lock.
+        // Set the flag before taking the lock. A concurrent `Cache::confirm_and_go_idle` then either sees the flag or finishes before we get the lock.
         self.is_woken.store(true, Ordering::SeqCst);
         let mut state = self.caches.lock();
         if !self.is_gone.load(Ordering::SeqCst) && !state.active.contains_key(&self.id) {
             // The client was idle when the last confirmation was requested, so nothing had arrived for it and that round counts as
             // confirmed.
-            let heard = state.asked;
-            state.active.insert(self.id, (heard, Arc::clone(&self)));
+            let confirmed = state.requested_round;
+            state.active.insert(self.id, (confirmed, Arc::clone(&self)));
             state.wakes += 1;
         }
         drop(state);
@@ -101,7 +101,7 @@ impl Caches {
     /// Adds a caching client.
     pub(super) fn join(self: &Arc<Self>) -> Cache {
         let mut state = self.lock();
-        let member = Arc::new(Member {
+        let client = Arc::new(CachingClient {
             id: state.next_id,
             caches: Arc::clone(self),
             is_woken: AtomicBool::new(true),
@@ -109,10 +109,10 @@ impl Caches {
             task: AtomicWaker::new(),
         });
         state.next_id += 1;
-        let heard = state.begun;
-        state.active.insert(member.id, (heard, Arc::clone(&member)));
+        let confirmed = state.latest_round;
+        state.active.insert(client.id, (confirmed, Arc::clone(&client)));
         self.count.fetch_add(1, Ordering::SeqCst);
-        Cache { member }
+        Cache { client }
     }
 
     /// Whether no client caches. A client joins before the server gets its tracking command, so an earlier write can't affect its cache.
@@ -121,61 +121,66 @@ impl Caches {
     }
 
     /// Begins a round. If no client caches, returns a round that is already confirmed.
-    pub(super) fn begin(&self) -> Round {
+    pub(super) fn begin_round(&self) -> Round {
         if self.is_empty() || planted::on("caches_hear_when_they_may") {
             return Round(0);
         }
         let mut state = self.lock();
-        state.begun.0 += 1;
+        state.latest_round.0 += 1;
         self.changed.notify_one();
-        state.begun
+        state.latest_round
     }
 
     /// Subscribes to the last round that all clients have confirmed.
-    pub(super) fn heard(&self) -> watch::Receiver<Round> {
-        self.heard.subscribe()
+    pub(super) fn confirmed_round(&self) -> watch::Receiver<Round> {
+        self.confirmed_round.subscribe()
     }
 
     /// Publishes the last round that all clients have confirmed. Returns the newest round, if clients were not yet asked to confirm it.
-    fn step(&self) -> Option<Round> {
+    fn publish_progress(&self) -> Option<Round> {
         let state = self.lock();
-        let of_resting = if self.is_empty() { state.begun } else { state.asked };
-        let heard = state
+        let confirmed_by_idle = if self.is_empty() {
+            state.latest_round
+        } else {
+            state.requested_round
+        };
+        let confirmed = state
             .active
             .values()
-            .map(|(heard, _)| *heard)
-            .fold(of_resting, Round::min);
-        let unasked = (state.begun > of_resting).then_some(state.begun);
+            .map(|(confirmed, _)| *confirmed)
+            .fold(confirmed_by_idle, Round::min);
+        let unrequested = (state.latest_round > confirmed_by_idle).then_some(state.latest_round);
         drop(state);
         // Publish after releasing the lock, because publishing may wake a caching client, whose waker takes the lock.
-        self.heard
-            .send_if_modified(|told| heard > *told && std::mem::replace(told, heard) != heard);
-        unasked
+        self.confirmed_round.send_if_modified(|published| {
+            confirmed > *published && std::mem::replace(published, confirmed) != confirmed
+        });
+        unrequested
     }
 
     /// Asks the active clients to confirm all rounds up to `round`.
-    fn ask(&self, round: Round) {
+    fn request_confirmation(&self, round: Round) {
         let mut state = self.lock();
-        state.asked = round;
-        state.active.values().for_each(|(_, member)| member.task.wake());
+        state.requested_round = round;
+        state.active.values().for_each(|(_, client)| client.task.wake());
     }
 
     /// Runs the rounds for as long as it is polled.
     pub(super) async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
         loop {
-            let Some(round) = self.step() else {
+            let Some(round) = self.publish_progress() else {
                 self.changed.notified().await;
                 continue;
             };
-            for _ in 0..=self.count.load(Ordering::SeqCst) / CLIENTS_PER_LISTEN {
+            for _ in 0..=self.count.load(Ordering::SeqCst) / CLIENTS_PER_SETTLE_TIME {
                 let wakes = self.lock().wakes;
-                let mut listened = pin!(sleep(LISTENS));
+                let mut settled = pin!(sleep(SETTLE_TIME));
                 loop {
                     tokio::select! {
                         biased;
-                        () = &mut listened => break,
+                        () = &mut settled => break,
                         // Publish at once any round that is confirmed during the wait.
-                        () = self.changed.notified() => drop(self.step()),
+                        () = self.changed.notified() => drop(self.publish_progress()),
                     }
                 }
                 if self.lock().wakes == wakes {
@@ -183,11 +188,11 @@ impl Caches {
                 }
             }
             // Ask only about `round`. Later rounds have not waited long enough.
-            self.ask(round);
+            self.request_confirmation(round);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, RoundState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -195,53 +200,53 @@ impl Caches {
 /// A guard that counts one caching client until it is dropped.
 #[derive(Debug)]
 pub struct Cache {
-    member: Arc<Member>,
+    client: Arc<CachingClient>,
 }
 
 impl Cache {
     /// Registers `waker` for the next request to confirm a round. Returns the last round that the client was asked to confirm. Bytes that
     /// can be read from now on arrived before that round, or soon after.
     pub fn asked(&self, waker: &Waker) -> Round {
-        self.member.task.register(waker);
-        self.begin_turn()
+        self.client.task.register(waker);
+        self.begin_reading()
     }
 
     /// Returns the waker for the client's connections. The waker marks the client as active, and then wakes `task`.
     pub(crate) fn waker(&self, task: &Waker) -> Waker {
-        self.member.task.register(task);
-        Waker::from(Arc::clone(&self.member))
+        self.client.task.register(task);
+        Waker::from(Arc::clone(&self.client))
     }
 
     /// Records that the client's task is about to read. Returns the last round that the client was asked to confirm.
-    pub(crate) fn begin_turn(&self) -> Round {
-        self.member.is_woken.store(false, Ordering::SeqCst);
-        self.member.caches.lock().asked
+    pub(crate) fn begin_reading(&self) -> Round {
+        self.client.is_woken.store(false, Ordering::SeqCst);
+        self.client.caches.lock().requested_round
     }
 
     /// Confirms `round`. The caller has read all the client's bytes since the confirmation was requested. Any remaining invalidation waits
     /// only for the client to read, or is queued behind a reply that waits for `round`.
-    pub fn heard(&self, round: Round) {
+    pub fn confirm_round(&self, round: Round) {
         self.report(round, false);
     }
 
-    /// Like [`Cache::heard`], for a client that has no invalidation left and waits with [`Cache::waker`]. The client becomes idle, and
+    /// Like [`Cache::confirm_round`], for a client that has no invalidation left and waits with [`Cache::waker`]. The client becomes idle, and
     /// counts as confirming every round until it is woken.
-    pub(crate) fn rest(&self, round: Round) {
+    pub(crate) fn confirm_and_go_idle(&self, round: Round) {
         self.report(round, true);
     }
 
-    fn report(&self, round: Round, may_rest: bool) {
-        let Member { id, caches, .. } = &*self.member;
+    fn report(&self, round: Round, may_go_idle: bool) {
+        let CachingClient { id, caches, .. } = &*self.client;
         let mut state = caches.lock();
-        let asked = state.asked;
+        let requested = state.requested_round;
         // The client may be idle here: a task that was woken for another reason can find an invalidation too.
-        let (heard, _) = state
+        let (confirmed, _) = state
             .active
             .entry(*id)
-            .or_insert_with(|| (asked, Arc::clone(&self.member)));
-        let was_awaited = *heard < asked;
-        *heard = round.max(*heard);
-        if may_rest && !self.member.is_woken.load(Ordering::SeqCst) {
+            .or_insert_with(|| (requested, Arc::clone(&self.client)));
+        let was_awaited = *confirmed < requested;
+        *confirmed = round.max(*confirmed);
+        if may_go_idle && !self.client.is_woken.load(Ordering::SeqCst) {
             state.active.remove(id);
         }
         if was_awaited {
@@ -252,10 +257,10 @@ impl Cache {
 
 impl Drop for Cache {
     fn drop(&mut self) {
-        let caches = &self.member.caches;
+        let caches = &self.client.caches;
         let mut state = caches.lock();
-        self.member.is_gone.store(true, Ordering::SeqCst);
-        state.active.remove(&self.member.id);
+        self.client.is_gone.store(true, Ordering::SeqCst);
+        state.active.remove(&self.client.id);
         caches.count.fetch_sub(1, Ordering::SeqCst);
         caches.changed.notify_one();
     }

@@ -1,6 +1,6 @@
 //! Lets a read leave without waiting for a commit if no uncommitted effect has touched its keys. Such a read is *clean*.
 //!
-//! This module wraps the index [`Touched`] in a lock, and lets tasks wait until the stream is indexed up to an offset. Capture feeds the
+//! This module wraps the index [`DirtyKeys`] in a lock, and lets tasks wait until the stream is indexed up to an offset. Capture feeds the
 //! index, and the tasks that hold replies query it.
 //!
 //! **Why a clean read may leave at once.** The read was executed before its barrier, so every effect that it can have seen ends at or
@@ -15,8 +15,8 @@
 //!
 //! Each condition has a test that fails without it: `h21_…` in `client/shared` and `redis-proxy/tests`.
 
-use super::keyed::Keyed;
-use super::touched::{ReadKeys, Touched};
+use super::keyed::KeyedCommands;
+use super::touched::{DirtyKeys, ReadKeys};
 use redoubt_types::Offset;
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -24,9 +24,9 @@ use tokio::sync::watch;
 
 /// One session's index.
 pub struct CleanReads {
-    touched: Mutex<Touched>,
+    dirty_keys: Mutex<DirtyKeys>,
     /// The server's command table, which is read when the session begins. Until then every effect counts as touching all keys.
-    keyed: OnceLock<Keyed>,
+    command_table: OnceLock<KeyedCommands>,
     indexed: watch::Sender<Offset>,
 }
 
@@ -34,31 +34,32 @@ impl CleanReads {
     /// Creates the index of a session that begins with everything before `start` committed.
     pub fn new(start: Offset) -> Self {
         CleanReads {
-            touched: Mutex::new(Touched::new(start)),
-            keyed: OnceLock::new(),
+            dirty_keys: Mutex::new(DirtyKeys::new(start)),
+            command_table: OnceLock::new(),
             indexed: watch::Sender::new(start),
         }
     }
 
     /// Sets the server's command table. The table does not change within a session, so the first one stays.
-    pub fn set_keyed(&self, keyed: Keyed) {
-        let _ = self.keyed.set(keyed);
+    pub fn set_keyed(&self, keyed: KeyedCommands) {
+        let _ = self.command_table.set(keyed);
     }
 
     /// Returns the server's command table, once it is known.
-    pub fn keyed(&self) -> Option<&Keyed> {
-        self.keyed.get()
+    pub fn command_table(&self) -> Option<&KeyedCommands> {
+        self.command_table.get()
     }
 
     /// Indexes transactions. `feed` gets a callback, and calls it with each transaction's bytes (if available) and end offset.
     pub fn index<T>(&self, feed: impl FnOnce(&mut dyn FnMut(Option<&[u8]>, Offset)) -> T) -> T {
-        let mut touched = self.lock();
-        let fed = feed(&mut |bytes, end| touched.group(bytes, end, self.keyed.get()));
-        let indexed = touched.indexed();
-        drop(touched);
+        let mut dirty_keys = self.lock();
+        let result =
+            feed(&mut |bytes, end| dirty_keys.index_transaction(bytes, end, self.command_table.get()));
+        let indexed = dirty_keys.indexed();
+        drop(dirty_keys);
         self.indexed
-            .send_if_modified(|told| std::mem::replace(told, indexed) != indexed);
-        fed
+            .send_if_modified(|published| std::mem::replace(published, indexed) != indexed);
+        result
     }
 
     /// Subscribes to the end of the indexed stream.
@@ -71,9 +72,9 @@ impl CleanReads {
         self.lock().are_clean(keys, committed)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Touched> {
+    fn lock(&self) -> MutexGuard<'_, DirtyKeys> {
         // After a panic the index is still valid. It only covers less of the stream.
-        self.touched.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dirty_keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

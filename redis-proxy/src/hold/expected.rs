@@ -17,7 +17,7 @@
 //! Inside a transaction nothing is executed before EXEC, not even a script. A sent MULTI does not prove that a transaction has begun,
 //! because the user may lack the permission for it. Only the reply to MULTI proves it.
 
-use crate::commands::{ByName, Command};
+use crate::commands::{Command, CommandMap};
 use redoubt_env::planted;
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
@@ -39,7 +39,7 @@ const REFUSALS: &[&[u8]] = &[
 
 /// The kind of a command, which determines what its reply can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RequestKind {
     /// A command about the connection or a running script, or one that the proxy refuses. Its reply shows no data.
     NoData,
     /// A built-in command that changes no data.
@@ -57,12 +57,12 @@ pub enum Asked {
 }
 
 /// Whether a complete reply certainly means that the server itself refused to execute the command. Use it only outside a transaction.
-pub fn is_certain_refusal(asked: Asked, answer: &[u8]) -> bool {
-    let is_servers = match asked {
-        Asked::NoData | Asked::Read | Asked::Command => true,
+pub fn is_certain_refusal(kind: RequestKind, reply: &[u8]) -> bool {
+    let is_from_server = match kind {
+        RequestKind::NoData | RequestKind::Read | RequestKind::Command => true,
         _ => planted::on("h25_any_busy_is_the_servers"),
     };
-    is_servers && answer.first() == Some(&b'-') && REFUSALS.iter().any(|begin| answer.starts_with(begin))
+    is_from_server && reply.first() == Some(&b'-') && REFUSALS.iter().any(|begin| reply.starts_with(begin))
 }
 
 /// Whether this command's reply comes from a client's script.
@@ -74,41 +74,42 @@ pub fn runs_script(head: &RequestHead) -> bool {
 #[derive(Clone, Debug, Default)]
 pub struct ServerCommands {
     /// Maps each of these commands to whether it is read-only.
-    own: ByName<bool>,
+    built_in: CommandMap<bool>,
 }
 
 impl ServerCommands {
     /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed counts as able to return anything.
-    pub fn of(answer: &Value) -> Self {
-        let own = |command: &Command<'_>| {
-            let speaks = SCRIPTS.contains(&command.name.as_str()) || command.has_any(&["module"]);
-            (!speaks).then(|| command.has_any(&["readonly"]))
+    pub fn of(reply: &Value) -> Self {
+        let is_read_only = |command: &Command<'_>| {
+            let can_return_any_reply =
+                SCRIPTS.contains(&command.name.as_str()) || command.has_any_flag(&["module"]);
+            (!can_return_any_reply).then(|| command.has_any_flag(&["readonly"]))
         };
         ServerCommands {
-            own: ByName::of(answer, own),
+            built_in: CommandMap::from_reply(reply, is_read_only),
         }
     }
 
     /// Returns the kind of this command.
-    pub fn asked(&self, head: &RequestHead) -> Asked {
+    pub fn kind_of(&self, head: &RequestHead) -> RequestKind {
         let is = |word: &str| head.is(0, word);
         match () {
-            () if is("multi") => Asked::Multi,
-            () if is("exec") => Asked::Exec,
-            () if is("discard") || is("reset") => Asked::Discard,
+            () if is("multi") => RequestKind::Multi,
+            () if is("exec") => RequestKind::Exec,
+            () if is("discard") || is("reset") => RequestKind::Discard,
             () if ["auth", "hello", "quit", "unwatch", "watch"]
                 .iter()
                 .any(|w| is(w)) =>
             {
-                Asked::NoData
+                RequestKind::NoData
             }
-            () if (is("script") || is("function")) && head.is(1, "kill") => Asked::NoData,
+            () if (is("script") || is("function")) && head.is(1, "kill") => RequestKind::NoData,
             // This reply does show the functions, so `Replies` holds it while a change to the functions is uncommitted.
-            () if is("function") && head.is(1, "stats") => Asked::NoData,
-            () => match self.own.get(head.name(), None) {
-                Some(true) => Asked::Read,
-                Some(false) => Asked::Command,
-                None => Asked::Anything,
+            () if is("function") && head.is(1, "stats") => RequestKind::NoData,
+            () => match self.built_in.get(head.name(), None) {
+                Some(true) => RequestKind::Read,
+                Some(false) => RequestKind::Command,
+                None => RequestKind::Anything,
             },
         }
     }
@@ -116,16 +117,16 @@ impl ServerCommands {
 
 /// The properties of a reply that follow from its command and its text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Answered {
+pub struct ReplyClass {
     /// Whether the reply is independent of all data in the server.
     pub reveals_nothing: bool,
     /// Whether the command may have changed data.
     pub changes: bool,
 }
 
-impl Answered {
+impl ReplyClass {
     /// The properties to assume for a reply whose command is unknown.
-    pub const ANYTHING: Answered = Answered {
+    pub const ANYTHING: ReplyClass = ReplyClass {
         reveals_nothing: false,
         changes: true,
     };
@@ -133,27 +134,27 @@ impl Answered {
 
 /// The commands that a connection's next replies belong to.
 #[derive(Debug, Default)]
-pub struct Expected {
-    asked: VecDeque<Asked>,
+pub struct ExpectedReplies {
+    pending: VecDeque<RequestKind>,
     /// Whether the server has confirmed that a transaction is open.
     in_multi: bool,
     /// Whether replies can no longer be matched to commands.
-    lost: bool,
+    is_out_of_step: bool,
 }
 
-impl Expected {
+impl ExpectedReplies {
     /// Records a command that was sent and has exactly one reply.
-    pub fn ask(&mut self, asked: Asked) {
-        if !self.lost {
-            self.asked.push_back(asked);
+    pub fn ask(&mut self, kind: RequestKind) {
+        if !self.is_out_of_step {
+            self.pending.push_back(kind);
         }
     }
 
     /// Stops matching replies to commands, because a command may have any number of replies.
     pub fn lose_count(&mut self) {
-        *self = Expected {
-            lost: true,
-            ..Expected::default()
+        *self = ExpectedReplies {
+            is_out_of_step: true,
+            ..ExpectedReplies::default()
         };
     }
 
@@ -163,56 +164,56 @@ impl Expected {
     }
 
     /// Classifies the next complete reply, which must not be a push.
-    pub fn answered(&mut self, answer: &[u8]) -> Answered {
-        let Some(asked) = self.asked.pop_front() else {
-            return Answered::ANYTHING;
+    pub fn classify_reply(&mut self, reply: &[u8]) -> ReplyClass {
+        let Some(kind) = self.pending.pop_front() else {
+            return ReplyClass::ANYTHING;
         };
-        let changes = self.changes(asked);
-        Answered {
-            reveals_nothing: self.reveals_nothing(asked, answer),
+        let changes = self.changes(kind);
+        ReplyClass {
+            reveals_nothing: self.reveals_nothing(kind, reply),
             changes,
         }
     }
 
     /// Classifies the next reply, of which only the start has arrived.
-    pub fn begins(&self) -> Answered {
-        let changes = self.asked.front().is_none_or(|asked| self.changes(*asked));
-        Answered {
+    pub fn begins(&self) -> ReplyClass {
+        let changes = self.pending.front().is_none_or(|kind| self.changes(*kind));
+        ReplyClass {
             reveals_nothing: false,
             changes,
         }
     }
 
-    fn changes(&self, asked: Asked) -> bool {
-        match asked {
-            Asked::Exec => true,
+    fn changes(&self, kind: RequestKind) -> bool {
+        match kind {
+            RequestKind::Exec => true,
             // Inside a transaction these commands are only queued.
-            Asked::Command | Asked::Anything => !self.in_multi,
-            Asked::NoData | Asked::Read | Asked::Multi | Asked::Discard => false,
+            RequestKind::Command | RequestKind::Anything => !self.in_multi,
+            RequestKind::NoData | RequestKind::Read | RequestKind::Multi | RequestKind::Discard => false,
         }
     }
 
-    fn reveals_nothing(&mut self, asked: Asked, answer: &[u8]) -> bool {
-        match asked {
+    fn reveals_nothing(&mut self, kind: RequestKind, reply: &[u8]) -> bool {
+        match kind {
             // `NOTBUSY` reveals that the script has ended.
-            Asked::NoData => !answer.starts_with(b"-NOTBUSY"),
-            Asked::Read | Asked::Command | Asked::Anything => {
+            RequestKind::NoData => !reply.starts_with(b"-NOTBUSY"),
+            RequestKind::Read | RequestKind::Command | RequestKind::Anything => {
                 // A reply that is neither QUEUED nor an error means that no transaction is open. A renamed command may have ended it.
-                self.in_multi &= answer.starts_with(b"+QUEUED\r\n") || answer.starts_with(b"-");
-                self.in_multi || is_certain_refusal(asked, answer)
+                self.in_multi &= reply.starts_with(b"+QUEUED\r\n") || reply.starts_with(b"-");
+                self.in_multi || is_certain_refusal(kind, reply)
             }
-            Asked::Multi => {
-                self.in_multi |= answer.starts_with(b"+OK");
+            RequestKind::Multi => {
+                self.in_multi |= reply.starts_with(b"+OK");
                 true
             }
-            Asked::Discard => {
+            RequestKind::Discard => {
                 self.in_multi = false;
                 true
             }
-            Asked::Exec => {
+            RequestKind::Exec => {
                 self.in_multi = false;
                 // An error means that nothing was executed, because the replies of executed commands come inside an array.
-                answer.starts_with(b"-")
+                reply.starts_with(b"-")
             }
         }
     }

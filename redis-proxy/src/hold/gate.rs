@@ -26,7 +26,7 @@
 //! answers the barrier with offset 100. Then another client's `INCR` moves the offset to 130, and its reply joins the batch. That reply
 //! would leave once 100 is committed, while its effects are in no journal.
 
-use super::{Horizon, Round};
+use super::{ReleasePoint, Round};
 use redoubt_env::planted;
 use redoubt_types::limits::HOLD_BATCHES_MAX;
 use redoubt_types::{BootTime, Offset};
@@ -58,7 +58,7 @@ impl Ticket {
 /// The error for a barrier offset below the previous one. Such a barrier can't belong to the session, whose offsets never go down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the server's offset went back from {last} to {now}")]
-pub struct FenceWentBack {
+pub struct BarrierWentBack {
     /// The previous barrier offset.
     pub last: Offset,
     /// The new barrier offset.
@@ -71,7 +71,7 @@ pub struct Released {
     /// The number of batches that are committed and current.
     pub(super) end: u64,
     /// The number of batches whose round all caching clients have confirmed.
-    pub(super) told_end: u64,
+    pub(super) invalidated_end: u64,
     /// The number of batches that are indexed and current.
     pub(super) reads_end: u64,
     /// A read is clean if no effect past this offset has touched its keys.
@@ -81,11 +81,11 @@ pub struct Released {
 impl Released {
     /// Whether all replies with this ticket may leave.
     pub fn all(&self, ticket: Ticket) -> bool {
-        ticket.0.0 < self.end.min(self.told_end) || planted::on("hold_no_hold")
+        ticket.0.0 < self.end.min(self.invalidated_end) || planted::on("hold_no_hold")
     }
 
     /// Whether the replies with this ticket may leave if their commands changed nothing.
-    pub(super) fn unchanging(&self, ticket: Ticket) -> bool {
+    pub(super) fn allows_unchanging(&self, ticket: Ticket) -> bool {
         ticket.0.0 < self.end
     }
 
@@ -100,32 +100,32 @@ impl Released {
 pub struct Gate {
     open: BatchId,
     open_joined: bool,
-    fenced_end: BatchId,
-    last_point: Offset,
-    horizon: Horizon,
+    barrier_end: BatchId,
+    last_barrier_offset: Offset,
+    release_point: ReleasePoint,
     indexed_end: Offset,
-    heard: Round,
+    confirmed_round: Round,
     committed: Condition<Offset>,
-    present: Condition<BootTime>,
+    current: Condition<BootTime>,
     indexed: Condition<Offset>,
-    told: Condition<Round>,
+    invalidated: Condition<Round>,
 }
 
 impl Gate {
     /// Creates a gate that begins with this release point.
-    pub fn before(horizon: Horizon) -> Self {
+    pub fn before(release_point: ReleasePoint) -> Self {
         Gate {
             open: BatchId(0),
             open_joined: false,
-            fenced_end: BatchId(0),
-            last_point: Offset::ZERO,
-            horizon,
+            barrier_end: BatchId(0),
+            last_barrier_offset: Offset::ZERO,
+            release_point,
             indexed_end: Offset::ZERO,
-            heard: Round::default(),
+            confirmed_round: Round::default(),
             committed: Condition::default(),
-            present: Condition::default(),
+            current: Condition::default(),
             indexed: Condition::default(),
-            told: Condition::default(),
+            invalidated: Condition::default(),
         }
     }
 
@@ -142,7 +142,7 @@ impl Gate {
 
     /// Seals the open batch, unless it is empty or another batch waits for its barrier.
     pub fn seal(&mut self) -> Option<BatchId> {
-        (self.open_joined && self.fenced_end == self.open).then(|| self.seal_now())
+        (self.open_joined && self.barrier_end == self.open).then(|| self.seal_now())
     }
 
     /// Seals the open batch. The caller MUST send the barrier only after this.
@@ -152,7 +152,7 @@ impl Gate {
         batch
     }
 
-    /// Gives `batch` its barrier offset, and also all earlier batches that have none. The caller MUST read the clock for `at`, and begin
+    /// Gives `batch` its barrier offset, and also all earlier batches that have none. The caller MUST read the clock for `received_at`, and begin
     /// `round`, after it has received the barrier's reply.
     ///
     /// # Errors
@@ -160,36 +160,36 @@ impl Gate {
     ///
     /// # Panics
     /// When `batch` is open or already has an offset, which only a bug can cause.
-    pub fn fenced(
+    pub fn on_barrier_reply(
         &mut self,
         mut batch: BatchId,
-        point: Offset,
-        at: BootTime,
+        barrier_offset: Offset,
+        received_at: BootTime,
         round: Round,
-    ) -> Result<(), FenceWentBack> {
-        let sealed = self.fenced_end..self.open;
+    ) -> Result<(), BarrierWentBack> {
+        let sealed = self.barrier_end..self.open;
         assert!(sealed.contains(&batch), "{batch:?} is not in {sealed:?}");
-        if point < self.last_point {
-            return Err(FenceWentBack {
-                last: self.last_point,
-                now: point,
+        if barrier_offset < self.last_barrier_offset {
+            return Err(BarrierWentBack {
+                last: self.last_barrier_offset,
+                now: barrier_offset,
             });
         }
-        (self.fenced_end, self.last_point) = (BatchId(batch.0 + 1), point);
+        (self.barrier_end, self.last_barrier_offset) = (BatchId(batch.0 + 1), barrier_offset);
         if planted::on("hold_seal_at_answer") {
             batch = self.open;
         }
-        self.committed.require(batch, point);
-        self.present.require(batch, at);
-        self.indexed.require(batch, point);
-        self.told.require(batch, round);
+        self.committed.require(batch, barrier_offset);
+        self.current.require(batch, received_at);
+        self.indexed.require(batch, barrier_offset);
+        self.invalidated.require(batch, round);
         self.advance();
         Ok(())
     }
 
     /// Records that the journal has committed everything before `end`.
     pub fn committed(&mut self, end: Offset) {
-        self.horizon.commit(end);
+        self.release_point.commit(end);
         self.advance();
     }
 
@@ -197,7 +197,7 @@ impl Gate {
     ///
     /// A renewal fails if another writer came in between. So a successful renewal also covers barriers that were received before it.
     pub fn lease(&mut self, until: BootTime) {
-        self.horizon.lease(until);
+        self.release_point.lease(until);
         self.advance();
     }
 
@@ -205,41 +205,48 @@ impl Gate {
     /// received strictly earlier. With a coarse clock, equal times could mean that the round was sent before the barrier was received.
     pub fn round(&mut self, sent_at: BootTime) {
         if planted::on("h14_round_any_time")
-            && let Some((_, at)) = self.present.waiting.back()
+            && let Some((_, at)) = self.current.waiting.back()
         {
-            self.horizon.extend(at.plus(Duration::from_nanos(1)));
+            self.release_point.extend(at.plus(Duration::from_nanos(1)));
         }
-        self.horizon.extend(sent_at);
+        self.release_point.extend(sent_at);
         self.advance();
     }
 
     /// Records that all caching clients have confirmed `round`.
-    pub fn heard(&mut self, round: Round) {
-        self.heard = round;
+    pub fn confirmed_round(&mut self, round: Round) {
+        self.confirmed_round = round;
         self.advance();
     }
 
     /// Copies the session's progress: its release point, the end of the indexed stream, and the last round that caching clients confirmed.
-    pub fn follow(&mut self, horizon: Horizon, indexed_end: Offset, heard: Round) {
-        (self.horizon, self.indexed_end, self.heard) = (horizon, indexed_end, heard);
+    pub fn follow(&mut self, release_point: ReleasePoint, indexed_end: Offset, confirmed_round: Round) {
+        (self.release_point, self.indexed_end, self.confirmed_round) =
+            (release_point, indexed_end, confirmed_round);
         self.advance();
     }
 
     /// Returns the released batches.
     pub fn released(&self) -> Released {
         Released {
-            end: self.committed.end.min(self.present.end),
-            told_end: self.told.end,
-            reads_end: self.indexed.end.min(self.present.end),
+            end: self.committed.end.min(self.current.end),
+            invalidated_end: self.invalidated.end,
+            reads_end: self.indexed.end.min(self.current.end),
             committed: self.committed_end(),
         }
     }
 
     /// Returns the batches that would be released if all caching clients confirmed `round`.
     pub(super) fn released_after(&self, round: Round) -> Released {
-        let told = self.told.waiting.iter().take_while(|(_, needs)| *needs <= round);
+        let invalidated = self
+            .invalidated
+            .waiting
+            .iter()
+            .take_while(|(_, needs)| *needs <= round);
         Released {
-            told_end: told.last().map_or(self.told.end, |(batch, _)| batch.0 + 1),
+            invalidated_end: invalidated
+                .last()
+                .map_or(self.invalidated.end, |(batch, _)| batch.0 + 1),
             ..self.released()
         }
     }
@@ -250,28 +257,29 @@ impl Gate {
     }
 
     /// Returns the end of the batches that have a barrier offset.
-    pub fn fenced_end(&self) -> BatchId {
-        self.fenced_end
+    pub fn barrier_end(&self) -> BatchId {
+        self.barrier_end
     }
 
     /// Returns the committed end, as far as the gate knows.
     pub fn committed_end(&self) -> Offset {
-        self.horizon.committed()
+        self.release_point.committed()
     }
 
     /// Returns the release point that barriers are compared with.
-    pub fn horizon(&self) -> Horizon {
-        self.horizon
+    pub fn release_point(&self) -> ReleasePoint {
+        self.release_point
     }
 
     fn advance(&mut self) {
         let committed = self.committed_end();
         let indexed = self.indexed_end.max(committed);
-        self.committed.advance(|point| point <= committed);
-        self.present.advance(|at| self.horizon.is_present(at));
+        self.committed
+            .advance(|barrier_offset| barrier_offset <= committed);
+        self.current.advance(|at| self.release_point.is_present(at));
         self.indexed
-            .advance(|point| point <= indexed || planted::on("h21_capture_is_not_awaited"));
-        self.told.advance(|round| round <= self.heard);
+            .advance(|barrier_offset| barrier_offset <= indexed || planted::on("h21_capture_is_not_awaited"));
+        self.invalidated.advance(|round| round <= self.confirmed_round);
     }
 }
 

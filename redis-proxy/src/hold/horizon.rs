@@ -5,31 +5,31 @@ use redoubt_types::{BootTime, Offset};
 
 /// How far the journal has committed, and until when this proxy is known to have been the only writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Horizon {
+pub struct ReleasePoint {
     committed: Offset,
     /// Barriers that were answered *before* this time are current: no other writer existed yet. The proof is a lease that lasts until this
     /// time, or a quorum round that began at this time and was confirmed.
-    sole_until: BootTime,
-    /// Whether the lease extends `sole_until`. Otherwise only quorum rounds extend it.
-    believes_lease: bool,
+    sole_writer_until: BootTime,
+    /// Whether the lease extends `sole_writer_until`. Otherwise only quorum rounds extend it.
+    trusts_lease: bool,
 }
 
-impl Horizon {
-    /// Creates the release point of a session that begins at the offset `committed`, with a lease until `sole_until`.
-    pub fn new(committed: Offset, sole_until: BootTime) -> Self {
-        Horizon {
+impl ReleasePoint {
+    /// Creates the release point of a session that begins at the offset `committed`, with a lease until `sole_writer_until`.
+    pub fn new(committed: Offset, sole_writer_until: BootTime) -> Self {
+        ReleasePoint {
             committed,
-            sole_until,
-            believes_lease: true,
+            sole_writer_until,
+            trusts_lease: true,
         }
     }
 
     /// Creates the release point of a session that begins at the offset `committed` and trusts no lease.
     pub fn by_rounds(committed: Offset) -> Self {
-        Horizon {
+        ReleasePoint {
             committed,
-            sole_until: BootTime::default(),
-            believes_lease: false,
+            sole_writer_until: BootTime::default(),
+            trusts_lease: false,
         }
     }
 
@@ -43,14 +43,14 @@ impl Horizon {
     /// A clock that stood still while the machine was paused shows a valid lease long after the lease has ended. On such machines only
     /// quorum rounds count. Rounds use the clock only to order events in this process.
     pub fn lease(&mut self, until: BootTime) {
-        if self.believes_lease || planted::on("h14_quorum_reads_by_lease") {
+        if self.trusts_lease || planted::on("h14_quorum_reads_by_lease") {
             self.extend(until);
         }
     }
 
     /// Records that this writer was the only one from the start of its epoch until `until`.
     pub fn extend(&mut self, until: BootTime) {
-        self.sole_until = self.sole_until.max(until);
+        self.sole_writer_until = self.sole_writer_until.max(until);
     }
 
     /// Returns the committed end.
@@ -62,6 +62,6 @@ impl Horizon {
     ///
     /// An earlier moment proves nothing, since the process may have been stopped in between (H14).
     pub fn is_present(&self, at: BootTime) -> bool {
-        at < self.sole_until || planted::on("h14_release_without_lease")
+        at < self.sole_writer_until || planted::on("h14_release_without_lease")
     }
 }

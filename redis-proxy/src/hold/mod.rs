@@ -7,13 +7,13 @@
 //! It has three kinds of users:
 //!
 //! - Clients take a ticket for each reply ([`Waiter`]). The ticket names the reply's batch.
-//! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::fenced`]).
+//! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::on_barrier_reply`]).
 //! - The task that appends to the journal reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
 //!
 //! A write's reply also waits until caching clients have its invalidations (`caches`). [`CleanReads`] decides which reads need no commit.
 //!
 //! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing about
-//! the data, according to [`Expected`], may then leave.
+//! the data, according to [`ExpectedReplies`], may then leave.
 
 mod caches;
 mod clean;
@@ -27,13 +27,15 @@ mod waiter;
 
 pub use caches::{Cache, Round};
 pub use clean::CleanReads;
-pub use expected::{Answered, Asked, Expected, ServerCommands, is_certain_refusal, runs_script};
-pub use gate::{BatchId, FenceWentBack, Gate, Released, Ticket};
-pub use horizon::Horizon;
+pub use expected::{
+    ExpectedReplies, ReplyClass, RequestKind, ServerCommands, is_certain_refusal, runs_script,
+};
+pub use gate::{BarrierWentBack, BatchId, Gate, Released, Ticket};
+pub use horizon::ReleasePoint;
 #[cfg(test)]
-pub(crate) use outbox::tests::Early;
+pub(crate) use outbox::tests::FakeSession;
 pub use outbox::{EarlyRelease, Invalidates, Outbox, ReplyKind};
-pub use touched::{ReadKeys, Touched};
+pub use touched::{DirtyKeys, ReadKeys};
 pub use waiter::Waiter;
 
 use caches::Caches;
@@ -50,7 +52,7 @@ use tokio::sync::{Notify, watch};
 
 /// Whether a script keeps the server busy, as far as the proxy knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServerIs {
+pub enum BusyState {
     /// The server replied a moment ago.
     Free,
     /// The server answered the proxy's last command of its own with `BUSY`.
@@ -71,20 +73,20 @@ pub struct Busy {
 /// Holds the replies of one session. It is cheap to clone.
 #[derive(Clone)]
 pub struct Hold {
-    shared: Arc<Shared>,
+    shared: Arc<SharedHold>,
 }
 
-struct Shared {
+struct SharedHold {
     env: Env,
-    state: Mutex<State>,
+    state: Mutex<HoldState>,
     /// A copy of the gate's `released_end`, so that a woken client takes no lock.
     released_end: AtomicU64,
     /// Notified when the open batch gets its first reply.
     joined: Notify,
     /// A copy of the gate's release point, for the gates of shared connections.
-    horizon: watch::Sender<Horizon>,
+    release_point: watch::Sender<ReleasePoint>,
     /// When the newest barrier that replies depend on was answered.
-    fenced_at: watch::Sender<BootTime>,
+    barrier_replied_at: watch::Sender<BootTime>,
     /// The server's refusal, if its last reply to the proxy's own commands was `BUSY`.
     busy: watch::Sender<Option<Busy>>,
     /// How many times the server was found free. It changes only under the lock of `busy`.
@@ -94,45 +96,45 @@ struct Shared {
     /// The caching clients, which must get a write's invalidations before its reply leaves.
     caches: Arc<Caches>,
     /// The number of batches whose round all caching clients have confirmed.
-    told_end: AtomicU64,
+    invalidated_end: AtomicU64,
     /// The number of clients that have sent a change of the server's functions, and have not got its reply.
     function_changes: AtomicU64,
 }
 
-struct State {
+struct HoldState {
     gate: Gate,
     /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
     waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
     /// The clients whose batch is committed and current, but still waits for the caching clients.
-    waiting_untold: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
+    waiting_for_caches: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
 }
 
 impl Hold {
     /// Creates the hold of a session that begins at the offset `committed`, with a lease until `lease_until` (less its margin).
     pub fn new(committed: Offset, lease_until: BootTime, env: Env) -> Self {
-        Hold::before(Horizon::new(committed, lease_until), env)
+        Hold::before(ReleasePoint::new(committed, lease_until), env)
     }
 
     /// Creates the hold of a session that begins with this release point.
-    pub fn before(horizon: Horizon, env: Env) -> Self {
-        let state = State {
-            gate: Gate::before(horizon),
+    pub fn before(release_point: ReleasePoint, env: Env) -> Self {
+        let state = HoldState {
+            gate: Gate::before(release_point),
             waiting: VecDeque::new(),
-            waiting_untold: VecDeque::new(),
+            waiting_for_caches: VecDeque::new(),
         };
         Hold {
-            shared: Arc::new(Shared {
+            shared: Arc::new(SharedHold {
                 env,
                 state: Mutex::new(state),
                 released_end: AtomicU64::new(0),
                 joined: Notify::new(),
-                horizon: watch::Sender::new(horizon),
-                fenced_at: watch::Sender::default(),
+                release_point: watch::Sender::new(release_point),
+                barrier_replied_at: watch::Sender::default(),
                 busy: watch::Sender::new(None),
                 times_free: AtomicU64::new(0),
                 free_at: AtomicU64::new(0),
                 caches: Arc::default(),
-                told_end: AtomicU64::new(0),
+                invalidated_end: AtomicU64::new(0),
                 function_changes: AtomicU64::new(0),
             }),
         }
@@ -140,7 +142,7 @@ impl Hold {
 
     /// Returns a new client's handle on the hold. One task at a time may wait on it.
     pub fn waiter(&self) -> Waiter {
-        Waiter::of(self.clone())
+        Waiter::new(self.clone())
     }
 
     /// Waits until the open batch has a reply and no other batch waits for its barrier. Then seals the open batch. The barrier task MUST
@@ -156,7 +158,7 @@ impl Hold {
     }
 
     /// Requests a barrier although no reply waits for one.
-    pub fn ask_for_fence(&self) {
+    pub fn request_barrier(&self) {
         self.lock().gate.join();
         self.shared.joined.notify_one();
     }
@@ -165,18 +167,18 @@ impl Hold {
     ///
     /// # Errors
     /// When the offset is below an earlier one. The session must then end.
-    pub fn fenced(&self, batch: BatchId, point: Offset) -> Result<(), FenceWentBack> {
+    pub fn on_barrier_reply(&self, batch: BatchId, barrier_offset: Offset) -> Result<(), BarrierWentBack> {
         let at = self.shared.env.now();
         let round = self.begin_round();
-        let fenced = self.change(|gate| gate.fenced(batch, point, at, round));
-        self.note_fence(at);
-        fenced
+        let result = self.change(|gate| gate.on_barrier_reply(batch, barrier_offset, at, round));
+        self.note_barrier_reply(at);
+        result
     }
 
-    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and [`Hold::fenced`]
+    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and [`Hold::on_barrier_reply`]
     /// calls it for dedicated connections.
-    pub fn note_fence(&self, at: BootTime) {
-        self.shared.fenced_at.send_if_modified(|newest| {
+    pub fn note_barrier_reply(&self, at: BootTime) {
+        self.shared.barrier_replied_at.send_if_modified(|newest| {
             let is_newer = *newest < at;
             *newest = at.max(*newest);
             is_newer
@@ -185,20 +187,22 @@ impl Hold {
 
     /// Waits until a quorum round is needed: some replies depend on a barrier that is not known to be current. Cancel-safe.
     pub async fn wants_round(&self) {
-        let horizon = self.horizon();
-        let mut fenced_at = self.shared.fenced_at.subscribe();
+        let release_point = self.release_point();
+        let mut barrier_replied_at = self.shared.barrier_replied_at.subscribe();
         // This can't fail, because `self` holds the sender.
-        let _ = fenced_at.wait_for(|at| !horizon.borrow().is_present(*at)).await;
+        let _ = barrier_replied_at
+            .wait_for(|at| !release_point.borrow().is_present(*at))
+            .await;
     }
 
     /// Begins a round of invalidations, after a barrier was answered. The barrier's replies wait until all caching clients confirm it.
     pub fn begin_round(&self) -> Round {
-        self.shared.caches.begin()
+        self.shared.caches.begin_round()
     }
 
     /// Subscribes to the last round that all caching clients have confirmed.
-    pub fn heard(&self) -> watch::Receiver<Round> {
-        self.shared.caches.heard()
+    pub fn confirmed_round(&self) -> watch::Receiver<Round> {
+        self.shared.caches.confirmed_round()
     }
 
     /// Registers a caching client until the returned guard is dropped.
@@ -218,16 +222,16 @@ impl Hold {
     }
 
     /// Runs the rounds of the caching clients, for as long as it is polled.
-    pub async fn tell_caches(&self) {
+    pub async fn run_invalidation_rounds(&self) {
         let (caches, env) = (&self.shared.caches, &self.shared.env);
-        let mut heard = caches.heard();
-        let telling = async {
-            while heard.changed().await.is_ok() {
-                let round = *heard.borrow();
-                self.change(|gate| gate.heard(round));
+        let mut confirmed = caches.confirmed_round();
+        let forward_rounds = async {
+            while confirmed.changed().await.is_ok() {
+                let round = *confirmed.borrow();
+                self.change(|gate| gate.confirmed_round(round));
             }
         };
-        tokio::join!(caches.run(|d| env.sleep_on_all_threads(d)), telling);
+        tokio::join!(caches.run(|d| env.sleep_on_all_threads(d)), forward_rounds);
     }
 
     /// Records an append's response: everything before `end` is committed. `sent_at` is when the successful attempt was handed to the
@@ -279,8 +283,8 @@ impl Hold {
     }
 
     /// Subscribes to the release point, for the gates of shared connections.
-    pub fn horizon(&self) -> watch::Receiver<Horizon> {
-        self.shared.horizon.subscribe()
+    pub fn release_point(&self) -> watch::Receiver<ReleasePoint> {
+        self.shared.release_point.subscribe()
     }
 
     /// Records that the server has answered one of the proxy's own commands. The caller MUST do this before it uses the barrier offset from
@@ -291,15 +295,17 @@ impl Hold {
     pub fn server_is_free(&self) {
         let now = self.shared.env.now().since_boot().as_nanos() as u64;
         self.shared.free_at.store(now, Ordering::Relaxed);
-        self.shared.busy.send_if_modified(|told| {
+        self.shared.busy.send_if_modified(|published| {
             self.shared.times_free.fetch_add(1, Ordering::Relaxed);
-            told.take().is_some()
+            published.take().is_some()
         });
     }
 
     /// Records that the server no longer answers. No client is then refused because of an earlier `BUSY`.
     pub fn server_is_silent(&self) {
-        self.shared.busy.send_if_modified(|told| told.take().is_some());
+        self.shared
+            .busy
+            .send_if_modified(|published| published.take().is_some());
     }
 
     /// Returns when the server last answered one of the proxy's own commands, on any connection.
@@ -308,11 +314,11 @@ impl Hold {
     }
 
     /// Returns whether a script keeps the server busy at `now`, as far as the proxy knows.
-    pub fn server_is(&self, now: BootTime) -> ServerIs {
+    pub fn busy_state(&self, now: BootTime) -> BusyState {
         match () {
-            () if self.is_busy() => ServerIs::Busy,
-            () if now.since(self.free_at()) < STALL_AFTER => ServerIs::Free,
-            () => ServerIs::Unasked,
+            () if self.is_busy() => BusyState::Busy,
+            () if now.since(self.free_at()) < STALL_AFTER => BusyState::Free,
+            () => BusyState::Unasked,
         }
     }
 
@@ -321,25 +327,27 @@ impl Hold {
         self.shared.times_free.load(Ordering::Relaxed)
     }
 
-    /// Records that the server refused one of the proxy's own commands with the error `says`, because a script keeps it busy. The command
+    /// Records that the server refused one of the proxy's own commands with the error `error`, because a script keeps it busy. The command
     /// was sent at `asked_at`, and `times_free` is the count of that moment. The refusal is ignored if the server was found free since
     /// then.
-    pub fn server_is_busy(&self, says: &str, times_free: u64, asked_at: BootTime) {
-        let mut begins = false;
-        self.shared.busy.send_if_modified(|told| {
+    pub fn server_is_busy(&self, error: &str, times_free: u64, asked_at: BootTime) {
+        let mut became_busy = false;
+        self.shared.busy.send_if_modified(|published| {
             if self.times_free() != times_free {
                 return false;
             }
-            begins = told.is_none();
-            *told = Some(Busy {
-                says: says.into(),
-                asked_at: told.as_ref().map_or(asked_at, |busy| busy.asked_at.max(asked_at)),
+            became_busy = published.is_none();
+            *published = Some(Busy {
+                says: error.into(),
+                asked_at: published
+                    .as_ref()
+                    .map_or(asked_at, |busy| busy.asked_at.max(asked_at)),
             });
             true
         });
-        if begins {
+        if became_busy {
             // Keep sending barriers, to detect when the script ends.
-            self.ask_for_fence();
+            self.request_barrier();
             let state = self.lock();
             for waker in state.waiting.iter().flat_map(|(_, wakers)| wakers) {
                 waker.wake();
@@ -357,7 +365,7 @@ impl Hold {
         self.shared.busy.borrow().is_some()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, HoldState> {
         // The gate is valid between any two of its statements, so it is still usable after a panic.
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -367,26 +375,32 @@ impl Hold {
         let mut released = Vec::new();
         let mut state = self.lock();
         let result = f(&mut state.gate);
-        let Released { end, told_end, .. } = state.gate.released();
+        let Released {
+            end, invalidated_end, ..
+        } = state.gate.released();
         while state
-            .waiting_untold
+            .waiting_for_caches
             .front()
-            .is_some_and(|(batch, _)| batch.get() < told_end)
+            .is_some_and(|(batch, _)| batch.get() < invalidated_end)
         {
-            released.extend(state.waiting_untold.pop_front());
+            released.extend(state.waiting_for_caches.pop_front());
         }
         while state.waiting.front().is_some_and(|(batch, _)| batch.get() < end) {
             released.extend(state.waiting.pop_front());
         }
-        let untold = released.iter().filter(|(batch, _)| batch.get() >= told_end);
-        state.waiting_untold.extend(untold.cloned());
+        let not_invalidated = released
+            .iter()
+            .filter(|(batch, _)| batch.get() >= invalidated_end);
+        state.waiting_for_caches.extend(not_invalidated.cloned());
         // Store before waking, and under the lock, so that two changes can't store in the wrong order.
         self.shared.released_end.store(end, Ordering::Release);
-        self.shared.told_end.store(told_end, Ordering::Release);
-        let horizon = state.gate.horizon();
         self.shared
-            .horizon
-            .send_if_modified(|told| std::mem::replace(told, horizon) != horizon);
+            .invalidated_end
+            .store(invalidated_end, Ordering::Release);
+        let release_point = state.gate.release_point();
+        self.shared
+            .release_point
+            .send_if_modified(|published| std::mem::replace(published, release_point) != release_point);
         drop(state);
         for waker in released.iter().flat_map(|(_, wakers)| wakers) {
             waker.wake();
@@ -422,7 +436,7 @@ mod tests {
         let mut waiter = hold.waiter();
         let ticket = waiter.ticket();
         let batch = hold.next_batch().await;
-        hold.fenced(batch, Offset::new(10)).unwrap();
+        hold.on_barrier_reply(batch, Offset::new(10)).unwrap();
         assert!(!waiter.is_released(ticket));
         let other = hold.clone();
         let task = env.spawn(async move { waiter.released(ticket).await });
@@ -433,7 +447,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_fence_task_is_woken_by_the_first_reply_of_a_batch() {
+    async fn the_barrier_task_is_woken_by_the_first_reply_of_a_batch() {
         let (hold, env) = hold(0);
         let sealing = hold.clone();
         let task = env.spawn(async move { sealing.next_batch().await });
@@ -445,26 +459,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replies_that_join_while_a_fence_is_out_are_the_next_batch() {
+    async fn replies_that_join_during_a_barrier_form_the_next_batch() {
         let (hold, _) = hold(0);
         let mut waiter = hold.waiter();
         let first = waiter.ticket();
         let batch = hold.next_batch().await;
         let second = waiter.ticket();
-        hold.fenced(batch, Offset::ZERO).unwrap();
+        hold.on_barrier_reply(batch, Offset::ZERO).unwrap();
         assert!(waiter.is_released(first));
         assert!(!waiter.is_released(second));
         assert!(hold.next_batch().await > batch);
     }
 
     #[tokio::test]
-    async fn h14_a_retrys_success_moves_what_is_committed_and_renews_nothing() {
+    async fn h14_a_successful_retry_commits_but_renews_no_lease() {
         let env = Env::real();
         let hold = Hold::new(Offset::ZERO, BootTime::default(), env.clone());
         let mut waiter = hold.waiter();
         let ticket = waiter.ticket();
         let batch = hold.next_batch().await;
-        hold.fenced(batch, Offset::new(10)).unwrap();
+        hold.on_barrier_reply(batch, Offset::new(10)).unwrap();
         hold.on_appended(Offset::new(10), env.now(), true, LEASE, MARGIN);
         assert_eq!(hold.committed(), Offset::new(10));
         assert!(!waiter.is_released(ticket));
@@ -481,28 +495,28 @@ mod tests {
             let mut goes = hold.waiter();
             goes.ticket();
             let batch = hold.next_batch().await;
-            hold.fenced(batch, Offset::new(n)).unwrap();
+            hold.on_barrier_reply(batch, Offset::new(n)).unwrap();
             goes.ticket();
         }
         let ticket = stays.ticket();
         let wakers: usize = hold.lock().waiting.iter().map(|(_, wakers)| wakers.len()).sum();
         assert_eq!(wakers, 100, "one per batch for the client that stays");
         let batch = hold.next_batch().await;
-        hold.fenced(batch, Offset::new(100)).unwrap();
+        hold.on_barrier_reply(batch, Offset::new(100)).unwrap();
         hold.on_appended(Offset::new(100), hold.shared.env.now(), false, LEASE, MARGIN);
         assert!(stays.is_released(ticket));
         assert!(hold.lock().waiting.is_empty());
     }
 
     #[tokio::test]
-    async fn a_fence_point_that_goes_back_is_told() {
+    async fn a_barrier_offset_that_goes_back_is_reported() {
         let (hold, _) = hold(100);
         let mut waiter = hold.waiter();
         waiter.ticket();
         let batch = hold.next_batch().await;
-        hold.fenced(batch, Offset::new(50)).unwrap();
+        hold.on_barrier_reply(batch, Offset::new(50)).unwrap();
         waiter.ticket();
         let batch = hold.next_batch().await;
-        assert!(hold.fenced(batch, Offset::new(49)).is_err());
+        assert!(hold.on_barrier_reply(batch, Offset::new(49)).is_err());
     }
 }

@@ -18,7 +18,7 @@
 //!
 //! The outbox must not know RESP, a socket or a clock.
 
-use super::{Answered, ReadKeys, Released, Ticket};
+use super::{ReadKeys, Released, ReplyClass, Ticket};
 use bytes::{Buf, BufMut, BytesMut};
 use redoubt_types::limits::CLIENT_HELD_PIECES_MAX;
 use redoubt_types::{BootTime, Offset};
@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplyKind {
     /// The properties that follow from its command.
-    pub answered: Answered,
+    pub answered: ReplyClass,
     /// The keys that the reply shows, if it shows nothing else.
     pub reads: Option<ReadKeys>,
     /// Set if the reply is an invalidation for a caching client.
@@ -68,7 +68,7 @@ impl Piece {
         let (ticket, kind) = (self.ticket, &self.kind);
         let is_clean = |keys| early.are_clean(keys, released.committed);
         released.all(ticket)
-            || (!kind.answered.changes && released.unchanging(ticket))
+            || (!kind.answered.changes && released.allows_unchanging(ticket))
             || (released.clean_reads(ticket) && kind.reads.as_ref().is_some_and(is_clean))
             || (kind.answered.reveals_nothing && early.server_is_busy())
             || kind.invalidates == Some(Invalidates::Surely)
@@ -79,7 +79,7 @@ impl ReplyKind {
     /// Returns a kind that waits at least as long as `self` and at least as long as `other`.
     fn merged(self, other: Self) -> Self {
         ReplyKind {
-            answered: Answered {
+            answered: ReplyClass {
                 reveals_nothing: self.answered.reveals_nothing && other.answered.reveals_nothing,
                 changes: self.answered.changes || other.answered.changes,
             },
@@ -105,7 +105,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// Creates an outbox that begins with the result of another outbox's [`Outbox::take_released`].
-    pub fn owing(bytes: BytesMut) -> Self {
+    pub fn with_released(bytes: BytesMut) -> Self {
         Outbox {
             released_end: bytes.len(),
             held_end: bytes.len(),
@@ -176,13 +176,13 @@ impl Outbox {
     ///
     /// # Panics
     /// When a server's reply is incoming. Its bytes would otherwise leave in place of the proxy's reply.
-    pub fn refuse(&mut self, answer: &[u8]) {
+    pub fn refuse(&mut self, reply: &[u8]) {
         assert_eq!(self.held_end, self.bytes.len(), "a reply is incoming");
-        self.bytes.extend_from_slice(answer);
-        self.held_end += answer.len();
+        self.bytes.extend_from_slice(reply);
+        self.held_end += reply.len();
         match self.held.back_mut() {
-            Some(last) => last.len += answer.len(),
-            None => self.released_end += answer.len(),
+            Some(last) => last.len += reply.len(),
+            None => self.released_end += reply.len(),
         }
     }
 
@@ -227,12 +227,12 @@ impl Outbox {
     }
 
     /// Whether `released` would let all invalidations leave. Also true if the client itself delays them, because it does not read.
-    pub(super) fn would_tell(&self, released: &Released, early: &impl EarlyRelease) -> bool {
-        let mut kept = self
+    pub(super) fn would_deliver_invalidations(&self, released: &Released, early: &impl EarlyRelease) -> bool {
+        let mut still_held = self
             .held
             .iter()
             .skip_while(|piece| piece.may_leave(released, early));
-        self.released_end > 0 || kept.all(|piece| piece.kind.invalidates.is_none())
+        self.released_end > 0 || still_held.all(|piece| piece.kind.invalidates.is_none())
     }
 
     /// Returns when the oldest waiting bytes were received.

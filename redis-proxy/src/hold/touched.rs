@@ -1,6 +1,6 @@
 //! Indexes the keys that effects have touched, to decide whether a read can have seen uncommitted data.
 //!
-//! A key is *dirty* if an uncommitted effect up to [`Touched::indexed`] may have touched it. The index never reports a dirty key as clean.
+//! A key is *dirty* if an uncommitted effect up to [`DirtyKeys::indexed`] may have touched it. The index never reports a dirty key as clean.
 //! An effect whose keys are unclear counts as touching every key (H21). This module must not know a reply, a client or a connection.
 //!
 //! Every argument of an effect counts as a key, in every database. That needs no knowledge of key positions, and can only add keys (H21:
@@ -11,12 +11,12 @@
 //! The index stores the end of the *transaction*, not of the command within it. Half a transaction may be on the disks of a majority and
 //! never join the journal (H3).
 
-use super::keyed::{Effect, Keyed};
+use super::keyed::{Effect, KeyedCommands};
 use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::commands;
 use redoubt_types::Offset;
-use redoubt_types::limits::{REQUEST_HEAD_ARG_BYTES_MAX, REQUEST_HEAD_ARGS_MAX, TOUCHED_SLOTS};
+use redoubt_types::limits::{DIRTY_KEY_SLOTS, REQUEST_HEAD_ARG_BYTES_MAX, REQUEST_HEAD_ARGS_MAX};
 
 /// The slots of a read's arguments, which include its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,43 +49,48 @@ impl ReadKeys {
 
 /// The index from key slots to the end of the last transaction that touched them.
 #[derive(Debug)]
-pub struct Touched {
+pub struct DirtyKeys {
     /// For each slot, the end of the last transaction that touched one of its keys.
     ends: Box<[Offset]>,
     /// The end of the last transaction that may have touched any key.
-    everything: Offset,
+    all_keys_end: Offset,
     indexed: Offset,
 }
 
-impl Touched {
+impl DirtyKeys {
     /// Creates an empty index at `start`, a transaction boundary before which everything is committed.
     pub fn new(start: Offset) -> Self {
-        Touched {
-            ends: vec![Offset::ZERO; TOUCHED_SLOTS].into(),
-            everything: Offset::ZERO,
+        DirtyKeys {
+            ends: vec![Offset::ZERO; DIRTY_KEY_SLOTS].into(),
+            all_keys_end: Offset::ZERO,
             indexed: start,
         }
     }
 
     /// Indexes the stream's next transaction, which ends at `end`. `bytes` is `None` if they are no longer available.
-    pub fn group(&mut self, bytes: Option<&[u8]>, end: Offset, keyed: Option<&Keyed>) {
-        let known = match (bytes, keyed) {
-            (Some(bytes), Some(keyed)) => self.touch_named(bytes, end, keyed),
+    pub fn index_transaction(
+        &mut self,
+        bytes: Option<&[u8]>,
+        end: Offset,
+        command_table: Option<&KeyedCommands>,
+    ) {
+        let all_keys_known = match (bytes, command_table) {
+            (Some(bytes), Some(command_table)) => self.touch_named(bytes, end, command_table),
             _ => false,
         };
-        if !known {
-            self.everything = end;
+        if !all_keys_known {
+            self.all_keys_end = end;
         }
         self.indexed = end;
     }
 
     /// Marks the keys that the transaction names. Returns true if the transaction can touch no other keys.
-    fn touch_named(&mut self, group: &[u8], end: Offset, keyed: &Keyed) -> bool {
-        for command in commands(group) {
+    fn touch_named(&mut self, transaction: &[u8], end: Offset, command_table: &KeyedCommands) -> bool {
+        for command in commands(transaction) {
             let Ok(command) = command else {
                 return false;
             };
-            match keyed.effect(&command.args) {
+            match command_table.effect(&command.args) {
                 Effect::Named => {
                     for arg in &command.args[1..] {
                         self.ends[slot_of(arg) as usize] = end;
@@ -105,9 +110,9 @@ impl Touched {
 
     /// Whether all indexed effects on these keys ended at or before `committed`.
     pub fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
-        let touched = |slot: u32| self.ends[slot as usize] > committed;
-        let by_name = keys.slots().any(touched) && !planted::on("h21_keys_are_not_asked");
-        let unclear = self.everything > committed && !planted::on("h21_unclear_touches_nothing");
+        let is_dirty = |slot: u32| self.ends[slot as usize] > committed;
+        let by_name = keys.slots().any(is_dirty) && !planted::on("h21_keys_are_not_asked");
+        let unclear = self.all_keys_end > committed && !planted::on("h21_unclear_touches_nothing");
         !(by_name || unclear)
     }
 }
@@ -115,7 +120,7 @@ impl Touched {
 /// Returns the slot of a key. Only the start of a long key is hashed, because a request's head holds only the start of each argument.
 fn slot_of(key: &[u8]) -> u32 {
     let shown = &key[..key.len().min(REQUEST_HEAD_ARG_BYTES_MAX)];
-    crc32fast::hash(shown) % TOUCHED_SLOTS as u32
+    crc32fast::hash(shown) % DIRTY_KEY_SLOTS as u32
 }
 
 #[cfg(test)]

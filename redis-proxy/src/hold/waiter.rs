@@ -18,7 +18,7 @@ pub struct Waiter {
 
 impl Waiter {
     /// Creates the waiter of a new client.
-    pub(super) fn of(hold: Hold) -> Self {
+    pub(super) fn new(hold: Hold) -> Self {
         Waiter {
             hold,
             waker: Arc::new(AtomicWaker::new()),
@@ -30,11 +30,11 @@ impl Waiter {
     pub fn ticket(&mut self) -> Ticket {
         let shared = &self.hold.shared;
         let mut state = self.hold.lock();
-        let opens = state.gate.open_is_empty();
+        let is_first_reply = state.gate.open_is_empty();
         let ticket = state.gate.join();
         let batch = ticket.batch();
-        let before = self.joined.filter(|(_, last)| *last >= state.gate.released_end());
-        if before.is_none_or(|(_, last)| last != batch) {
+        let unreleased = self.joined.filter(|(_, last)| *last >= state.gate.released_end());
+        if unreleased.is_none_or(|(_, last)| last != batch) {
             let waker = Arc::clone(&self.waker);
             match state.waiting.back_mut() {
                 Some((last, wakers)) if *last == batch => wakers.push(waker),
@@ -42,8 +42,8 @@ impl Waiter {
             }
         }
         drop(state);
-        self.joined = Some((before.map_or(batch, |(first, _)| first), batch));
-        if opens {
+        self.joined = Some((unreleased.map_or(batch, |(first, _)| first), batch));
+        if is_first_reply {
             shared.joined.notify_one();
         }
         ticket
@@ -54,21 +54,21 @@ impl Waiter {
         // Both counters only rise, so the order of these loads does not matter.
         Released {
             end: self.hold.shared.released_end.load(Ordering::Acquire),
-            told_end: self.hold.shared.told_end.load(Ordering::Acquire),
+            invalidated_end: self.hold.shared.invalidated_end.load(Ordering::Acquire),
             reads_end: 0,
             committed: Offset::ZERO,
         }
     }
 
     /// Whether the invalidations in `outbox` wait only for `round`, or for the client to read.
-    pub fn has_told(&self, outbox: &Outbox, round: Round) -> bool {
+    pub fn has_delivered_invalidations(&self, outbox: &Outbox, round: Round) -> bool {
         let released = self.hold.lock().gate.released_after(round);
-        outbox.would_tell(&released, self)
+        outbox.would_deliver_invalidations(&released, self)
     }
 
     /// Whether the ticket's batch is committed and current.
     pub fn is_released(&self, ticket: Ticket) -> bool {
-        self.progress().unchanging(ticket)
+        self.progress().allows_unchanging(ticket)
     }
 
     /// Whether any client caches its reads.

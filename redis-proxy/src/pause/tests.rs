@@ -18,17 +18,26 @@ fn at(ms: u64) -> BootTime {
 }
 
 #[test]
-fn what_is_asked_is_read_as_the_server_reads_it() {
-    use Judged::{Asks, Odd, Wrong};
+fn pause_commands_are_parsed_as_the_server_parses_them() {
+    use PauseAction::{Asks, Odd, Wrong};
     for (line, want) in [
-        ("CLIENT PAUSE 100", Some(Asks(Asked::Pause(Kind::All, 100)))),
-        ("client pause 0 all", Some(Asks(Asked::Pause(Kind::All, 0)))),
-        ("CLIENT Pause 7 Write", Some(Asks(Asked::Pause(Kind::Write, 7)))),
+        (
+            "CLIENT PAUSE 100",
+            Some(Asks(PauseRequest::Pause(PauseKind::All, 100))),
+        ),
+        (
+            "client pause 0 all",
+            Some(Asks(PauseRequest::Pause(PauseKind::All, 0))),
+        ),
+        (
+            "CLIENT Pause 7 Write",
+            Some(Asks(PauseRequest::Pause(PauseKind::Write, 7))),
+        ),
         (
             "CLIENT PAUSE 9223372036854775807",
-            Some(Asks(Asked::Pause(Kind::All, i64::MAX as u64))),
+            Some(Asks(PauseRequest::Pause(PauseKind::All, i64::MAX as u64))),
         ),
-        ("CLIENT UNPAUSE", Some(Asks(Asked::Unpause))),
+        ("CLIENT UNPAUSE", Some(Asks(PauseRequest::Unpause))),
         ("CLIENT UNPAUSE x", Some(Wrong)),
         ("CLIENT PAUSE", Some(Wrong)),
         ("CLIENT PAUSE 01", Some(Wrong)),
@@ -43,46 +52,49 @@ fn what_is_asked_is_read_as_the_server_reads_it() {
         ("CLIENT", None),
         ("PAUSE 1", None),
     ] {
-        assert_eq!(judge(&head(line)), want, "{line}");
+        assert_eq!(classify_pause_command(&head(line)), want, "{line}");
     }
     let hidden = RequestHead {
         arg_count: 3,
         args: vec!["CLIENT".into(), "PAUSE".into()],
     };
-    assert_eq!(judge(&hidden), Some(Odd));
+    assert_eq!(classify_pause_command(&hidden), Some(Odd));
 }
 
 #[test]
-fn a_code_means_what_was_asked() {
-    for asked in [
-        Asked::Unpause,
-        Asked::Pause(Kind::All, 0),
-        Asked::Pause(Kind::Write, i64::MAX as u64),
+fn a_marker_code_decodes_to_its_request() {
+    for request in [
+        PauseRequest::Unpause,
+        PauseRequest::Pause(PauseKind::All, 0),
+        PauseRequest::Pause(PauseKind::Write, i64::MAX as u64),
     ] {
-        assert_eq!(Asked::of_code(&asked.code()), Some(asked));
-        assert!(asked.code().len() <= 64, "a marker's code has 64 letters at most");
+        assert_eq!(PauseRequest::of_code(&request.code()), Some(request));
+        assert!(
+            request.code().len() <= 64,
+            "a marker's code has 64 letters at most"
+        );
     }
-    assert_eq!(Asked::of_code("07"), None);
+    assert_eq!(PauseRequest::of_code("07"), None);
 }
 
 #[test]
 fn the_latest_end_and_the_stronger_kind_win() {
     let pause = Pause::default();
     let now = |pause: &Pause| pause.paused.borrow().map(|p| (p.kind, p.until));
-    pause.ask(Asked::Pause(Kind::Write, 100), at(0));
-    pause.ask(Asked::Pause(Kind::All, 50), at(10));
-    assert_eq!(now(&pause), Some((Kind::All, at(100))));
-    pause.ask(Asked::Pause(Kind::Write, 500), at(20));
-    assert_eq!(now(&pause), Some((Kind::All, at(520))));
+    pause.apply(PauseRequest::Pause(PauseKind::Write, 100), at(0));
+    pause.apply(PauseRequest::Pause(PauseKind::All, 50), at(10));
+    assert_eq!(now(&pause), Some((PauseKind::All, at(100))));
+    pause.apply(PauseRequest::Pause(PauseKind::Write, 500), at(20));
+    assert_eq!(now(&pause), Some((PauseKind::All, at(520))));
     // An expired pause does not count.
-    pause.ask(Asked::Pause(Kind::Write, 1), at(520));
-    assert_eq!(now(&pause), Some((Kind::Write, at(521))));
-    pause.ask(Asked::Unpause, at(520));
+    pause.apply(PauseRequest::Pause(PauseKind::Write, 1), at(520));
+    assert_eq!(now(&pause), Some((PauseKind::Write, at(521))));
+    pause.apply(PauseRequest::Unpause, at(520));
     assert_eq!(now(&pause), None);
 }
 
 #[test]
-fn what_may_write_is_the_servers_to_say() {
+fn the_command_table_decides_which_commands_may_write() {
     let word = |w: &str| Value::Bulk(Bytes::copy_from_slice(w.as_bytes()));
     let command = |name: &str, flags: &[&str], subcommands: Vec<Value>| {
         let mut fields = vec![Value::Int(0); 9];
@@ -91,7 +103,7 @@ fn what_may_write_is_the_servers_to_say() {
         fields.push(Value::Array(subcommands));
         Value::Array(fields)
     };
-    let writes = Writes::of(&Value::Array(vec![
+    let writes = WriteCommands::of(&Value::Array(vec![
         command("set", &["write", "denyoom"], vec![]),
         command("get", &["readonly", "fast"], vec![]),
         command(

@@ -1,8 +1,8 @@
 //! Lets the tasks that read clients follow the pause, and asks the server which commands a write pause covers.
 
-use super::{Kind, Paused, Writes};
+use super::{ActivePause, PauseKind, WriteCommands};
 use crate::session::Session;
-use crate::upstream::{OWN, ProveError, busy_is_no_answer, prove};
+use crate::upstream::{OWN, ProveError, prove, reject_busy_replies};
 use crate::watched::Watched;
 use redoubt_env::{Env, Timer};
 use redoubt_types::BootTime;
@@ -12,7 +12,7 @@ use std::task::Context;
 use std::time::Duration;
 
 /// Waits until every thread sees the new pause state, and then for a new barrier.
-pub(crate) async fn spread(session: Arc<Session>, env: Env) {
+pub(crate) async fn propagate_pause(session: Arc<Session>, env: Env) {
     env.sleep_on_all_threads(Duration::ZERO).await;
     let mut waiter = session.hold.waiter();
     let ticket = waiter.ticket();
@@ -20,8 +20,8 @@ pub(crate) async fn spread(session: Arc<Session>, env: Env) {
 }
 
 /// Starts the task that asks the server which commands may write, unless it was started before.
-fn learn(session: &Arc<Session>, env: &Env) {
-    session.pause.learning.get_or_init(|| {
+fn start_loading_writes(session: &Arc<Session>, env: &Env) {
+    session.pause.load_task.get_or_init(|| {
         let (session, env) = (Arc::clone(session), env.clone());
         env.clone().spawn(async move {
             while session.ended().is_none() {
@@ -40,19 +40,19 @@ fn learn(session: &Arc<Session>, env: &Env) {
     });
 }
 
-async fn ask(session: &Session, env: &Env) -> Result<Writes, ProveError> {
+async fn ask(session: &Session, env: &Env) -> Result<WriteCommands, ProveError> {
     let mut control = prove(session, env).await?.control;
-    let questions: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
-    let answers = control.call_all(questions, PROVE_DEADLINE).await?;
-    busy_is_no_answer(&answers)?;
-    Ok(answers.get(1).map(Writes::of).unwrap_or_default())
+    let commands: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
+    let replies = control.call_all(commands, PROVE_DEADLINE).await?;
+    reject_busy_replies(&replies)?;
+    Ok(replies.get(1).map(WriteCommands::of).unwrap_or_default())
 }
 
 /// One task's view of the pause.
 pub struct Watcher {
     env: Env,
     session: Arc<Session>,
-    paused: Watched<Option<Paused>>,
+    paused: Watched<Option<ActivePause>>,
     /// The timer for the end of the pause.
     end: Option<(BootTime, Timer)>,
 }
@@ -71,8 +71,8 @@ impl Watcher {
 
     /// Returns the kind of the current pause, and wakes the task when the pause changes. Until the proxy knows which commands may write, a
     /// write pause covers all commands.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<Kind> {
-        let Some(Paused { until, kind }) = self.paused.follow(cx) else {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Option<PauseKind> {
+        let Some(ActivePause { until, kind }) = self.paused.follow(cx) else {
             self.end = None;
             return None;
         };
@@ -89,15 +89,15 @@ impl Watcher {
             self.end = None;
             return None;
         }
-        if kind == Kind::Write && self.session.pause.writes().is_none() {
-            learn(&self.session, &self.env);
-            return Some(Kind::All);
+        if kind == PauseKind::Write && self.session.pause.writes().is_none() {
+            start_loading_writes(&self.session, &self.env);
+            return Some(PauseKind::All);
         }
         Some(kind)
     }
 
     /// Returns the commands that may write, if they are paused.
-    pub fn held_writes(&self, paused: Option<Kind>) -> Option<Arc<Writes>> {
+    pub fn held_writes(&self, paused: Option<PauseKind>) -> Option<Arc<WriteCommands>> {
         paused.and(self.session.pause.writes().cloned())
     }
 }

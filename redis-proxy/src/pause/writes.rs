@@ -7,22 +7,25 @@ use std::collections::BTreeSet;
 
 /// These commands lack the `write` flag, but their effects may be replicated. Servers pause them too, by a flag that `COMMAND` does not
 /// show.
-const ALSO: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];
+const IMPLICIT_WRITES: [&str; 6] = ["eval", "evalsha", "fcall", "pfcount", "publish", "spublish"];
 
 /// The server's commands that may write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Writes {
+pub struct WriteCommands {
     /// The names in lower case. A subcommand follows a `|`.
     names: BTreeSet<Box<[u8]>>,
 }
 
-impl Writes {
+impl WriteCommands {
     /// Builds the list from the reply to `COMMAND`.
-    pub fn of(answer: &Value) -> Self {
-        let mut names: BTreeSet<Box<[u8]>> = ALSO.iter().map(|name| name.as_bytes().into()).collect();
-        let writing = commands(answer).filter(|command| command.has_any(&["write"]));
+    pub fn of(reply: &Value) -> Self {
+        let mut names: BTreeSet<Box<[u8]>> = IMPLICIT_WRITES
+            .iter()
+            .map(|name| name.as_bytes().into())
+            .collect();
+        let writing = commands(reply).filter(|command| command.has_any_flag(&["write"]));
         names.extend(writing.map(|command| command.name.into_bytes().into()));
-        Writes { names }
+        WriteCommands { names }
     }
 
     /// Whether this command may write. Returns false for EXEC, because only the queued commands show whether EXEC writes.

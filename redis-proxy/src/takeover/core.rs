@@ -28,28 +28,28 @@
 mod phase;
 
 use super::fitness::fitness_of;
-use super::look::{Look, NotYet, Past, Promotion};
-use super::words::{Action, Event, Moment, Serving};
+use super::look::{LastWriter, NotPromotable, Promotion, ServerState};
+use super::words::{Action, Event, Moment, SessionStart};
 use crate::session::EndReason;
-use phase::{Path, Phase, Progress};
+use phase::{FeedProgress, HeldEpoch, Phase};
 use redoubt_client::{Grant, Session as SessionRecord};
 use redoubt_env::planted;
 use redoubt_types::{Epoch, LineageStep, Offset, ReplId, RunId};
 use std::time::Duration;
 
 /// How often to inspect a server that is being fed, or is not running. On average a takeover waits half of this.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const INSPECT_EVERY: Duration = Duration::from_millis(50);
 /// How often to inspect a server at the start of feeding. It usually lacks only the bytes that were in flight.
-const LOOK_FIRST_EVERY: Duration = Duration::from_millis(5);
+const FAST_INSPECT_EVERY: Duration = Duration::from_millis(5);
 /// How long that faster polling lasts.
-const LOOK_FIRST_FOR: Duration = Duration::from_millis(500);
+const FAST_INSPECT_FOR: Duration = Duration::from_millis(500);
 /// The pause before retrying a server or a journal that did not answer.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+const NO_REPLY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest pause between a standby's requests for the lease. The standby polls because the notice that the lease is free may come late,
 /// for example when the node that should send it has died.
 const LEASE_EVERY: Duration = Duration::from_millis(100);
 /// The first words of the reason that a standby gives for waiting.
-pub(super) const STANDS_BY: &str = "another writer has the lease";
+pub(super) const STANDBY_REASON: &str = "another writer has the lease";
 /// How often to inspect a refused server. An administrator has to act first.
 const REFUSED_EVERY: Duration = Duration::from_secs(3);
 /// How long a replica may make no progress before the lease is released for another cell (H18). It is longer than the second that a replica
@@ -60,7 +60,7 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 /// The longest pause between attempts.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A session that lasted this long counts as a success, so the next attempt begins at once.
-const SESSION_GOOD: Duration = Duration::from_secs(10);
+const STABLE_SESSION_MIN: Duration = Duration::from_secs(10);
 /// The longest wait for this cell's wall clock to reach the previous writer's (H10). A clock that is years ahead must not stop everything.
 const WALL_WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -73,7 +73,7 @@ pub struct Takeover {
     /// The last epoch that was granted to this process.
     last_epoch: Option<Epoch>,
     /// Whether another process may have served since this one did (H10).
-    foreign_past: bool,
+    other_writer_may_have_served: bool,
     /// The server process whose backlog is configured.
     prepared: Option<RunId>,
     /// A live master that can't be resumed. It has refused capture once, and would refuse again.
@@ -83,14 +83,14 @@ pub struct Takeover {
     poisoned: Option<(RunId, String)>,
     /// Set if the last lease was released because the replay did not feed the server to the tail. The cell asks for no new epoch until the
     /// replay works. Otherwise it would keep winning the lease against cells that can serve (H18).
-    unfed: Option<Unfed>,
+    feed_failure: Option<FeedFailure>,
     /// The number of failed attempts in a row.
     failures: u32,
 }
 
 /// How the replay failed.
 #[derive(Clone, Copy, Debug)]
-enum Unfed {
+enum FeedFailure {
     /// The replay feeds the server from another journal.
     Foreign,
     /// The server stopped at this position.
@@ -104,94 +104,110 @@ impl Takeover {
             replay,
             phase: Phase::Idle,
             last_epoch: None,
-            foreign_past: true,
+            other_writer_may_have_served: true,
             prepared: None,
             unresumable: None,
             poisoned: None,
-            unfed: None,
+            feed_failure: None,
             failures: 0,
         }
     }
 
     /// Takes the result of the pending action, and returns the next action.
-    pub fn step(&mut self, event: Event, t: Moment) -> Action {
+    pub fn step(&mut self, event: Event, moment: Moment) -> Action {
         let phase = std::mem::replace(&mut self.phase, Phase::Idle);
         match (phase, event) {
             (_, Event::Fenced(why)) => self.wait(RETRY_MIN, format!("fenced: {why}")),
             (_, Event::JournalGone(why)) => self.refuse(format!("{why}. The server is left as it is")),
-            (Phase::Serving(run_id), Event::Ended { reason, served }) => self.ended(run_id, reason, served),
-            (Phase::Releasing(why, refused), _) => self.park(why, refused),
-            (Phase::Looking, Event::Looked(look)) => self.looked(look),
-            (Phase::Describing(look), Event::Described(past)) => self.described(look, *past),
+            (Phase::Serving(run_id), Event::Ended { reason, served }) => {
+                self.on_session_ended(run_id, reason, served)
+            }
+            (Phase::Releasing(why, refused), _) => self.refuse_or_start_over(why, refused),
+            (Phase::Inspecting, Event::Looked(state)) => self.on_inspected(state),
+            (Phase::Describing(state), Event::Described(last_writer)) => {
+                self.on_described(state, *last_writer)
+            }
             (Phase::Demoting, Event::Done) => {
                 // The server is fed anew, so the earlier findings no longer apply.
                 self.unresumable = None;
                 self.prepared = None;
-                self.look()
+                self.inspect_server()
             }
-            (Phase::Acquiring(seen), Event::Granted(grant)) => self.granted(*grant, seen),
+            (Phase::Acquiring(before_grant), Event::Granted(grant)) => self.on_granted(*grant, before_grant),
             (Phase::Acquiring(_), Event::LeaseHeld(after, why)) => {
                 // Drop the remaining time, which would change the text at each attempt.
-                let who = why.split(" for another ").next().unwrap_or_default();
-                let why = format!("{STANDS_BY}: {who}");
-                self.wait(after.clamp(LOOK_EVERY, LEASE_EVERY), why)
+                let holder_text = why.split(" for another ").next().unwrap_or_default();
+                let why = format!("{STANDBY_REASON}: {holder_text}");
+                self.wait(after.clamp(INSPECT_EVERY, LEASE_EVERY), why)
             }
-            (Phase::Beginning(path), Event::Looked(look)) => self.begun(path, look, t),
-            (Phase::Preparing(path, look), Event::Done) => {
-                self.prepared = Some(look.server.run_id);
-                self.fed(
-                    path,
-                    look.server.run_id,
-                    Progress {
+            (Phase::Beginning(held_epoch), Event::Looked(state)) => {
+                self.on_inspected_after_grant(held_epoch, state, moment)
+            }
+            (Phase::Preparing(held_epoch, state), Event::Done) => {
+                self.prepared = Some(state.server.run_id);
+                self.check_feed_progress(
+                    held_epoch,
+                    state.server.run_id,
+                    FeedProgress {
                         at: None,
-                        since: t.now,
+                        since: moment.now,
                     },
-                    look,
-                    t,
+                    state,
+                    moment,
                 )
             }
-            (Phase::Feeding(path, run_id, progress), Event::Done) => {
-                self.phase = Phase::Feeding(path, run_id, progress);
+            (Phase::Feeding(held_epoch, run_id, progress), Event::Done) => {
+                self.phase = Phase::Feeding(held_epoch, run_id, progress);
                 Action::Look
             }
-            (Phase::Feeding(path, run_id, progress), Event::Looked(look)) => {
-                self.fed(path, run_id, progress, look, t)
+            (Phase::Feeding(held_epoch, run_id, progress), Event::Looked(state)) => {
+                self.check_feed_progress(held_epoch, run_id, progress, state, moment)
             }
-            (Phase::Feeding(path, run_id, progress), Event::Failed(why)) => {
-                self.keep_feeding(path, run_id, progress, why, t)
+            (Phase::Feeding(held_epoch, run_id, progress), Event::Failed(why)) => {
+                self.keep_feeding(held_epoch, run_id, progress, why, moment)
             }
-            (Phase::RecordingSession(path, look), Event::Done) => self.session_recorded(path, look, t),
-            (Phase::Promoting(path, want), Event::Promoted(look)) => self.promoted(path, want, look),
-            (Phase::Promoting(..), Event::NotPromoted(why)) => self.again(why),
-            (Phase::Capturing(path, look, resumes), Event::Captured(replid)) => {
-                self.captured(path, look, resumes, replid, t)
+            (Phase::RecordingSession(held_epoch, state), Event::Done) => {
+                self.on_session_recorded(held_epoch, state, moment)
             }
-            (Phase::Capturing(_, look, _), Event::CaptureRefused(why)) => {
-                self.unresumable = Some(look.server.run_id);
-                self.again(why)
+            (Phase::Promoting(held_epoch, promotion), Event::Promoted(state)) => {
+                self.on_promoted(held_epoch, promotion, state)
             }
-            (Phase::Capturing(path, look, _), Event::CaptureDiffers(why)) => {
-                self.differs(path.grant.epoch, look.server.run_id, &why)
+            (Phase::Promoting(..), Event::NotPromoted(why)) => self.start_over(why),
+            (Phase::Capturing(held_epoch, state, resumes), Event::Captured(replid)) => {
+                self.on_captured(held_epoch, state, resumes, replid, moment)
             }
-            (Phase::RecordingLineage(path, run_id, replid), Event::Done) => {
-                self.named(path, run_id, replid, t)
+            (Phase::Capturing(_, state, _), Event::CaptureRefused(why)) => {
+                self.unresumable = Some(state.server.run_id);
+                self.start_over(why)
             }
-            (Phase::AwaitingWall(path, run_id, replid), _) => self.serve(path, run_id, replid),
-            (Phase::RecordingSession(path, _), Event::Failed(why)) if path.past.is_unserved() => {
+            (Phase::Capturing(held_epoch, state, _), Event::CaptureDiffers(why)) => {
+                self.refuse_diverged(held_epoch.grant.epoch, state.server.run_id, &why)
+            }
+            (Phase::RecordingLineage(held_epoch, run_id, replid), Event::Done) => {
+                self.await_wall_clock(held_epoch, run_id, replid, moment)
+            }
+            (Phase::AwaitingWallClock(held_epoch, run_id, replid), _) => {
+                self.serve(held_epoch, run_id, replid)
+            }
+            (Phase::RecordingSession(held_epoch, _), Event::Failed(why))
+                if held_epoch.last_writer.is_unserved() =>
+            {
                 // Don't retry the record, because the capture link may be gone by then. Once the record exists, the adopted server can be
                 // demoted, even if it has writes that the journal lacks.
-                self.again(why)
+                self.start_over(why)
             }
             // The record may or may not exist. Repeating it is safe, because the journal accepts the same record twice.
-            (Phase::RecordingSession(path, look), Event::Failed(_)) => self.record_session(path, look),
-            (Phase::RecordingLineage(path, run_id, replid), Event::Failed(_)) => {
-                self.record_lineage(path, run_id, replid)
+            (Phase::RecordingSession(held_epoch, state), Event::Failed(_)) => {
+                self.record_session(held_epoch, state)
             }
-            (Phase::Looking | Phase::Describing(_) | Phase::Acquiring(_), Event::Failed(why)) => {
-                self.wait(ASK_AGAIN, why)
+            (Phase::RecordingLineage(held_epoch, run_id, replid), Event::Failed(_)) => {
+                self.record_lineage(held_epoch, run_id, replid)
             }
-            (_, Event::Failed(why) | Event::Refused(why)) => self.again(why),
-            (_, _) => self.look(),
+            (Phase::Inspecting | Phase::Describing(_) | Phase::Acquiring(_), Event::Failed(why)) => {
+                self.wait(NO_REPLY_PAUSE, why)
+            }
+            (_, Event::Failed(why) | Event::Refused(why)) => self.start_over(why),
+            (_, _) => self.inspect_server(),
         }
     }
 
@@ -200,8 +216,8 @@ impl Takeover {
         self.phase.holds_epoch()
     }
 
-    fn look(&mut self) -> Action {
-        self.phase = Phase::Looking;
+    fn inspect_server(&mut self) -> Action {
+        self.phase = Phase::Inspecting;
         Action::Look
     }
 
@@ -224,16 +240,16 @@ impl Takeover {
         }
     }
 
-    fn park(&mut self, why: String, refused: bool) -> Action {
+    fn refuse_or_start_over(&mut self, why: String, refused: bool) -> Action {
         if refused {
             self.refuse(why)
         } else {
-            self.again(why)
+            self.start_over(why)
         }
     }
 
     /// Starts over: at once after a first failure, and with growing pauses after more.
-    fn again(&mut self, why: String) -> Action {
+    fn start_over(&mut self, why: String) -> Action {
         let pause = match self.failures {
             0 => Duration::ZERO,
             n => RETRY_MIN.saturating_mul(1 << (n - 1).min(16)).min(RETRY_MAX),
@@ -248,257 +264,285 @@ impl Takeover {
         Action::Release(epoch)
     }
 
-    fn looked(&mut self, look: Box<Look>) -> Action {
-        if let Some(why) = look.unsupported() {
+    fn on_inspected(&mut self, state: Box<ServerState>) -> Action {
+        if let Some(why) = state.unsupported() {
             return self.refuse(why);
         }
         if let Some((run_id, why)) = &self.poisoned
-            && *run_id == look.server.run_id
+            && *run_id == state.server.run_id
             && !planted::on("poison_is_forgotten")
         {
             return self.refuse(why.clone());
         }
-        if !self.follows_replay(&look) || (look.replication.link_up && self.unfed.is_some()) {
-            self.phase = Phase::Describing(look);
+        if !self.follows_replay(&state) || (state.replication.link_up && self.feed_failure.is_some()) {
+            self.phase = Phase::Describing(state);
             return Action::Describe;
         }
-        if !look.replication.link_up {
+        if !state.replication.link_up {
             // Don't acquire the epoch yet. A cell that holds the epoch but has no data to serve keeps every other cell waiting.
             return self.wait(
-                LOOK_EVERY,
+                INSPECT_EVERY,
                 format!("the server waits for its replay {}", self.replay),
             );
         }
         self.acquire(None)
     }
 
-    fn follows_replay(&self, look: &Look) -> bool {
-        !look.is_master() && look.master_address().as_deref() == Some(self.replay.as_str())
+    fn follows_replay(&self, state: &ServerState) -> bool {
+        !state.is_master() && state.master_address().as_deref() == Some(self.replay.as_str())
     }
 
     /// Checks a replay that failed earlier, and asks for the lease again if the replay works now.
-    fn check_replay(&mut self, look: &Look, past: &Past) -> Action {
-        if let Some(why) = look.foreign_stream(past) {
+    fn check_replay(&mut self, state: &ServerState, last_writer: &LastWriter) -> Action {
+        if let Some(why) = state.why_stream_is_foreign(last_writer) {
             return self.refuse(why);
         }
-        let at = (look.replication.offset, look.replication.replid);
-        let has_not_moved =
-            matches!(self.unfed, Some(Unfed::StalledAt(offset, replid)) if (offset, replid) == at);
-        if has_not_moved && at != (past.tail, past.lineage.last().replid) {
+        let at = (state.replication.offset, state.replication.replid);
+        let has_not_moved = matches!(self.feed_failure, Some(FeedFailure::StalledAt(offset, replid)) if (offset, replid) == at);
+        if has_not_moved && at != (last_writer.tail, last_writer.lineage.last().replid) {
             let why = format!(
                 "the replay {} has stopped feeding the server at {}",
                 self.replay, at.0
             );
             // The cell reports itself unfit, so that no handover chooses it. The replay may resume at any moment.
             return Action::Wait {
-                pause: ASK_AGAIN,
+                pause: NO_REPLY_PAUSE,
                 why,
                 refused: true,
             };
         }
-        self.unfed = None;
+        self.feed_failure = None;
         self.acquire(None)
     }
 
-    fn acquire(&mut self, seen: Option<Past>) -> Action {
-        self.phase = Phase::Acquiring(seen);
+    fn acquire(&mut self, before_grant: Option<LastWriter>) -> Action {
+        self.phase = Phase::Acquiring(before_grant);
         Action::Acquire
     }
 
     /// Resumes, demotes or refuses a server that is not a replica of this cell's replay.
-    fn described(&mut self, look: Box<Look>, past: Past) -> Action {
-        if self.follows_replay(&look) {
-            return self.check_replay(&look, &past);
+    fn on_described(&mut self, state: Box<ServerState>, last_writer: LastWriter) -> Action {
+        if self.follows_replay(&state) {
+            return self.check_replay(&state, &last_writer);
         }
-        if self.resumes(&look, &past) {
-            return self.acquire(Some(past));
+        if self.can_resume(&state, &last_writer) {
+            return self.acquire(Some(last_writer));
         }
-        self.demote(&look, &past)
+        self.demote(&state, &last_writer)
     }
 
     /// Whether the server is a live master that can be resumed.
-    fn resumes(&self, look: &Look, past: &Past) -> bool {
-        look.is_master() && look.resumable(past) && self.unresumable != Some(look.server.run_id)
+    fn can_resume(&self, state: &ServerState, last_writer: &LastWriter) -> bool {
+        state.is_master() && state.resumable(last_writer) && self.unresumable != Some(state.server.run_id)
     }
 
     /// Makes the server a replica of this cell's replay, if its data belongs to the journal's history.
-    fn demote(&mut self, look: &Look, past: &Past) -> Action {
-        if let (true, Some(why)) = (look.is_known(past), look.not_to_be_fed(past.session.as_ref())) {
+    fn demote(&mut self, state: &ServerState, last_writer: &LastWriter) -> Action {
+        if let (true, Some(why)) = (
+            state.is_known(last_writer),
+            state.not_to_be_fed(last_writer.session.as_ref()),
+        ) {
             return self.refuse(why);
         }
         // Demote no server during an adoption, not even a replica of the adopted server. If that server is gone, its replicas may hold its
         // data.
-        if past.is_unserved() && !planted::on("h22_demotes_what_is_being_adopted") {
+        if last_writer.is_unserved() && !planted::on("h22_demotes_what_is_being_adopted") {
             // Allow another try. A resumed adoption may move the journal's tail back into the range of the server's backlog.
             self.unresumable = None;
-            return self.refuse(unserved(look));
+            return self.refuse(unserved_adoption_reason(state));
         }
-        if look.is_known(past) {
+        if state.is_known(last_writer) {
             self.phase = Phase::Demoting;
-            return Action::Demote(look.server.run_id);
+            return Action::Demote(state.server.run_id);
         }
-        self.refuse(foreign(look, &self.replay))
+        self.refuse(foreign_server_reason(state, &self.replay))
     }
 
-    fn granted(&mut self, grant: Grant, seen: Option<Past>) -> Action {
-        let own = Past {
+    fn on_granted(&mut self, grant: Grant, before_grant: Option<LastWriter>) -> Action {
+        let at_grant = LastWriter {
             session: grant.session.clone(),
             lineage: grant.lineage.clone(),
             tail: grant.position.tail,
         };
         // The description from before the grant may be stale, if another cell has held an epoch since.
-        let past = if planted::on("resume_stale_record") {
-            seen.unwrap_or(own)
+        let last_writer = if planted::on("resume_stale_record") {
+            before_grant.unwrap_or(at_grant)
         } else {
-            own
+            at_grant
         };
         // Never clear the flag here. If this process held the previous epoch but did not serve, another process may still be the last that
         // served.
-        self.foreign_past |= self.last_epoch.map(Epoch::next) != Some(grant.epoch);
+        self.other_writer_may_have_served |= self.last_epoch.map(Epoch::next) != Some(grant.epoch);
         self.last_epoch = Some(grant.epoch);
-        self.phase = Phase::Beginning(Path { grant, past });
+        self.phase = Phase::Beginning(HeldEpoch { grant, last_writer });
         Action::Look
     }
 
-    fn begun(&mut self, path: Path, look: Box<Look>, t: Moment) -> Action {
-        let resumable = self.resumes(&look, &path.past);
-        if path.past.is_unserved() && !resumable {
+    fn on_inspected_after_grant(
+        &mut self,
+        held_epoch: HeldEpoch,
+        state: Box<ServerState>,
+        moment: Moment,
+    ) -> Action {
+        let resumable = self.can_resume(&state, &held_epoch.last_writer);
+        if held_epoch.last_writer.is_unserved() && !resumable {
             // The adopted server is still running, and this one does not have all its writes.
-            return self.release(path.grant.epoch, unserved(&look), true);
+            return self.release(held_epoch.grant.epoch, unserved_adoption_reason(&state), true);
         }
-        if !look.is_master() {
-            let run_id = look.server.run_id;
+        if !state.is_master() {
+            let run_id = state.server.run_id;
             if self.prepared == Some(run_id) || planted::on("h13_no_backlog") {
-                return self.fed(
-                    path,
+                return self.check_feed_progress(
+                    held_epoch,
                     run_id,
-                    Progress {
+                    FeedProgress {
                         at: None,
-                        since: t.now,
+                        since: moment.now,
                     },
-                    look,
-                    t,
+                    state,
+                    moment,
                 );
             }
-            self.phase = Phase::Preparing(path, look);
+            self.phase = Phase::Preparing(held_epoch, state);
             return Action::Prepare(run_id);
         }
         if resumable {
-            return self.capture(path, look, true);
+            return self.capture(held_epoch, state, true);
         }
-        if look.is_known(&path.past) {
-            return self.demote(&look, &path.past);
+        if state.is_known(&held_epoch.last_writer) {
+            return self.demote(&state, &held_epoch.last_writer);
         }
-        let why = foreign(&look, &self.replay);
-        self.release(path.grant.epoch, why, true)
+        let why = foreign_server_reason(&state, &self.replay);
+        self.release(held_epoch.grant.epoch, why, true)
     }
 
     /// Checks whether the replica holds exactly the journal's bytes (H16).
-    fn fed(&mut self, path: Path, run_id: RunId, progress: Progress, look: Box<Look>, t: Moment) -> Action {
-        if look.foreign_stream(&path.past).is_some() {
+    fn check_feed_progress(
+        &mut self,
+        held_epoch: HeldEpoch,
+        run_id: RunId,
+        progress: FeedProgress,
+        state: Box<ServerState>,
+        moment: Moment,
+    ) -> Action {
+        if state.why_stream_is_foreign(&held_epoch.last_writer).is_some() {
             // Either the replay feeds another journal, or this epoch is fenced and the server has the next epoch's bytes. The next
             // description of the journal shows which.
-            self.unfed = Some(Unfed::Foreign);
-            let why = format!("the server holds bytes that the journal lacked at the grant: it is {look}");
-            return self.release(path.grant.epoch, why, false);
+            self.feed_failure = Some(FeedFailure::Foreign);
+            let why = format!("the server holds bytes that the journal lacked at the grant: it is {state}");
+            return self.release(held_epoch.grant.epoch, why, false);
         }
-        match look.promotable(&path.promotion(run_id)) {
-            Ok(()) => match look.not_to_be_promoted(path.past.session.as_ref()) {
+        match state.promotable(&held_epoch.promotion(run_id)) {
+            Ok(()) => match state.not_to_be_promoted(held_epoch.last_writer.session.as_ref()) {
                 Some(why) => {
                     self.poisoned = Some((run_id, why.clone()));
-                    self.release(path.grant.epoch, why, true)
+                    self.release(held_epoch.grant.epoch, why, true)
                 }
-                None if planted::on("record_after_noone") => self.promote(path, run_id),
-                None => self.record_session(path, look),
+                None if planted::on("record_after_noone") => self.promote(held_epoch, run_id),
+                None => self.record_session(held_epoch, state),
             },
-            Err(NotYet::Changed(why)) => self.again(why),
-            Err(NotYet::Feeding(why)) => {
+            Err(NotPromotable::Changed(why)) => self.start_over(why),
+            Err(NotPromotable::Feeding(why)) => {
                 let at = (
-                    look.replication.link_up,
-                    look.replication.offset,
-                    look.replication.replid,
+                    state.replication.link_up,
+                    state.replication.offset,
+                    state.replication.replid,
                 );
                 let moved = progress.at != Some(at);
                 let progress = if moved {
-                    Progress {
+                    FeedProgress {
                         at: Some(at),
-                        since: t.now,
+                        since: moment.now,
                     }
                 } else {
                     progress
                 };
-                self.keep_feeding(path, run_id, progress, why, t)
+                self.keep_feeding(held_epoch, run_id, progress, why, moment)
             }
         }
     }
 
     fn keep_feeding(
         &mut self,
-        path: Path,
+        held_epoch: HeldEpoch,
         run_id: RunId,
-        progress: Progress,
+        progress: FeedProgress,
         why: String,
-        t: Moment,
+        moment: Moment,
     ) -> Action {
-        if t.now.since(progress.since) > FEED_STALL_MAX {
-            self.unfed = progress
+        if moment.now.since(progress.since) > FEED_STALL_MAX {
+            self.feed_failure = progress
                 .at
-                .map(|(_, offset, replid)| Unfed::StalledAt(offset, replid));
+                .map(|(_, offset, replid)| FeedFailure::StalledAt(offset, replid));
             let why = format!("the server was not fed to the tail: {why}");
-            return self.release(path.grant.epoch, why, false);
+            return self.release(held_epoch.grant.epoch, why, false);
         }
-        let is_first = t.now.since(progress.since) < LOOK_FIRST_FOR;
-        self.phase = Phase::Feeding(path, run_id, progress);
+        let is_first = moment.now.since(progress.since) < FAST_INSPECT_FOR;
+        self.phase = Phase::Feeding(held_epoch, run_id, progress);
         Action::Wait {
-            pause: if is_first { LOOK_FIRST_EVERY } else { LOOK_EVERY },
+            pause: if is_first {
+                FAST_INSPECT_EVERY
+            } else {
+                INSPECT_EVERY
+            },
             why,
             refused: false,
         }
     }
 
-    fn record_session(&mut self, path: Path, look: Box<Look>) -> Action {
+    fn record_session(&mut self, held_epoch: HeldEpoch, state: Box<ServerState>) -> Action {
         let record = SessionRecord {
-            epoch: path.grant.epoch,
-            run_id: look.server.run_id,
-            at: path.past.tail,
-            server: fitness_of(&look).to_string(),
+            epoch: held_epoch.grant.epoch,
+            run_id: state.server.run_id,
+            at: held_epoch.last_writer.tail,
+            server: fitness_of(&state).to_string(),
         };
-        self.phase = Phase::RecordingSession(path, look);
+        self.phase = Phase::RecordingSession(held_epoch, state);
         Action::RecordSession(record)
     }
 
-    fn session_recorded(&mut self, path: Path, look: Box<Look>, t: Moment) -> Action {
+    fn on_session_recorded(
+        &mut self,
+        held_epoch: HeldEpoch,
+        state: Box<ServerState>,
+        moment: Moment,
+    ) -> Action {
         if planted::on("record_after_noone") {
-            return self.capture(path, look, false);
+            return self.capture(held_epoch, state, false);
         }
-        if look.is_master() {
-            return self.name(path, look.server.run_id, look.replication.replid, t);
+        if state.is_master() {
+            return self.ensure_lineage(held_epoch, state.server.run_id, state.replication.replid, moment);
         }
-        self.promote(path, look.server.run_id)
+        self.promote(held_epoch, state.server.run_id)
     }
 
-    fn promote(&mut self, path: Path, run_id: RunId) -> Action {
-        let want = path.promotion(run_id);
-        self.phase = Phase::Promoting(path, want);
-        Action::Promote(want)
+    fn promote(&mut self, held_epoch: HeldEpoch, run_id: RunId) -> Action {
+        let promotion = held_epoch.promotion(run_id);
+        self.phase = Phase::Promoting(held_epoch, promotion);
+        Action::Promote(promotion)
     }
 
-    fn promoted(&mut self, path: Path, want: Promotion, look: Box<Look>) -> Action {
-        match look.was_promoted(&want) {
-            Ok(()) if planted::on("record_after_noone") => self.record_session(path, look),
-            Ok(()) => self.capture(path, look, false),
-            Err(why) => self.again(why),
+    fn on_promoted(
+        &mut self,
+        held_epoch: HeldEpoch,
+        promotion: Promotion,
+        state: Box<ServerState>,
+    ) -> Action {
+        match state.was_promoted(&promotion) {
+            Ok(()) if planted::on("record_after_noone") => self.record_session(held_epoch, state),
+            Ok(()) => self.capture(held_epoch, state, false),
+            Err(why) => self.start_over(why),
         }
     }
 
-    fn capture(&mut self, path: Path, look: Box<Look>, resumes: bool) -> Action {
-        let attach = path.attach(&look);
-        self.phase = Phase::Capturing(path, look, resumes);
+    fn capture(&mut self, held_epoch: HeldEpoch, state: Box<ServerState>, resumes: bool) -> Action {
+        let attach = held_epoch.attach(&state);
+        self.phase = Phase::Capturing(held_epoch, state, resumes);
         Action::Capture(attach)
     }
 
     /// Refuses a server whose last bytes differ from the journal's. It is left alone until it is restarted.
-    fn differs(&mut self, epoch: Epoch, run_id: RunId, why: &str) -> Action {
+    fn refuse_diverged(&mut self, epoch: Epoch, run_id: RunId, why: &str) -> Action {
         let why = format!(
             "the server's last bytes are not the journal's, so its data can't be trusted: {why}; stop it, move its \
              files away and start it empty, as a replica of {}",
@@ -508,55 +552,74 @@ impl Takeover {
         self.release(epoch, why, true)
     }
 
-    fn captured(&mut self, path: Path, look: Box<Look>, resumes: bool, replid: ReplId, t: Moment) -> Action {
-        let (run_id, expected) = (look.server.run_id, look.replication.replid);
+    fn on_captured(
+        &mut self,
+        held_epoch: HeldEpoch,
+        state: Box<ServerState>,
+        resumes: bool,
+        replid: ReplId,
+        moment: Moment,
+    ) -> Action {
+        let (run_id, expected) = (state.server.run_id, state.replication.replid);
         if replid != expected {
-            return self.again(format!(
+            return self.start_over(format!(
                 "capture goes on under {replid}, but the server said {expected}"
             ));
         }
         if resumes {
-            return self.record_session(path, look);
+            return self.record_session(held_epoch, state);
         }
-        self.name(path, run_id, replid, t)
+        self.ensure_lineage(held_epoch, run_id, replid, moment)
     }
 
     /// Records the server's replid in the lineage, unless it is already there. Serving must wait for that.
-    fn name(&mut self, path: Path, run_id: RunId, replid: ReplId, t: Moment) -> Action {
+    fn ensure_lineage(
+        &mut self,
+        held_epoch: HeldEpoch,
+        run_id: RunId,
+        replid: ReplId,
+        moment: Moment,
+    ) -> Action {
         if planted::on("serve_before_lineage") {
-            return self.serve(path, run_id, replid);
+            return self.serve(held_epoch, run_id, replid);
         }
-        if replid == path.past.lineage.last().replid {
+        if replid == held_epoch.last_writer.lineage.last().replid {
             // Still wait for the wall clock. The proxy that recorded the replid may have died before its clock had reached the previous
             // writer's.
-            return self.named(path, run_id, replid, t);
+            return self.await_wall_clock(held_epoch, run_id, replid, moment);
         }
-        self.record_lineage(path, run_id, replid)
+        self.record_lineage(held_epoch, run_id, replid)
     }
 
-    fn record_lineage(&mut self, path: Path, run_id: RunId, replid: ReplId) -> Action {
+    fn record_lineage(&mut self, held_epoch: HeldEpoch, run_id: RunId, replid: ReplId) -> Action {
         let step = LineageStep {
             replid,
-            from: path.past.tail,
-            epoch: Some(path.grant.epoch),
+            from: held_epoch.last_writer.tail,
+            epoch: Some(held_epoch.grant.epoch),
         };
-        self.phase = Phase::RecordingLineage(path, run_id, replid);
+        self.phase = Phase::RecordingLineage(held_epoch, run_id, replid);
         Action::RecordLineage(step)
     }
 
     /// Waits until the wall clock has passed the previous writer's, and then serves. Keys expire by the master's clock, so a new cell with
     /// a slow clock would show keys that the previous cell had shown as expired (H10).
-    fn named(&mut self, path: Path, run_id: RunId, replid: ReplId, t: Moment) -> Action {
-        let lease_ms = u64::try_from(path.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
-        let passed_at = path.grant.previous_wall.ms().saturating_add(lease_ms);
-        let missing = Duration::from_millis(passed_at.saturating_sub(t.wall.ms()));
-        if !self.foreign_past || missing.is_zero() {
-            return self.serve(path, run_id, replid);
+    fn await_wall_clock(
+        &mut self,
+        held_epoch: HeldEpoch,
+        run_id: RunId,
+        replid: ReplId,
+        moment: Moment,
+    ) -> Action {
+        let lease_ms = u64::try_from(held_epoch.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
+        let passed_at = held_epoch.grant.previous_wall.ms().saturating_add(lease_ms);
+        let missing = Duration::from_millis(passed_at.saturating_sub(moment.wall.ms()));
+        if !self.other_writer_may_have_served || missing.is_zero() {
+            return self.serve(held_epoch, run_id, replid);
         }
         let pause = missing.min(WALL_WAIT_MAX);
         let why =
             format!("the last writer's wall clock was {missing:?} ahead of this one's, its lease included");
-        self.phase = Phase::AwaitingWall(path, run_id, replid);
+        self.phase = Phase::AwaitingWallClock(held_epoch, run_id, replid);
         Action::Wait {
             pause,
             why,
@@ -564,19 +627,19 @@ impl Takeover {
         }
     }
 
-    fn serve(&mut self, path: Path, run_id: RunId, replid: ReplId) -> Action {
+    fn serve(&mut self, held_epoch: HeldEpoch, run_id: RunId, replid: ReplId) -> Action {
         self.phase = Phase::Serving(run_id);
-        self.foreign_past = false;
-        Action::Serve(Box::new(Serving {
-            grant: path.grant,
+        self.other_writer_may_have_served = false;
+        Action::Serve(Box::new(SessionStart {
+            grant: held_epoch.grant,
             run_id,
             replid,
         }))
     }
 
-    fn ended(&mut self, run_id: RunId, reason: EndReason, served: Duration) -> Action {
+    fn on_session_ended(&mut self, run_id: RunId, reason: EndReason, served: Duration) -> Action {
         // A handover is no failure, however short the session was.
-        if served >= SESSION_GOOD || reason == EndReason::Shutdown {
+        if served >= STABLE_SESSION_MIN || reason == EndReason::Shutdown {
             self.failures = 0;
         }
         if matches!(reason, EndReason::CaptureLost(_) | EndReason::BadStream(_)) {
@@ -585,14 +648,14 @@ impl Takeover {
         }
         match reason {
             EndReason::Fenced(why) => self.wait(RETRY_MIN, format!("fenced: {why}")),
-            reason => self.again(format!("the session ended: {reason}")),
+            reason => self.start_over(format!("the session ended: {reason}")),
         }
     }
 }
 
-fn foreign(look: &Look, replay: &str) -> String {
+fn foreign_server_reason(state: &ServerState, replay: &str) -> String {
     format!(
-        "the server is {look}; the journal knows neither replid, so its data is not the journal's and would be \
+        "the server is {state}; the journal knows neither replid, so its data is not the journal's and would be \
          lost if it were fed. It was left as it is. To use it here without its data, start it empty with \
          `--replicaof {}`; to keep its data, point this proxy at another server, or have a journal that holds nothing yet begin \
          with it (`redoubt adopt`)",
@@ -600,10 +663,10 @@ fn foreign(look: &Look, replay: &str) -> String {
     )
 }
 
-fn unserved(look: &Look) -> String {
+fn unserved_adoption_reason(state: &ServerState) -> String {
     format!(
         "the journal begins with a running server's dataset, and no proxy has served that server yet, so others are left as they are: \
-         this is {look}. `redoubt adopt` goes on where it was cut short; if it can't, bootstrap the journal anew and adopt again: \
+         this is {state}. `redoubt adopt` goes on where it was cut short; if it can't, bootstrap the journal anew and adopt again: \
          nothing in it was promised to anybody"
     )
 }

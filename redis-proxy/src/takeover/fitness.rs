@@ -1,10 +1,10 @@
 //! Decides whether a server may be fed or promoted, by comparing it with the last master (H17). It does no I/O.
 
-use super::look::Look;
+use super::look::ServerState;
 use redoubt_client::Session;
 use redoubt_env::planted;
 use redoubt_rdb::reads_files_of;
-use redoubt_resp::fitness::Fitness;
+use redoubt_resp::fitness::ServerCapabilities;
 
 /// The settings that decide, together with INFO, whether a replica's data equals its master's.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,28 +19,28 @@ pub struct Settings {
     pub modules: Vec<(String, u64)>,
 }
 
-/// Returns the version, databases and modules of the server in `look`.
-pub fn fitness_of(look: &Look) -> Fitness {
-    Fitness::new(
-        &look.server,
-        look.settings.databases,
-        look.settings.modules.clone(),
+/// Returns the version, databases and modules of the server in `state`.
+pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
+    ServerCapabilities::new(
+        &state.server,
+        state.settings.databases,
+        state.settings.modules.clone(),
     )
 }
 
 /// Returns why no base can be made of a server's data. `dump` is the server's reply to `FUNCTION DUMP`, which contains its RDB version.
 /// Such a server can still serve. The only cost is disk space, because the journal is never trimmed.
-pub fn not_to_be_folded(dump: &[u8]) -> Option<String> {
+pub fn why_not_compactable(dump: &[u8]) -> Option<String> {
     let why = reads_files_of(dump).err()?;
     Some(format!(
         "the server's RDBs can't be read, so no base is made and the journal keeps all that is written from here on: {why}"
     ))
 }
 
-impl Look {
+impl ServerState {
     /// Returns why this server must not be fed from a journal whose last session is `last`.
     pub fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
-        let last = Fitness::parse(&last?.server)?;
+        let last = ServerCapabilities::parse(&last?.server)?;
         fitness_of(self)
             .passes_over(&last)
             .filter(|_| !planted::on("h17_any_server"))
@@ -80,12 +80,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h24_a_server_whose_rdbs_are_of_an_unknown_version_is_told_apart() {
+    fn h24_a_server_with_an_unknown_rdb_version_is_detected() {
         // FUNCTION DUMP of Redis 8.6 and Valkey 9.1 without functions.
-        assert_eq!(not_to_be_folded(b"\r\0\xff2\xd5\xf3\x08\xca\xd5\x1a"), None);
-        assert_eq!(not_to_be_folded(b"P\0\x92\xb1\x95\xd1\x91-\xc5."), None);
-        let newer = not_to_be_folded(b"\x63\0\0\0\0\0\0\0\0\0").unwrap();
+        assert_eq!(why_not_compactable(b"\r\0\xff2\xd5\xf3\x08\xca\xd5\x1a"), None);
+        assert_eq!(why_not_compactable(b"P\0\x92\xb1\x95\xd1\x91-\xc5."), None);
+        let newer = why_not_compactable(b"\x63\0\0\0\0\0\0\0\0\0").unwrap();
         assert!(newer.contains("version 99"), "{newer}");
-        assert!(not_to_be_folded(b"").is_some());
+        assert!(why_not_compactable(b"").is_some());
     }
 }

@@ -17,7 +17,7 @@ const MAJOR_MIN: u32 = 7;
 
 /// The state that a server reported in one inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Look {
+pub struct ServerState {
     /// Sections `server`, `persistence` and `stats`.
     pub server: ServerInfo,
     /// Section `replication`.
@@ -28,7 +28,7 @@ pub struct Look {
 
 /// The part of the journal's state that decides what a master may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Past {
+pub struct LastWriter {
     /// The newest session record.
     pub session: Option<SessionRecord>,
     /// The replids so far.
@@ -37,9 +37,9 @@ pub struct Past {
     pub tail: Offset,
 }
 
-impl From<Description> for Past {
+impl From<Description> for LastWriter {
     fn from(journal: Description) -> Self {
-        Past {
+        LastWriter {
             session: journal.writer.session,
             lineage: journal.lineage,
             tail: journal.position.tail,
@@ -47,7 +47,7 @@ impl From<Description> for Past {
     }
 }
 
-impl Past {
+impl LastWriter {
     /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. That server then has writes that exist
     /// nowhere else, and no client was promised that the journal's data is durable (H22).
     ///
@@ -71,22 +71,22 @@ pub struct Promotion {
 
 /// Why a replica may not be promoted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotYet {
+pub enum NotPromotable {
     /// It is still being fed. Inspect it again.
     Feeding(String),
     /// It has changed since the takeover began. Start over.
     Changed(String),
 }
 
-impl fmt::Display for NotYet {
+impl fmt::Display for NotPromotable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            NotYet::Feeding(why) | NotYet::Changed(why) => f.write_str(why),
+            NotPromotable::Feeding(why) | NotPromotable::Changed(why) => f.write_str(why),
         }
     }
 }
 
-impl Look {
+impl ServerState {
     /// Returns the server's name and version.
     pub fn name(&self) -> String {
         fitness_of(self).name()
@@ -99,8 +99,12 @@ impl Look {
 
     /// Returns the `host:port` of a replica's master.
     pub fn master_address(&self) -> Option<String> {
-        let r = &self.replication;
-        Some(format!("{}:{}", r.master_host.as_ref()?, r.master_port?))
+        let replication = &self.replication;
+        Some(format!(
+            "{}:{}",
+            replication.master_host.as_ref()?,
+            replication.master_port?
+        ))
     }
 
     /// Returns why this server can't be served at all, whatever data it holds.
@@ -119,42 +123,47 @@ impl Look {
     ///
     /// Both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The run_id alone would be
     /// enough if only the proxy ever changed a server.
-    pub fn resumable(&self, past: &Past) -> bool {
-        let last = past.lineage.last().replid;
-        let r = &self.replication;
-        let directly = r.replid == last;
-        let Some(record) = &past.session else {
+    pub fn resumable(&self, last_writer: &LastWriter) -> bool {
+        let last = last_writer.lineage.last().replid;
+        let replication = &self.replication;
+        let has_last_replid = replication.replid == last;
+        let Some(record) = &last_writer.session else {
             // Once the adopted server is served, a failover can lose the writes that the journal lacks. So allow no more of them than any
             // master may have uncommitted. If there are more, the adoption must be resumed to copy them.
-            let gap = r.offset.since(past.tail);
-            return directly && past.is_unserved() && gap.is_some_and(|gap| gap <= UNCOMMITTED_BYTES_MAX);
+            let gap = replication.offset.since(last_writer.tail);
+            return has_last_replid
+                && last_writer.is_unserved()
+                && gap.is_some_and(|gap| gap <= UNCOMMITTED_BYTES_MAX);
         };
         // The server was promoted, but the lineage was never recorded. Its writes since then all follow the tail.
-        let promoted_at_tail = r.replid2 == Some(last) && r.second_offset == Some(past.tail);
-        let named = directly || (promoted_at_tail && !planted::on("resume_only_what_is_named"));
-        record.run_id == self.server.run_id && named && !planted::on("resume_nothing")
+        let promoted_at_tail =
+            replication.replid2 == Some(last) && replication.second_offset == Some(last_writer.tail);
+        let replid_matches =
+            has_last_replid || (promoted_at_tail && !planted::on("resume_only_what_is_named"));
+        record.run_id == self.server.run_id && replid_matches && !planted::on("resume_nothing")
     }
 
     /// Whether the server's data belongs to the journal's history. The server may have added writes of its own at the end. Such a server
     /// can be fed again without losing an acknowledged write.
-    pub fn is_known(&self, past: &Past) -> bool {
-        let known = |id: &ReplId| past.lineage.end_of(id, past.tail).is_some();
+    pub fn is_known(&self, last_writer: &LastWriter) -> bool {
+        let known = |id: &ReplId| last_writer.lineage.end_of(id, last_writer.tail).is_some();
         if planted::on("foreign_is_fed") {
             return true;
         }
-        let before = self.replication.replid2.as_ref();
-        known(&self.replication.replid) || (before.is_some_and(known) && !planted::on("stale_is_foreign"))
+        let previous_replid = self.replication.replid2.as_ref();
+        known(&self.replication.replid)
+            || (previous_replid.is_some_and(known) && !planted::on("stale_is_foreign"))
     }
 
-    /// Returns why this replica's stream is not the journal's (H26). `past` must be newer than the server's state, or have a final tail.
-    pub(crate) fn foreign_stream(&self, past: &Past) -> Option<String> {
-        let r = &self.replication;
-        let end = past.lineage.end_of(&r.replid, past.tail);
-        (r.link_up && end.is_none_or(|end| r.offset > end)).then(|| {
+    /// Returns why this replica's stream is not the journal's (H26). `last_writer` must be newer than the server's state, or have a final tail.
+    pub(crate) fn why_stream_is_foreign(&self, last_writer: &LastWriter) -> Option<String> {
+        let replication = &self.replication;
+        let end = last_writer.lineage.end_of(&replication.replid, last_writer.tail);
+        (replication.link_up && end.is_none_or(|end| replication.offset > end)).then(|| {
             format!(
                 "its replay feeds the server from another journal, under replid {}: give the proxy and the replay the same \
                  --endpoints, --journal and --cluster",
-                r.replid
+                replication.replid
             )
         })
     }
@@ -164,20 +173,24 @@ impl Look {
     /// The journal may not know the master's replid. Suppose that the server was promoted at offset 300 of replid X, and then wrote up to
     /// 350 under replid Y. The nodes that knew Y are lost, and the surviving journal ends at 200, under X. The server's history equals X's
     /// up to 300, so it holds 150 bytes that exist nowhere else. If the point where the histories diverge is unknown, all bytes count.
-    pub fn beyond(&self, past: &Past) -> u64 {
-        let r = &self.replication;
-        let end_of = |id: &ReplId| past.lineage.end_of(id, past.tail);
-        let before = || Some(end_of(r.replid2.as_ref()?)?.min(r.second_offset?));
-        let shared = end_of(&r.replid).or_else(before);
-        r.offset.since(shared.unwrap_or(Offset::ZERO)).unwrap_or(0)
+    pub fn beyond(&self, last_writer: &LastWriter) -> u64 {
+        let replication = &self.replication;
+        let end_of = |id: &ReplId| last_writer.lineage.end_of(id, last_writer.tail);
+        let end_under_previous_replid =
+            || Some(end_of(replication.replid2.as_ref()?)?.min(replication.second_offset?));
+        let shared = end_of(&replication.replid).or_else(end_under_previous_replid);
+        replication
+            .offset
+            .since(shared.unwrap_or(Offset::ZERO))
+            .unwrap_or(0)
     }
 
     /// Returns how many bytes before `at` the server can send again, to be compared with the journal's (H16).
     pub fn overlap(&self, at: Offset) -> u64 {
-        let behind = self.replication.offset.since(at).unwrap_or(0);
+        let bytes_after = self.replication.offset.since(at).unwrap_or(0);
         self.replication
             .backlog_histlen
-            .saturating_sub(behind)
+            .saturating_sub(bytes_after)
             .min(OVERLAP_BYTES_MAX)
             .min(at.get())
     }
@@ -186,82 +199,92 @@ impl Look {
     ///
     /// # Errors
     /// When it may not. The error says whether waiting can help.
-    pub fn promotable(&self, want: &Promotion) -> Result<(), NotYet> {
-        let r = &self.replication;
-        if self.server.run_id != want.run_id {
-            return Err(NotYet::Changed(format!(
+    pub fn promotable(&self, promotion: &Promotion) -> Result<(), NotPromotable> {
+        let replication = &self.replication;
+        if self.server.run_id != promotion.run_id {
+            return Err(NotPromotable::Changed(format!(
                 "its run_id is {}, not {}",
-                self.server.run_id, want.run_id
+                self.server.run_id, promotion.run_id
             )));
         }
         if self.is_master() {
-            return Err(NotYet::Changed("somebody else made it a master".to_owned()));
+            return Err(NotPromotable::Changed(
+                "somebody else made it a master".to_owned(),
+            ));
         }
         // A full sync whose loading fails leaves an empty server that still reports `master_repl_offset` N. Only a link that is up proves
         // that the data is there.
-        let linked =
-            r.link_up && !r.sync_in_progress && !self.server.loading && r.slave_repl_offset == Some(r.offset);
+        let linked = replication.link_up
+            && !replication.sync_in_progress
+            && !self.server.loading
+            && replication.slave_repl_offset == Some(replication.offset);
         if !linked && !planted::on("h16_promote_without_link") {
-            return Err(NotYet::Feeding("its link to the replay is not up".to_owned()));
+            return Err(NotPromotable::Feeding(
+                "its link to the replay is not up".to_owned(),
+            ));
         }
-        if r.replid != want.replid {
-            return Err(NotYet::Feeding(format!(
+        if replication.replid != promotion.replid {
+            return Err(NotPromotable::Feeding(format!(
                 "it is not fed under {} yet",
-                want.replid
+                promotion.replid
             )));
         }
-        if r.offset > want.at {
-            return Err(NotYet::Changed(format!(
+        if replication.offset > promotion.at {
+            return Err(NotPromotable::Changed(format!(
                 "it stands at {}, past the tail {}",
-                r.offset, want.at
+                replication.offset, promotion.at
             )));
         }
-        if r.offset < want.at {
-            return Err(NotYet::Feeding(format!(
+        if replication.offset < promotion.at {
+            return Err(NotPromotable::Feeding(format!(
                 "it is not fed to the tail {} yet",
-                want.at
+                promotion.at
             )));
         }
         Ok(())
     }
 
-    /// Checks that this is the server of `want` after its promotion.
+    /// Checks that this is the server of `promotion` after its promotion.
     ///
     /// # Errors
     /// When it is not. The error describes the server.
-    pub fn was_promoted(&self, want: &Promotion) -> Result<(), String> {
-        let r = &self.replication;
-        let process = self.server.run_id == want.run_id;
-        if process && self.is_master() && r.replid2 == Some(want.replid) && r.second_offset == Some(want.at) {
+    pub fn was_promoted(&self, promotion: &Promotion) -> Result<(), String> {
+        let replication = &self.replication;
+        let is_same_process = self.server.run_id == promotion.run_id;
+        if is_same_process
+            && self.is_master()
+            && replication.replid2 == Some(promotion.replid)
+            && replication.second_offset == Some(promotion.at)
+        {
             return Ok(());
         }
         Err(format!(
             "after REPLICAOF NO ONE at {} under {} the server is {self}",
-            want.at, want.replid
+            promotion.at, promotion.replid
         ))
     }
 }
 
-impl fmt::Display for Look {
+impl fmt::Display for ServerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let r = &self.replication;
+        let replication = &self.replication;
         let role = if self.is_master() { "master" } else { "replica" };
         write!(
             f,
             "{} {} (replid {}, offset {}",
             self.name(),
             role,
-            r.replid,
-            r.offset
+            replication.replid,
+            replication.offset
         )?;
-        if let (Some(id), Some(end)) = (&r.replid2, r.second_offset) {
+        if let (Some(id), Some(end)) = (&replication.replid2, replication.second_offset) {
             write!(f, ", before {end} also {id}")?;
         }
         if let (false, Some(address)) = (self.is_master(), self.master_address()) {
             write!(
                 f,
                 ", of {address}, link {}",
-                if r.link_up { "up" } else { "down" }
+                if replication.link_up { "up" } else { "down" }
             )?;
         }
         f.write_str(")")

@@ -13,7 +13,7 @@ pub(crate) mod server;
 mod will;
 mod words;
 
-pub use words::{Action, Attach, Event, Moment, Serving};
+pub use words::{Action, CaptureStart, Event, Moment, SessionStart};
 
 use self::core::Takeover;
 use crate::append::keeper::LeaseKeeper;
@@ -23,14 +23,14 @@ use crate::append::{Append, rounds};
 use crate::capture::buffer::{Bounds, DoubleBuffer};
 use crate::capture::link::Link;
 use crate::capture::{Capture, CaptureTerms};
-use crate::cells::report::{Reporter, Seen};
+use crate::cells::report::{Reporter, ServerObservation};
 use crate::cells::warnings::Audit;
-use crate::cells::whereabouts::{self, Whereabouts};
-use crate::cells::{Told, Waits, holder};
+use crate::cells::whereabouts::{self, WriterLocation};
+use crate::cells::{CellStatus, StandbyReason, holder};
 use crate::config::{Config, Reads};
-use crate::hold::{Hold, Horizon};
+use crate::hold::{Hold, ReleasePoint};
 use crate::session::{EndReason, Session};
-use crate::upstream::stopped::StopWatch;
+use crate::upstream::stopped::StoppedServerWatch;
 use crate::upstream::{DEFAULT_USER, Upstream, fence, scripts, still};
 use perform::Performer;
 use redoubt_client::{AppendStart, Client, Grant};
@@ -45,12 +45,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use will::{Had, Will};
+use will::{EpochFile, PreviousEpoch};
 
 /// How long clients may take to get their replies in a handover. It allows for a commit and an ordinary command.
 const HAND_OVER_CLIENTS_MAX: Duration = Duration::from_millis(100);
 /// How long to try to release a lease before the server is inspected again.
-const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(1);
+const RELEASE_LEASE_DEADLINE: Duration = Duration::from_secs(1);
 
 /// One cell: a server, its proxy, and the journal.
 pub struct Cell {
@@ -64,11 +64,11 @@ pub struct Cell {
     port: u16,
     reached_at: Option<String>,
     /// The current writer, according to the journal.
-    whereabouts: watch::Sender<Whereabouts>,
+    writer_location: watch::Sender<WriterLocation>,
     /// Why this cell does not serve.
-    waits: watch::Sender<Waits>,
+    standby_reason: watch::Sender<StandbyReason>,
     /// The last observation of the server.
-    seen: watch::Sender<Seen>,
+    server_observation: watch::Sender<ServerObservation>,
     /// The epoch that must end for a handover.
     hand_over: watch::Sender<Option<Epoch>>,
     serving: watch::Sender<Option<Arc<Session>>>,
@@ -78,13 +78,13 @@ pub struct Cell {
     /// Renews the lease of an epoch that does not serve yet.
     keeper: Option<LeaseKeeper>,
     /// The file that records the epoch for the next process.
-    will: Option<Will>,
+    epoch_file: Option<EpochFile>,
     /// Whether clients were served under the last epoch.
     served: bool,
     /// The last epoch that was granted.
     epoch: Option<Epoch>,
     /// The last reason for waiting, so that it is logged once.
-    waiting: String,
+    logged_reason: String,
 }
 
 impl Cell {
@@ -116,35 +116,42 @@ impl Cell {
             upstream,
             holder,
             port,
-            whereabouts: watch::Sender::new(Whereabouts::new(holder, reached_at.clone())),
+            writer_location: watch::Sender::new(WriterLocation::new(holder, reached_at.clone())),
             reached_at,
-            waits: watch::Sender::default(),
-            seen: watch::Sender::default(),
+            standby_reason: watch::Sender::default(),
+            server_observation: watch::Sender::default(),
             hand_over: watch::Sender::default(),
             serving,
             sessions,
             performer,
             keeper: None,
-            will: None,
+            epoch_file: None,
             served: false,
             epoch: None,
-            waiting,
+            logged_reason: waiting,
         }
     }
 
     /// Starts the tasks that follow the writer and report this cell to the leader. They run until they are dropped.
-    pub(crate) fn tell_others(&self) -> ([Task<()>; 3], Told) {
-        let (whereabouts, waits) = (self.whereabouts.subscribe(), self.waits.subscribe());
-        let (seen, server) = (self.seen.clone(), self.seen.subscribe());
-        let follows = whereabouts::follow(self.client.clone(), self.whereabouts.clone());
-        let renewals =
-            whereabouts::follow_renewals(self.env.clone(), self.client.clone(), self.whereabouts.clone());
+    pub(crate) fn start_reporting(&self) -> ([Task<()>; 3], CellStatus) {
+        let (writer_location, standby_reason) =
+            (self.writer_location.subscribe(), self.standby_reason.subscribe());
+        let (seen, server) = (
+            self.server_observation.clone(),
+            self.server_observation.subscribe(),
+        );
+        let follows = whereabouts::follow_writer(self.client.clone(), self.writer_location.clone());
+        let renewals = whereabouts::follow_renewals(
+            self.env.clone(),
+            self.client.clone(),
+            self.writer_location.clone(),
+        );
         let reporter = Reporter {
             env: self.env.clone(),
             client: self.client.clone(),
             server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
             audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
-            me: self.holder,
+            holder: self.holder,
             name: self.config.name.clone(),
             address: self.reached_at.clone().unwrap_or_default(),
             sentinel: self.config.sentinel_at(),
@@ -157,13 +164,13 @@ impl Cell {
                 cell_host: host_of(self.reached_at.as_deref().unwrap_or_default()).to_owned(),
                 is_master: false,
             },
-            whereabouts: self.whereabouts.clone(),
-            waits: waits.clone(),
+            writer_location: self.writer_location.clone(),
+            standby_reason: standby_reason.clone(),
         };
         let reports = reporter.run(seen, self.hand_over.clone());
-        let told = Told {
-            whereabouts,
-            waits,
+        let status = CellStatus {
+            writer_location,
+            standby_reason,
             server,
         };
         (
@@ -172,7 +179,7 @@ impl Cell {
                 self.env.spawn(renewals),
                 self.env.spawn(reports),
             ],
-            told,
+            status,
         )
     }
 
@@ -180,21 +187,21 @@ impl Cell {
     /// lease, so that the next writer need not wait.
     pub async fn run(mut self, stop: impl Future<Output = ()>) {
         let (stopping, stopped) = watch::channel(false);
-        let told = async {
+        let forward_stop = async {
             stop.await;
             stopping.send_replace(true);
             pending::<()>().await;
         };
         tokio::select! {
             biased;
-            () = told => {}
-            () = self.walk(stopped) => {}
+            () = forward_stop => {}
+            () = self.run_takeover(stopped) => {}
         }
-        self.give_back(RPC_DEADLINE).await;
+        self.release_lease(RPC_DEADLINE).await;
     }
 
     /// Releases the lease, if this cell holds it. The caller must have stopped serving under it.
-    async fn give_back(&mut self, deadline: Duration) {
+    async fn release_lease(&mut self, deadline: Duration) {
         let Some(epoch) = self.epoch else { return };
         let ended = self.served.then(|| self.env.wall());
         match self
@@ -211,24 +218,26 @@ impl Cell {
     }
 
     /// Releases the lease that the previous process on this machine held when it died.
-    async fn end_predecessor(&mut self) {
-        let Some((will, left)) = Will::open(&self.env, &self.config.aside_dir, &self.config.journal) else {
+    async fn release_predecessors_lease(&mut self) {
+        let Some((epoch_file, previous)) =
+            EpochFile::open(&self.env, &self.config.aside_dir, &self.config.journal)
+        else {
             return;
         };
-        self.will = Some(will);
-        let Some(Had {
+        self.epoch_file = Some(epoch_file);
+        let Some(PreviousEpoch {
             epoch,
             holder,
             served,
-        }) = left
+        }) = previous
         else {
             return;
         };
         let ended = served.then(|| self.env.wall());
-        let given_back = self
+        let released = self
             .client
-            .release_ended(epoch, holder, ended, GIVE_BACK_DEADLINE);
-        match given_back.await {
+            .release_ended(epoch, holder, ended, RELEASE_LEASE_DEADLINE);
+        match released.await {
             Ok(()) => tracing::info!(%epoch, "the lease of the process that was here before was given back"),
             Err(error) => {
                 tracing::debug!(%epoch, %error, "the process that was here before has no lease to give back")
@@ -236,11 +245,11 @@ impl Cell {
         }
     }
 
-    async fn walk(&mut self, mut stopped: watch::Receiver<bool>) {
-        self.end_predecessor().await;
+    async fn run_takeover(&mut self, mut stopped: watch::Receiver<bool>) {
+        self.release_predecessors_lease().await;
         let mut core = Takeover::new(self.config.replay.clone());
         let mut event = Event::Started;
-        let mut news = self.whereabouts.subscribe();
+        let mut writer_changes = self.writer_location.subscribe();
         while !*stopped.borrow() {
             let waits_for_lease = matches!(event, Event::LeaseHeld(..));
             let action = core.step(
@@ -250,14 +259,14 @@ impl Cell {
                     wall: self.env.wall(),
                 },
             );
-            self.tell(&action);
+            self.report_action(&action);
             if !core.holds_epoch() {
                 // Renewing the lease would keep others waiting for a cell that has started over.
                 self.keeper = None;
             }
             let mut stops = stopped.clone();
             if !waits_for_lease {
-                news.mark_unchanged();
+                writer_changes.mark_unchanged();
             }
             event = match action {
                 Action::Serve(serving) => {
@@ -271,18 +280,18 @@ impl Cell {
                     biased;
                     _ = stopped.wait_for(|stops| *stops) => return,
                     // The lease may be released before it expires, so stop waiting when the writer changes.
-                    Ok(()) = news.changed(), if waits_for_lease => Event::Done,
-                    why = fenced(self.keeper.as_ref()) => Event::Fenced(why),
+                    Ok(()) = writer_changes.changed(), if waits_for_lease => Event::Done,
+                    why = wait_until_fenced(self.keeper.as_ref()) => Event::Fenced(why),
                     event = self.performer.perform(action) => event,
                 },
             };
             if let Event::Granted(grant) = &event {
-                self.keep(grant);
+                self.start_renewing(grant);
             }
         }
     }
 
-    fn keep(&mut self, grant: &Grant) {
+    fn start_renewing(&mut self, grant: &Grant) {
         let terms = LeaseTerms {
             duration: self.config.lease(),
             margin: self.config.lease_margin(),
@@ -290,7 +299,7 @@ impl Cell {
         };
         let client = self.client.clone();
         self.epoch = Some(grant.epoch);
-        self.leave_to_next(false);
+        self.write_epoch_file(false);
         self.keeper = Some(LeaseKeeper::start(
             &self.env,
             client,
@@ -302,11 +311,11 @@ impl Cell {
     }
 
     /// Records the epoch, and whether it `served`, for the next process on this machine.
-    fn leave_to_next(&mut self, served: bool) {
+    fn write_epoch_file(&mut self, served: bool) {
         self.served = served;
-        if let (Some(will), Some(epoch)) = (&self.will, self.epoch) {
+        if let (Some(epoch_file), Some(epoch)) = (&self.epoch_file, self.epoch) {
             let holder = self.holder;
-            will.write(Had {
+            epoch_file.write(PreviousEpoch {
                 epoch,
                 holder,
                 served,
@@ -315,16 +324,16 @@ impl Cell {
     }
 
     /// Serves one session, from its beginning to its end.
-    async fn serve(&mut self, serving: Serving, stop: impl Future<Output = ()>) -> Event {
+    async fn serve(&mut self, serving: SessionStart, stop: impl Future<Output = ()>) -> Event {
         let began = self.env.now();
         let reason = match (self.keeper.take(), self.performer.take_link()) {
-            (Some(keeper), Some(link)) => self.session(serving, keeper, link, stop).await,
+            (Some(keeper), Some(link)) => self.run_session(serving, keeper, link, stop).await,
             // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
         if matches!(reason, EndReason::Shutdown | EndReason::ServerChanged(_)) {
             // Release the lease, so that a cell with a working server need not wait until it expires.
-            self.give_back(GIVE_BACK_DEADLINE).await;
+            self.release_lease(RELEASE_LEASE_DEADLINE).await;
         }
         Event::Ended {
             reason,
@@ -332,24 +341,24 @@ impl Cell {
         }
     }
 
-    async fn session(
+    async fn run_session(
         &mut self,
-        serving: Serving,
+        serving: SessionStart,
         keeper: LeaseKeeper,
         link: Link,
         stop: impl Future<Output = ()>,
     ) -> EndReason {
-        let Serving {
+        let SessionStart {
             grant,
             run_id,
             replid,
         } = serving;
         let position = grant.position;
-        let horizon = match self.config.reads {
-            Reads::Lease => Horizon::new(position.tail, keeper.until()),
-            Reads::Quorum => Horizon::by_rounds(position.tail),
+        let release_point = match self.config.reads {
+            Reads::Lease => ReleasePoint::new(position.tail, keeper.until()),
+            Reads::Quorum => ReleasePoint::by_rounds(position.tail),
         };
-        let hold = Hold::before(horizon, self.env.clone());
+        let hold = Hold::before(release_point, self.env.clone());
         let upstream = self.upstream.clone();
         let uncommitted_max = self.config.uncommitted_bytes_max;
         let session = Session::new(grant.epoch, replid, run_id, upstream, hold, uncommitted_max);
@@ -359,7 +368,7 @@ impl Cell {
             session.peers.guard(DEFAULT_USER);
         }
         keeper.bind(&session);
-        let _watches = self.watch(&session, &keeper);
+        let _watches = self.start_watchers(&session, &keeper);
         let start = AppendStart {
             epoch: grant.epoch,
             replid,
@@ -377,7 +386,7 @@ impl Cell {
         };
         let buffer = DoubleBuffer::new(position.tail, position.db, bounds);
         let capture = Capture::new(self.env.clone(), Arc::clone(&session), terms, link, buffer);
-        let _fence = self.env.spawn(fence::run(
+        let _barrier = self.env.spawn(fence::run(
             Arc::clone(&session),
             self.env.clone(),
             self.config.release_deadline(),
@@ -387,36 +396,36 @@ impl Cell {
         let _rounds = (self.config.reads == Reads::Quorum).then(|| self.env.spawn(rounds));
         let scripts = self.config.end_scripts_after_ms.map(Duration::from_millis);
         let _scripts = scripts.map(|after| {
-            let ends = scripts::end_long_ones(Arc::clone(&session), self.env.clone(), after);
+            let ends = scripts::kill_long_scripts(Arc::clone(&session), self.env.clone(), after);
             self.env.spawn(ends)
         });
-        self.leave_to_next(true);
+        self.write_epoch_file(true);
         self.sessions.fetch_add(1, Ordering::Relaxed);
         self.serving.send_replace(Some(Arc::clone(&session)));
         tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
         if self.hand_over.send_replace(None).is_some() {
             // A handover was requested, but no other cell took over. The server's writes may still be paused for it, so resume them.
-            let goes_on = still::go_on(&session, &self.env);
-            drop(self.env.timeout(PROVE_DEADLINE, goes_on).await);
+            let resumed = still::resume_writes(&session, &self.env);
+            drop(self.env.timeout(PROVE_DEADLINE, resumed).await);
         }
         let mut hand_over = self.hand_over.subscribe();
         let (env, leaving) = (self.env.clone(), Arc::clone(&session));
         let handed_over = async {
             if hand_over
-                .wait_for(|asked| *asked == Some(grant.epoch))
+                .wait_for(|requested| *requested == Some(grant.epoch))
                 .await
                 .is_err()
             {
                 pending::<()>().await;
             }
             tracing::info!(epoch = %grant.epoch, "another cell is to take over");
-            leaving.leave();
+            leaving.drain_clients();
             // Limit the wait. A client that has no reply by then is blocked on something that may never happen.
             let left = env
-                .timeout(HAND_OVER_CLIENTS_MAX, leaving.presence.all_left())
+                .timeout(HAND_OVER_CLIENTS_MAX, leaving.presence.wait_until_empty())
                 .await;
             tracing::debug!(all = left.is_ok(), "clients have left");
-            if let Err(error) = still::be_still(&leaving, &env).await {
+            if let Err(error) = still::pause_writes(&leaving, &env).await {
                 tracing::info!(%error, "the server may need a full sync after the handover, should it write by itself meanwhile");
             }
         };
@@ -434,7 +443,7 @@ impl Cell {
     }
 
     /// Starts the tasks that watch the session's lease and its server. They run until they are dropped.
-    fn watch(&self, session: &Arc<Session>, keeper: &LeaseKeeper) -> [Task<()>; 2] {
+    fn start_watchers(&self, session: &Arc<Session>, keeper: &LeaseKeeper) -> [Task<()>; 2] {
         let lapse = LapseWatch {
             env: self.env.clone(),
             client: self.client.clone(),
@@ -442,11 +451,11 @@ impl Cell {
             lease: keeper.lease(),
             period: self.config.lease_renew_every(),
         };
-        let stop = StopWatch {
+        let stop = StoppedServerWatch {
             env: self.env.clone(),
             client: self.client.clone(),
-            me: self.holder,
-            seen: self.seen.subscribe(),
+            holder: self.holder,
+            seen: self.server_observation.subscribe(),
         };
         [
             self.env.spawn(lapse.run(Arc::clone(session))),
@@ -455,45 +464,46 @@ impl Cell {
     }
 
     /// Publishes why the cell waits, and logs the next action. A repeated reason for waiting is logged once.
-    fn tell(&mut self, action: &Action) {
+    fn report_action(&mut self, action: &Action) {
         match action {
             Action::Wait { why, refused, .. } => {
-                let waits = Waits {
+                let standby_reason = StandbyReason {
                     why: why.clone(),
                     refused: *refused,
                 };
-                self.waits
-                    .send_if_modified(|told| std::mem::replace(told, waits.clone()) != waits);
+                self.standby_reason.send_if_modified(|published| {
+                    std::mem::replace(published, standby_reason.clone()) != standby_reason
+                });
             }
             Action::Look | Action::Describe | Action::Acquire => {}
             // The takeover is making progress, so there is no reason for waiting.
-            _ => drop(self.waits.send_replace(Waits::default())),
+            _ => drop(self.standby_reason.send_replace(StandbyReason::default())),
         }
         match action {
             Action::Look | Action::Describe => {}
             // A standby repeats this request constantly.
-            Action::Acquire if self.waiting.starts_with(core::STANDS_BY) => {}
-            Action::Wait { why, .. } if *why == self.waiting => {}
+            Action::Acquire if self.logged_reason.starts_with(core::STANDBY_REASON) => {}
+            Action::Wait { why, .. } if *why == self.logged_reason => {}
             Action::Wait {
                 why, refused: true, ..
             } => {
                 tracing::error!("refused: {why}");
-                self.waiting = why.clone();
+                self.logged_reason = why.clone();
             }
             Action::Wait { why, .. } => {
                 tracing::info!("waiting: {why}");
-                self.waiting = why.clone();
+                self.logged_reason = why.clone();
             }
             action => {
                 tracing::info!("next: {action}");
-                self.waiting.clear();
+                self.logged_reason.clear();
             }
         }
     }
 }
 
 /// Waits until the epoch that is held, if any, is fenced.
-async fn fenced(keeper: Option<&LeaseKeeper>) -> String {
+async fn wait_until_fenced(keeper: Option<&LeaseKeeper>) -> String {
     match keeper {
         Some(keeper) => keeper.fenced().await,
         None => pending().await,

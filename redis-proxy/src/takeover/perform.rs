@@ -1,9 +1,9 @@
 //! Performs the actions of the takeover's core, one at a time, and returns their results.
 
-use super::aside::Former;
-use super::look::Past;
+use super::aside::FormerMaster;
+use super::look::LastWriter;
 use super::server::Server;
-use super::words::{Action, Attach, Event};
+use super::words::{Action, CaptureStart, Event};
 use crate::capture::link::{AttachError, Link, Target};
 use crate::capture::overlap::{self, OverlapError};
 use crate::config::Config;
@@ -69,7 +69,7 @@ impl Performer {
 
     /// Takes the capture link for the new session, and closes the takeover's connection to the server.
     pub(super) fn take_link(&mut self) -> Option<Link> {
-        self.server.leave();
+        self.server.disconnect();
         self.link.take()
     }
 
@@ -77,19 +77,19 @@ impl Performer {
     /// after a failure.
     pub(super) async fn perform(&mut self, action: Action) -> Event {
         match action {
-            Action::Look => match self.server.look().await {
-                Ok(look) => Event::Looked(Box::new(look)),
+            Action::Look => match self.server.inspect().await {
+                Ok(state) => Event::Looked(Box::new(state)),
                 Err(e) => Event::Failed(e.to_string()),
             },
             Action::Describe => match self.client.describe(JOURNAL_DEADLINE).await {
-                Ok(journal) => Event::Described(Box::new(Past::from(journal))),
+                Ok(journal) => Event::Described(Box::new(LastWriter::from(journal))),
                 Err(e @ ClientError::Refused { reason, .. }) => self
                     .client
                     .why_gone(reason)
                     .map_or_else(|| Event::Failed(e.to_string()), Event::JournalGone),
                 Err(e) => Event::Failed(e.to_string()),
             },
-            Action::Prepare(run_id) => done(self.server.prepare(run_id).await),
+            Action::Prepare(run_id) => server_result_event(self.server.prepare(run_id).await),
             Action::Acquire => {
                 let acquired = self
                     .client
@@ -102,14 +102,14 @@ impl Performer {
                     .await;
                 match acquired {
                     Ok(grant) => Event::Granted(Box::new(grant)),
-                    Err(e) => journal_failed(e),
+                    Err(e) => journal_error_event(e),
                 }
             }
             Action::RecordSession(session) => {
-                recorded(self.client.record_session(&session, JOURNAL_DEADLINE).await)
+                journal_result_event(self.client.record_session(&session, JOURNAL_DEADLINE).await)
             }
-            Action::Promote(want) => match self.server.promote(&want).await {
-                Ok(Ok(look)) => Event::Promoted(Box::new(look)),
+            Action::Promote(promotion) => match self.server.promote(&promotion).await {
+                Ok(Ok(state)) => Event::Promoted(Box::new(state)),
                 Ok(Err(why)) => Event::NotPromoted(why),
                 Err(e) => Event::Failed(e.to_string()),
             },
@@ -120,19 +120,19 @@ impl Performer {
                     tracing::warn!("held before the lineage record");
                     self.env.sleep(HELD_PAUSE).await;
                 }
-                recorded(self.client.record_lineage(&step, JOURNAL_DEADLINE).await)
+                journal_result_event(self.client.record_lineage(&step, JOURNAL_DEADLINE).await)
             }
-            Action::Demote(run_id) => match self.keep_aside(run_id).await {
-                Ok(()) => done(self.server.demote(run_id).await),
+            Action::Demote(run_id) => match self.save_diverged_dataset(run_id).await {
+                Ok(()) => server_result_event(self.server.demote(run_id).await),
                 Err(why) => Event::Failed(why),
             },
             Action::Release(epoch) => {
-                recorded(self.client.release(epoch, self.holder, JOURNAL_DEADLINE).await)
+                journal_result_event(self.client.release(epoch, self.holder, JOURNAL_DEADLINE).await)
             }
             Action::Wait { pause, refused, .. } => {
                 if refused {
                     // Close the connection, because the address may lead to a different server by the next inspection.
-                    self.server.leave();
+                    self.server.disconnect();
                 }
                 self.env.sleep(pause).await;
                 Event::Done
@@ -145,18 +145,18 @@ impl Performer {
     ///
     /// # Errors
     /// When the server must not be demoted yet.
-    async fn keep_aside(&mut self, run_id: RunId) -> Result<(), String> {
-        let look = self.server.look().await.map_err(|e| e.to_string())?;
-        if !look.is_master() || look.server.run_id != run_id {
+    async fn save_diverged_dataset(&mut self, run_id: RunId) -> Result<(), String> {
+        let state = self.server.inspect().await.map_err(|e| e.to_string())?;
+        if !state.is_master() || state.server.run_id != run_id {
             return Ok(());
         }
-        let former = Former {
+        let former_master = FormerMaster {
             env: &self.env,
             client: &self.client,
             upstream: &self.upstream,
-            look: &look,
+            state: &state,
         };
-        match former.keep(&self.aside_dir).await {
+        match former_master.save_if_diverged(&self.aside_dir).await {
             Ok(None) => {}
             Ok(Some((path, bytes))) => tracing::warn!(
                 path = %path.display(),
@@ -178,7 +178,7 @@ impl Performer {
     }
 
     /// Attaches as the master's replica, and compares the overlap before any byte of the stream is used.
-    async fn capture(&mut self, attach: Attach) -> Event {
+    async fn capture(&mut self, attach: CaptureStart) -> Event {
         let from = Offset::new(attach.at.get().saturating_sub(attach.overlap));
         let target = Target {
             upstream: self.upstream.clone(),
@@ -204,18 +204,18 @@ impl Performer {
     }
 }
 
-fn done(result: Result<(), impl ToString>) -> Event {
+fn server_result_event(result: Result<(), impl ToString>) -> Event {
     match result {
         Ok(()) => Event::Done,
         Err(e) => Event::Failed(e.to_string()),
     }
 }
 
-fn recorded(result: Result<(), WriterError>) -> Event {
-    result.map_or_else(journal_failed, |()| Event::Done)
+fn journal_result_event(result: Result<(), WriterError>) -> Event {
+    result.map_or_else(journal_error_event, |()| Event::Done)
 }
 
-fn journal_failed(error: WriterError) -> Event {
+fn journal_error_event(error: WriterError) -> Event {
     match error {
         WriterError::Fenced(why) => Event::Fenced(why),
         WriterError::LeaseHeld { retry_after, message } => Event::LeaseHeld(retry_after, message),

@@ -3,8 +3,8 @@
 //! A command that changes the server is sent only on a connection on which the server has just reported the expected run_id (H9). A master
 //! is never changed on the basis of an older inspection.
 
-use super::fitness::{Settings, not_to_be_folded};
-use super::look::{Look, Promotion};
+use super::fitness::{Settings, why_not_compactable};
+use super::look::{Promotion, ServerState};
 use crate::upstream::{Control, Upstream};
 use redoubt_env::Env;
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};
@@ -49,41 +49,41 @@ impl Server {
     }
 
     /// Closes the connection. The next inspection connects again, and may reach a different server at the same address.
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.control = None;
     }
 
     /// Inspects the server. Only this function opens a connection, so every change follows an inspection on the same connection.
-    pub(crate) async fn look(&mut self) -> Result<Look, ServerError> {
+    pub(crate) async fn inspect(&mut self) -> Result<ServerState, ServerError> {
         if self.control.is_some()
-            && let Ok(look) = self.look_on_kept().await
+            && let Ok(state) = self.inspect_on_open_connection().await
         {
-            return Ok(look);
+            return Ok(state);
         }
         // There was no connection, or its server is gone. Another server may listen at the address now.
         self.control = Some(Control::connect(&self.env, &self.upstream, CALL_DEADLINE).await?);
-        self.look_on_kept().await
+        self.inspect_on_open_connection().await
     }
 
-    async fn look_on_kept(&mut self) -> Result<Look, ServerError> {
-        let answer = self.call("INFO", &[b"INFO"]).await?;
-        let text = answer.as_bytes().unwrap_or_default();
-        let odd = |e: InfoError| ServerError::Answer {
+    async fn inspect_on_open_connection(&mut self) -> Result<ServerState, ServerError> {
+        let reply = self.call("INFO", &[b"INFO"]).await?;
+        let text = reply.as_bytes().unwrap_or_default();
+        let invalid_info = |e: InfoError| ServerError::Answer {
             asked: "INFO",
             answer: e.to_string(),
         };
         let (server, replication) = (
-            parse_server(text).map_err(odd)?,
-            parse_replication(text).map_err(odd)?,
+            parse_server(text).map_err(invalid_info)?,
+            parse_replication(text).map_err(invalid_info)?,
         );
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let settings = Settings {
-            modules: modules.filter_map(|(_, told)| module(told)).collect(),
-            databases: self.get("databases").await?.parse().unwrap_or_default(),
-            read_only: self.get("replica-read-only").await? == "yes",
-            ignores_maxmemory: self.get("replica-ignore-maxmemory").await? == "yes",
+            modules: modules.filter_map(|(_, fields)| parse_module(fields)).collect(),
+            databases: self.config_get("databases").await?.parse().unwrap_or_default(),
+            read_only: self.config_get("replica-read-only").await? == "yes",
+            ignores_maxmemory: self.config_get("replica-ignore-maxmemory").await? == "yes",
         };
-        Ok(Look {
+        Ok(ServerState {
             server,
             replication,
             settings,
@@ -94,7 +94,7 @@ impl Server {
     pub(crate) async fn settings(&mut self) -> Vec<String> {
         let mut settings = Vec::new();
         for name in ["databases", "maxmemory", "maxmemory-policy"] {
-            if let Ok(value) = self.get(name).await {
+            if let Ok(value) = self.config_get(name).await {
                 settings.push(format!("{name}={value}"));
             }
         }
@@ -108,18 +108,18 @@ impl Server {
             };
             let names: Vec<String> = users.iter().map(|user| name(user)).collect();
             // The checksum shows whether two servers have the same permissions, without revealing them.
-            let rights = crc32fast::hash(&users.join(&b'\n'));
-            settings.push(format!("users={} ({rights:08x})", names.join(",")));
+            let acl_checksum = crc32fast::hash(&users.join(&b'\n'));
+            settings.push(format!("users={} ({acl_checksum:08x})", names.join(",")));
         }
         settings
     }
 
     /// Returns the value of a configuration parameter.
-    pub(crate) async fn get(&mut self, name: &str) -> Result<String, ServerError> {
-        let answer = self
+    pub(crate) async fn config_get(&mut self, name: &str) -> Result<String, ServerError> {
+        let reply = self
             .call("CONFIG GET", &[b"CONFIG", b"GET", name.as_bytes()])
             .await?;
-        let value = answer.field(name).and_then(Value::as_str);
+        let value = reply.field(name).and_then(Value::as_str);
         Ok(value.unwrap_or_default().to_owned())
     }
 
@@ -127,8 +127,8 @@ impl Server {
     /// configured size is kept. This is done while the server is still a replica, because some versions empty the backlog when it is
     /// resized.
     pub(crate) async fn prepare(&mut self, run_id: RunId) -> Result<(), ServerError> {
-        let look = self.look_again(run_id).await?;
-        if look.is_master() {
+        let state = self.inspect_same_process(run_id).await?;
+        if state.is_master() {
             return Err(ServerError::Changed("somebody made it a master".to_owned()));
         }
         self.keep_backlog().await
@@ -136,35 +136,39 @@ impl Server {
 
     /// Like [`Server::prepare`], for a server of any role. From 7.0 on, no server empties a backlog that it enlarges.
     pub(crate) async fn keep_backlog(&mut self) -> Result<(), ServerError> {
-        let size: u64 = self.get("repl-backlog-size").await?.parse().unwrap_or(0);
+        let size: u64 = self.config_get("repl-backlog-size").await?.parse().unwrap_or(0);
         if size < BACKLOG_BYTES {
-            self.set("repl-backlog-size", &BACKLOG_BYTES.to_string()).await?;
+            self.config_set("repl-backlog-size", &BACKLOG_BYTES.to_string())
+                .await?;
         }
-        self.set("repl-backlog-ttl", "0").await
+        self.config_set("repl-backlog-ttl", "0").await
     }
 
     /// Returns why no base can be made of this server's data (H24). If the proxy's user lacks the permission for this check, the problem
     /// shows only at the first compaction.
     pub(crate) async fn unreadable_rdb(&mut self) -> Option<String> {
         let dump = self.call("FUNCTION DUMP", &[b"FUNCTION", b"DUMP"]).await.ok()?;
-        not_to_be_folded(dump.as_bytes().unwrap_or_default())
+        why_not_compactable(dump.as_bytes().unwrap_or_default())
     }
 
     /// Makes the server write something to its stream that changes no data.
-    pub(crate) async fn stir(&mut self) -> Result<(), ServerError> {
+    pub(crate) async fn write_no_op(&mut self) -> Result<(), ServerError> {
         self.call("PUBLISH", &[b"PUBLISH", b"redoubt", b"adopts"])
             .await
             .map(drop)
     }
 
     /// Checks the server once more, and promotes it. `Ok(Err(_))` says why nothing was done.
-    pub(crate) async fn promote(&mut self, want: &Promotion) -> Result<Result<Look, String>, ServerError> {
-        let look = self.look().await?;
-        if let Err(why) = look.promotable(want) {
+    pub(crate) async fn promote(
+        &mut self,
+        promotion: &Promotion,
+    ) -> Result<Result<ServerState, String>, ServerError> {
+        let state = self.inspect().await?;
+        if let Err(why) = state.promotable(promotion) {
             return Ok(Err(format!("the check before REPLICAOF NO ONE failed: {why}")));
         }
         self.close_clients_and_promote().await?;
-        Ok(Ok(self.look().await?))
+        Ok(Ok(self.inspect().await?))
     }
 
     /// Closes the replica's direct clients, and promotes it. Such a client would read uncommitted writes from the master, and get replies
@@ -176,26 +180,29 @@ impl Server {
             &[b"CLIENT", b"KILL", b"TYPE", b"pubsub"],
             &[b"REPLICAOF", b"NO", b"ONE"],
         ];
-        let mut answers = control.call_all(&commands, CALL_DEADLINE).await?;
+        let mut replies = control.call_all(&commands, CALL_DEADLINE).await?;
         self.control = Some(control);
-        let promoted = answers.pop().unwrap_or(Value::Null);
-        if let Some(error) = answers.iter().find_map(Value::as_error) {
+        let promoted = replies.pop().unwrap_or(Value::Null);
+        if let Some(error) = replies.iter().find_map(Value::as_error) {
             tracing::warn!(
                 "clients that are connected to the server itself were not closed, and can see writes that may be lost: {error}{}",
                 advice(error)
             );
         }
-        expect_ok("REPLICAOF NO ONE", &accepted("REPLICAOF NO ONE", promoted)?)
+        expect_ok(
+            "REPLICAOF NO ONE",
+            &reject_error_reply("REPLICAOF NO ONE", promoted)?,
+        )
     }
 
     /// Makes the server a replica of the replay, unless it already is one.
     pub(crate) async fn demote(&mut self, run_id: RunId) -> Result<(), ServerError> {
-        let look = self.look_again(run_id).await?;
+        let state = self.inspect_same_process(run_id).await?;
         let (host, port) = self.replay.clone();
-        if !look.is_master() && look.master_address() == Some(format!("{host}:{port}")) {
+        if !state.is_master() && state.master_address() == Some(format!("{host}:{port}")) {
             return Ok(());
         }
-        self.ok("REPLICAOF", &[b"REPLICAOF", host.as_bytes(), port.as_bytes()])
+        self.call_expecting_ok("REPLICAOF", &[b"REPLICAOF", host.as_bytes(), port.as_bytes()])
             .await?;
         // A handover may have paused the server's writes, and a paused replica does not apply the stream. If the proxy's user may not
         // unpause, the pause ends by itself within a second.
@@ -203,35 +210,35 @@ impl Server {
         Ok(())
     }
 
-    async fn look_again(&mut self, run_id: RunId) -> Result<Look, ServerError> {
-        let look = self.look().await?;
-        if look.server.run_id != run_id {
-            let found = look.server.run_id;
+    async fn inspect_same_process(&mut self, run_id: RunId) -> Result<ServerState, ServerError> {
+        let state = self.inspect().await?;
+        if state.server.run_id != run_id {
+            let found = state.server.run_id;
             return Err(ServerError::Changed(format!(
                 "its run_id is {found} now, it was {run_id}"
             )));
         }
-        Ok(look)
+        Ok(state)
     }
 
-    async fn set(&mut self, name: &str, value: &str) -> Result<(), ServerError> {
-        self.ok(
+    async fn config_set(&mut self, name: &str, value: &str) -> Result<(), ServerError> {
+        self.call_expecting_ok(
             "CONFIG SET",
             &[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()],
         )
         .await
     }
 
-    async fn ok(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<(), ServerError> {
+    async fn call_expecting_ok(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<(), ServerError> {
         expect_ok(asked, &self.call(asked, args).await?)
     }
 
     /// Sends one command on the connection of the last inspection, and so to the same process.
     async fn call(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<Value, ServerError> {
         let mut control = self.take_control()?;
-        let answer = control.call(args, CALL_DEADLINE).await?;
+        let reply = control.call(args, CALL_DEADLINE).await?;
         self.control = Some(control);
-        accepted(asked, answer)
+        reject_error_reply(asked, reply)
     }
 
     fn take_control(&mut self) -> Result<Control, ServerError> {
@@ -241,7 +248,7 @@ impl Server {
 }
 
 /// Returns the reply, unless it is an error.
-fn accepted(asked: &'static str, answer: Value) -> Result<Value, ServerError> {
+fn reject_error_reply(asked: &'static str, answer: Value) -> Result<Value, ServerError> {
     match answer.as_error() {
         Some(error) => Err(ServerError::Answer {
             asked,
@@ -273,10 +280,11 @@ fn advice(error: &str) -> &'static str {
 }
 
 /// Parses a module's name and version from INFO's `name=bf,ver=20802,api=1,…`.
-fn module(told: &[u8]) -> Option<(String, u64)> {
-    let told = std::str::from_utf8(told).ok()?;
+fn parse_module(fields: &[u8]) -> Option<(String, u64)> {
+    let fields = std::str::from_utf8(fields).ok()?;
     let part = |name: &str| {
-        told.split(',')
+        fields
+            .split(',')
             .find_map(|p| p.strip_prefix(name)?.strip_prefix('='))
     };
     Some((part("name")?.to_owned(), part("ver")?.parse().ok()?))

@@ -18,7 +18,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// An epoch that a process held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Had {
+pub(super) struct PreviousEpoch {
     pub(super) epoch: Epoch,
     pub(super) holder: HolderId,
     /// Whether clients were served under it.
@@ -26,11 +26,11 @@ pub(super) struct Had {
 }
 
 /// The locked file.
-pub(super) struct Will {
+pub(super) struct EpochFile {
     env: Env,
     path: PathBuf,
     /// Identifies the file and the machine's boot.
-    seal: String,
+    file_identity: String,
     _lock: Box<dyn DirLock>,
 }
 
@@ -39,38 +39,47 @@ fn read(env: &Env, path: &Path) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-impl Will {
+impl EpochFile {
     /// Locks the file in `dir`. Also returns the epoch of the previous process, if that process has certainly died. Returns `None` when the
     /// file can't be locked, because another proxy uses it or this proxy may not write to `dir`.
-    pub(super) fn open(env: &Env, dir: &Path, journal: &JournalName) -> Option<(Will, Option<Had>)> {
+    pub(super) fn open(
+        env: &Env,
+        dir: &Path,
+        journal: &JournalName,
+    ) -> Option<(EpochFile, Option<PreviousEpoch>)> {
         // Cells of different journals may share the directory.
         let path = match journal.is_default() {
             true => dir.join(FILE),
             false => dir.join(format!("{FILE}.{journal}")),
         };
         let (lock, [device, number]) = env.files().lock_file(&path).ok()?;
-        let seal = format!("{} {device}:{number}", read(env, Path::new(BOOT_ID))?.trim());
-        let left = read(env, &path).and_then(|text| {
-            let mut words = text.strip_prefix(&seal)?.split_whitespace();
-            Some(Had {
+        let file_identity = format!("{} {device}:{number}", read(env, Path::new(BOOT_ID))?.trim());
+        let previous = read(env, &path).and_then(|text| {
+            let mut words = text.strip_prefix(&file_identity)?.split_whitespace();
+            Some(PreviousEpoch {
                 epoch: Epoch::new(words.next()?.parse().ok()?)?,
                 holder: HolderId::new(words.next()?.parse().ok()?)?,
                 served: words.next()? == "served",
             })
         });
-        let will = Will {
+        let epoch_file = EpochFile {
             env: env.clone(),
             path,
-            seal,
+            file_identity,
             _lock: lock,
         };
-        Some((will, left))
+        Some((epoch_file, previous))
     }
 
     /// Records this process's epoch. The record is not synced, because a machine's crash also ends every process that served there.
-    pub(super) fn write(&self, had: Had) {
-        let state = if had.served { "served" } else { "granted" };
-        let text = format!("{} {} {} {state}\n", self.seal, had.epoch.get(), had.holder.get());
+    pub(super) fn write(&self, record: PreviousEpoch) {
+        let state = if record.served { "served" } else { "granted" };
+        let text = format!(
+            "{} {} {} {state}\n",
+            self.file_identity,
+            record.epoch.get(),
+            record.holder.get()
+        );
         let written = self.env.files().open(&self.path, Mode::Write).and_then(|file| {
             file.set_len(0)?;
             file.write_at(&[IoSlice::new(text.as_bytes())], 0)
@@ -86,37 +95,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn h18_only_who_died_leaves_something() {
+    fn h18_only_a_dead_process_leaves_an_epoch_to_release() {
         let (env, dir) = (Env::real(), tempfile::tempdir().unwrap());
         let journal = JournalName::default();
-        let had = Had {
+        let record = PreviousEpoch {
             epoch: Epoch::new(7).unwrap(),
             holder: HolderId::new(9).unwrap(),
             served: true,
         };
-        let (will, left) = Will::open(&env, dir.path(), &journal).unwrap();
-        assert_eq!(left, None);
-        will.write(had);
-        assert!(Will::open(&env, dir.path(), &journal).is_none(), "it lives");
+        let (epoch_file, previous) = EpochFile::open(&env, dir.path(), &journal).unwrap();
+        assert_eq!(previous, None);
+        epoch_file.write(record);
+        assert!(EpochFile::open(&env, dir.path(), &journal).is_none(), "it lives");
         let other = JournalName::parse("orders").unwrap();
-        assert_eq!(Will::open(&env, dir.path(), &other).unwrap().1, None);
+        assert_eq!(EpochFile::open(&env, dir.path(), &other).unwrap().1, None);
         // A copy proves nothing, although it is not locked.
         let copy = tempfile::tempdir().unwrap();
-        let made = env
+        let copied_file = env
             .files()
             .open(&copy.path().join(FILE), Mode::CreateNew)
             .unwrap();
         let text = read(&env, &dir.path().join(FILE)).unwrap();
-        made.write_at(&[IoSlice::new(text.as_bytes())], 0).unwrap();
-        assert_eq!(Will::open(&env, copy.path(), &journal).unwrap().1, None);
-        drop(will);
-        let (mut will, left) = Will::open(&env, dir.path(), &journal).unwrap();
-        assert_eq!(left, Some(had));
-        will.seal = will.seal.replacen('-', "0", 1);
-        will.write(had);
-        drop(will);
+        copied_file.write_at(&[IoSlice::new(text.as_bytes())], 0).unwrap();
+        assert_eq!(EpochFile::open(&env, copy.path(), &journal).unwrap().1, None);
+        drop(epoch_file);
+        let (mut epoch_file, previous) = EpochFile::open(&env, dir.path(), &journal).unwrap();
+        assert_eq!(previous, Some(record));
+        epoch_file.file_identity = epoch_file.file_identity.replacen('-', "0", 1);
+        epoch_file.write(record);
+        drop(epoch_file);
         assert_eq!(
-            Will::open(&env, dir.path(), &journal).unwrap().1,
+            EpochFile::open(&env, dir.path(), &journal).unwrap().1,
             None,
             "the machine was started since"
         );

@@ -1,6 +1,6 @@
 //! The actions and events that pass between the takeover's core and its driver.
 
-use super::look::{Look, Past, Promotion};
+use super::look::{LastWriter, Promotion, ServerState};
 use crate::session::EndReason;
 use redoubt_client::{Grant, Session as SessionRecord};
 use redoubt_types::{BootTime, Epoch, LineageStep, Offset, ReplId, RunId, WallTime};
@@ -23,11 +23,11 @@ pub enum Action {
     /// Inspect the server again and, if [`Look::promotable`] still holds, send REPLICAOF NO ONE on the same connection.
     Promote(Promotion),
     /// Attach to the master as its replica.
-    Capture(Attach),
+    Capture(CaptureStart),
     /// Commit the lineage record.
     RecordLineage(LineageStep),
     /// Serve clients until the session ends.
-    Serve(Box<Serving>),
+    Serve(Box<SessionStart>),
     /// Make the server a replica of the replay, if it still has this run_id and is not yet such a replica.
     Demote(RunId),
     /// Release the epoch's lease.
@@ -74,7 +74,7 @@ impl fmt::Display for Action {
 
 /// Where and how capture attaches.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attach {
+pub struct CaptureStart {
     /// The process that must answer.
     pub run_id: RunId,
     /// The replid to send in PSYNC: the lineage's last.
@@ -87,7 +87,7 @@ pub struct Attach {
 
 /// The values that a session begins with.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Serving {
+pub struct SessionStart {
     /// The grant of the epoch.
     pub grant: Grant,
     /// The server's process.
@@ -102,9 +102,9 @@ pub enum Event {
     /// The program has begun.
     Started,
     /// [`Action::Look`] was answered.
-    Looked(Box<Look>),
+    Looked(Box<ServerState>),
     /// [`Action::Describe`] was answered.
-    Described(Box<Past>),
+    Described(Box<LastWriter>),
     /// [`Action::Acquire`] was granted.
     Granted(Box<Grant>),
     /// [`Action::Acquire`] was refused: another holder's lease has not ended.
@@ -112,7 +112,7 @@ pub enum Event {
     /// Prepare, RecordSession, RecordLineage, Demote, Release or Wait is done.
     Done,
     /// [`Action::Promote`] is done, and this is the server's new state.
-    Promoted(Box<Look>),
+    Promoted(Box<ServerState>),
     /// The check before REPLICAOF NO ONE failed, and nothing was done.
     NotPromoted(String),
     /// The server replied +CONTINUE under this replid, and the overlap is equal.

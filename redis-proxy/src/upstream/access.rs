@@ -7,7 +7,7 @@ use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_env::net::{Conn, Net};
 use redoubt_types::BootTime;
-use redoubt_types::limits::REFUSED_LOGIN_TOLD_EVERY;
+use redoubt_types::limits::REFUSED_LOGIN_LOG_EVERY;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,20 +28,20 @@ pub struct Upstream {
 /// The login of the proxy's own connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Login {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLogin>,
 }
 
-struct Shared {
+struct SharedLogin {
     user: String,
     /// The file from which the password is read again after the server has refused it.
     file: Option<PathBuf>,
-    state: Mutex<State>,
+    state: Mutex<LoginState>,
 }
 
-struct State {
+struct LoginState {
     password: String,
     /// When a refusal was last logged.
-    told_at: Option<BootTime>,
+    logged_at: Option<BootTime>,
 }
 
 impl Upstream {
@@ -99,7 +99,7 @@ impl fmt::Display for Upstream {
 impl Login {
     /// Creates a login with a fixed password.
     pub fn new(user: String, password: String) -> Self {
-        Self::with(user, password, None)
+        Self::with_source(user, password, None)
     }
 
     /// Creates a login whose password is the only line of `file`. The file is read again whenever the server refuses the password. So the
@@ -109,16 +109,16 @@ impl Login {
     /// When the file can't be read or holds no valid password.
     pub fn from_file(env: &Env, user: String, file: &Path) -> io::Result<Self> {
         let password = read_password(env.files().as_ref(), file)?;
-        Ok(Self::with(user, password, Some(file.to_owned())))
+        Ok(Self::with_source(user, password, Some(file.to_owned())))
     }
 
-    fn with(user: String, password: String, file: Option<PathBuf>) -> Self {
-        let state = State {
+    fn with_source(user: String, password: String, file: Option<PathBuf>) -> Self {
+        let state = LoginState {
             password,
-            told_at: None,
+            logged_at: None,
         };
         Login {
-            shared: Arc::new(Shared {
+            shared: Arc::new(SharedLogin {
                 user,
                 file,
                 state: Mutex::new(state),
@@ -137,7 +137,7 @@ impl Login {
     }
 
     /// Handles the server's `error` for AUTH. Reads the password again, and logs the refusal at a limited rate.
-    pub(super) fn refused(&self, env: &Env, error: &str) -> io::Error {
+    pub(super) fn on_refused(&self, env: &Env, error: &str) -> io::Error {
         let user = &self.shared.user;
         let mut state = self.lock();
         if let Some(file) = &self.shared.file {
@@ -148,9 +148,9 @@ impl Login {
                 }
             }
         }
-        let (now, told_at) = (env.now(), state.told_at);
-        if told_at.is_none_or(|at| now.since(at) >= REFUSED_LOGIN_TOLD_EVERY) {
-            state.told_at = Some(now);
+        let (now, logged_at) = (env.now(), state.logged_at);
+        if logged_at.is_none_or(|at| now.since(at) >= REFUSED_LOGIN_LOG_EVERY) {
+            state.logged_at = Some(now);
             tracing::error!(
                 user,
                 "the server does not let the proxy in: {error}. Give the name and the password of a user that it has \
@@ -163,7 +163,7 @@ impl Login {
         )
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, LoginState> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -207,7 +207,7 @@ mod tests {
         let (login, file) = login_of("old-secret").unwrap();
         write(file.path(), "new-secret\n");
         assert_eq!(login.password(), "old-secret");
-        let error = login.refused(&Env::real(), "WRONGPASS …");
+        let error = login.on_refused(&Env::real(), "WRONGPASS …");
         assert_eq!(login.password(), "new-secret");
         let upstream = Upstream::new("h:1".to_owned(), Some(login), None);
         let shown = format!("{error} {error:?} {upstream:?} {upstream}");

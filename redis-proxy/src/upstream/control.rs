@@ -19,7 +19,7 @@ use tokio::io::AsyncReadExt;
 /// The size of one read. An INFO section fits.
 const READ_BYTES: usize = 8 * 1024;
 /// The longest reply to one of the proxy's own commands. A whole INFO has about 6 KB. COMMAND has 200 KB, and more with each module.
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A server connection for the proxy's own commands.
 ///
@@ -33,7 +33,7 @@ pub struct Control {
     /// The login to send before the first command.
     login: Option<Login>,
     /// The number of replies that are still unread.
-    unanswered: usize,
+    unread_replies: usize,
     failed: bool,
 }
 
@@ -58,9 +58,9 @@ impl Control {
         Control {
             env: env.clone(),
             registered: None,
-            server: Connection::new(conn, READ_BYTES).with_reply_limit(ANSWER_BYTES_MAX),
+            server: Connection::new(conn, READ_BYTES).with_reply_limit(REPLY_BYTES_MAX),
             login: None,
-            unanswered: 0,
+            unread_replies: 0,
             failed: false,
         }
     }
@@ -71,8 +71,8 @@ impl Control {
     /// When the connection fails, or the reply can't be parsed or takes longer than `deadline`. `PermissionDenied` when the server refuses
     /// the login. The connection is unusable after any error.
     pub async fn call(&mut self, args: &[&[u8]], deadline: Duration) -> io::Result<Value> {
-        let mut answers = self.call_all(&[args], deadline).await?;
-        answers
+        let mut replies = self.call_all(&[args], deadline).await?;
+        replies
             .pop()
             .ok_or_else(|| io::Error::other("a command got no answer"))
     }
@@ -102,13 +102,13 @@ impl Control {
         // RESET can't take the argument that marks the proxy's own commands. The marked INFO before it makes the proxy hide it from
         // MONITOR.
         let commands: &[&[&[u8]]] = &[&[b"INFO", b"reset", OWN], &[b"RESET"]];
-        let answers = self.call_all(commands, deadline).await?;
-        let answer = answers.last();
-        if answer.and_then(Value::as_str) == Some("RESET") {
+        let replies = self.call_all(commands, deadline).await?;
+        let reply = replies.last();
+        if reply.and_then(Value::as_str) == Some("RESET") {
             return Ok(());
         }
         self.failed = true;
-        Err(io::Error::other(format!("RESET was answered with {answer:?}")))
+        Err(io::Error::other(format!("RESET was answered with {reply:?}")))
     }
 
     /// Returns the bare connection, and the bytes that were received after the last reply.
@@ -130,11 +130,11 @@ impl Control {
             registered.set_purpose(Purpose::Shared);
         }
         let (conn, input) = self.into_conn()?;
-        let own = OwnConn {
+        let registered_conn = RegisteredConn {
             _registered: registered,
             conn,
         };
-        Ok((Box::new(own), input))
+        Ok((Box::new(registered_conn), input))
     }
 
     /// Marks the connection as the proxy's own, until a client gets it or it is closed.
@@ -159,27 +159,27 @@ impl Control {
         for args in commands {
             encode_command(args, &mut output);
         }
-        self.unanswered = commands.len() + usize::from(login.is_some());
+        self.unread_replies = commands.len() + usize::from(login.is_some());
         self.server.write(&output).await?;
         if let Some(login) = &login {
-            let answer = self.answer().await?;
-            if let Some(error) = answer.as_error() {
-                return Err(login.refused(&self.env, error));
+            let reply = self.read_reply().await?;
+            if let Some(error) = reply.as_error() {
+                return Err(login.on_refused(&self.env, error));
             }
-            self.unanswered -= 1;
+            self.unread_replies -= 1;
         }
-        let mut answers = Vec::with_capacity(commands.len());
-        while self.unanswered > 0 {
-            match self.answer().await {
-                Ok(answer) => answers.push(answer),
-                Err(_) if answers.last().is_some_and(|a: &Value| a.as_error().is_some()) => {
-                    return Ok(answers);
+        let mut replies = Vec::with_capacity(commands.len());
+        while self.unread_replies > 0 {
+            match self.read_reply().await {
+                Ok(reply) => replies.push(reply),
+                Err(_) if replies.last().is_some_and(|a: &Value| a.as_error().is_some()) => {
+                    return Ok(replies);
                 }
                 Err(error) => return Err(error),
             }
-            self.unanswered -= 1;
+            self.unread_replies -= 1;
         }
-        Ok(answers)
+        Ok(replies)
     }
 
     /// Sends an encoded command and returns its encoded reply. Don't use it on a connection that must log in first.
@@ -188,24 +188,24 @@ impl Control {
     /// As [`Control::call`].
     pub async fn pass(&mut self, command: &[u8], deadline: Duration) -> io::Result<Bytes> {
         self.check_in_step()?;
-        self.unanswered = 1;
+        self.unread_replies = 1;
         let env = self.env.clone();
         let exchange = async {
             self.server.write(command).await?;
             self.server.frame(ReplyScanner::new()).await.map_err(io_error)
         };
-        let answer = env.timeout(deadline, exchange).await.map_err(timed_out)??;
-        self.unanswered = 0;
-        Ok(answer)
+        let reply = env.timeout(deadline, exchange).await.map_err(timed_out)??;
+        self.unread_replies = 0;
+        Ok(reply)
     }
 
-    async fn answer(&mut self) -> io::Result<Value> {
+    async fn read_reply(&mut self) -> io::Result<Value> {
         self.server.reply().await.map_err(io_error)
     }
 
     /// Fails if an earlier call failed or left replies unread.
     fn check_in_step(&self) -> io::Result<()> {
-        if self.failed || self.unanswered > 0 {
+        if self.failed || self.unread_replies > 0 {
             return Err(io::Error::other(
                 "the connection is out of step after an earlier failure",
             ));
@@ -215,13 +215,13 @@ impl Control {
 }
 
 /// A connection that stays registered as the proxy's own until it is dropped.
-struct OwnConn {
+struct RegisteredConn {
     /// This field precedes the connection, so that it is dropped first.
     _registered: Option<Registered>,
     conn: Box<dyn Conn>,
 }
 
-redoubt_env::delegate_io_to_conn!(OwnConn);
+redoubt_env::delegate_io_to_conn!(RegisteredConn);
 
 fn io_error(error: Error) -> io::Error {
     error.into_io("an answer is too long")

@@ -10,15 +10,15 @@
 //!
 //! One barrier is in flight at a time, and the next batch fills meanwhile. So more clients mean more replies per barrier.
 //!
-//! The same task runs the rounds of invalidations for caching clients ([`Hold::tell_caches`](crate::hold::Hold::tell_caches)).
+//! The same task runs the rounds of invalidations for caching clients ([`Hold::run_invalidation_rounds`](crate::hold::Hold::run_invalidation_rounds)).
 
-use super::{Control, OWN, ProveError, busy_is_no_answer, prove};
+use super::{Control, OWN, ProveError, prove, reject_busy_replies};
 use crate::hold::{BatchId, ServerCommands};
 use crate::session::{EndReason, Mark, Session};
 use redoubt_env::{Env, planted};
-use redoubt_resp::info::{FenceAnswer, fence_of};
+use redoubt_resp::info::{BarrierReply, classify_barrier_reply};
 use redoubt_resp::reply::Value;
-use redoubt_types::limits::{FENCE_ANSWER_MAX, PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
+use redoubt_types::limits::{BARRIER_REPLY_WAIT_MAX, PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
 use redoubt_types::{BootTime, Offset};
 use std::io;
 use std::sync::Arc;
@@ -28,62 +28,68 @@ use std::time::Duration;
 const SLOW_SERVER_FACTOR: u32 = 4;
 
 /// The barrier's command.
-pub(crate) const FENCE: &[&[u8]] = &[b"INFO", b"replication", OWN];
+pub(crate) const BARRIER: &[&[u8]] = &[b"INFO", b"replication", OWN];
 
 /// What a barrier's reply means for the batch that waits for it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Meaning {
+pub(crate) enum BarrierResult {
     /// The barrier offset.
-    Point(Offset),
+    Offset(Offset),
     /// A script keeps the server busy, and this is its error. The batch waits without a time limit.
     Busy(String),
     /// The server is unreachable or does not reply. The batch waits.
-    NotYet,
+    NoReply,
     /// The reply is not a valid barrier reply, for this reason.
     Failed(String),
     /// The server is no longer the master that this session began with.
     Changed(String),
 }
 
-impl Meaning {
-    /// Records in `session` the result of a barrier that was sent at `asked` and answered by `now`. Call it before using the barrier.
-    pub(crate) fn record(&self, session: &Session, asked: Mark, now: BootTime) {
+impl BarrierResult {
+    /// Records in `session` the result of a barrier that was sent at `sent_at` and answered by `now`. Call it before using the barrier.
+    pub(crate) fn record(&self, session: &Session, sent_at: Mark, now: BootTime) {
         match self {
-            Meaning::Busy(says) => session.refused_as_busy(says, asked, now),
-            Meaning::Point(_) => session.hold.server_is_free(),
-            Meaning::NotYet | Meaning::Failed(_) | Meaning::Changed(_) => session.hold.server_is_silent(),
+            BarrierResult::Busy(says) => session.refused_as_busy(says, sent_at, now),
+            BarrierResult::Offset(_) => session.hold.server_is_free(),
+            BarrierResult::NoReply | BarrierResult::Failed(_) | BarrierResult::Changed(_) => {
+                session.hold.server_is_silent()
+            }
         }
     }
 }
 
 /// Limits how long a server may give invalid replies to barriers.
 #[derive(Debug)]
-pub(crate) struct Patience {
+pub(crate) struct BarrierTimeout {
     failing_max: Duration,
     failing_since: Option<BootTime>,
 }
 
-impl Patience {
+impl BarrierTimeout {
     pub(crate) fn new(failing_max: Duration) -> Self {
-        Patience {
+        BarrierTimeout {
             failing_max,
             failing_since: None,
         }
     }
 
-    /// Returns the barrier offset in `meaning`, or `None` if there is none yet.
+    /// Returns the barrier offset in `result`, or `None` if there is none yet.
     ///
     /// # Errors
     /// When the server has changed, or its replies were invalid for too long. The session must then end.
-    pub(crate) fn point(&mut self, meaning: Meaning, now: BootTime) -> Result<Option<Offset>, EndReason> {
-        let why = match meaning {
-            Meaning::Failed(why) => why,
-            Meaning::Changed(why) => return Err(EndReason::ServerChanged(why)),
-            Meaning::Point(offset) => {
+    pub(crate) fn offset_of(
+        &mut self,
+        result: BarrierResult,
+        now: BootTime,
+    ) -> Result<Option<Offset>, EndReason> {
+        let why = match result {
+            BarrierResult::Failed(why) => why,
+            BarrierResult::Changed(why) => return Err(EndReason::ServerChanged(why)),
+            BarrierResult::Offset(offset) => {
                 self.failing_since = None;
                 return Ok(Some(offset));
             }
-            Meaning::Busy(_) | Meaning::NotYet => {
+            BarrierResult::Busy(_) | BarrierResult::NoReply => {
                 self.failing_since = None;
                 return Ok(None);
             }
@@ -103,7 +109,7 @@ impl Patience {
 pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
     // Without barriers no reply is ever released. So the session must end with this task, however the task ends.
     let _end = session.end_with_guard("nobody asks it for fences any more");
-    let mut fencer = Fencer {
+    let mut barrier_task = BarrierTask {
         session: &session,
         env: &env,
         failing_max,
@@ -113,86 +119,86 @@ pub async fn run(session: Arc<Session>, env: Env, failing_max: Duration) {
         // Check for the end first, so that a session that is over gets no barrier offset.
         biased;
         _ = session.wait_end() => {}
-        reason = fencer.fence_batches() => session.end(reason),
-        () = session.hold.tell_caches() => {}
+        reason = barrier_task.send_barriers() => session.end(reason),
+        () = session.hold.run_invalidation_rounds() => {}
     }
 }
 
-struct Fencer<'a> {
+struct BarrierTask<'a> {
     session: &'a Session,
     env: &'a Env,
     failing_max: Duration,
     link: Option<Control>,
 }
 
-impl Fencer<'_> {
+impl BarrierTask<'_> {
     /// Sends a barrier for each batch. Returns why the session must end.
-    async fn fence_batches(&mut self) -> EndReason {
+    async fn send_barriers(&mut self) -> EndReason {
         // Connect and read the command table now. Once a script keeps the server busy, it is too late for both.
-        self.session.hold.ask_for_fence();
+        self.session.hold.request_barrier();
         loop {
             let batch = self.session.hold.next_batch().await;
-            if let Err(reason) = self.fence(batch).await {
+            if let Err(reason) = self.get_barrier_offset(batch).await {
                 return reason;
             }
         }
     }
 
     /// Gets the barrier offset of one sealed batch, however many attempts that takes.
-    async fn fence(&mut self, batch: BatchId) -> Result<(), EndReason> {
-        let mut patience = Patience::new(self.failing_max);
+    async fn get_barrier_offset(&mut self, batch: BatchId) -> Result<(), EndReason> {
+        let mut timeout = BarrierTimeout::new(self.failing_max);
         let mut silent_since = None;
         loop {
             while planted::held("pause_before_fence") {
                 self.env.sleep(UPSTREAM_RETRY_PAUSE).await;
             }
-            let asked = self.session.mark(self.env.now());
-            let meaning = self.ask().await;
-            meaning.record(self.session, asked, self.env.now());
-            if meaning == Meaning::NotYet {
+            let sent_at = self.session.mark(self.env.now());
+            let result = self.send_barrier().await;
+            result.record(self.session, sent_at, self.env.now());
+            if result == BarrierResult::NoReply {
                 // Count from the first failure and not from its request, because the proxy itself may have been paused.
-                self.bear_silence(*silent_since.get_or_insert(self.env.now()))?;
+                self.check_silence(*silent_since.get_or_insert(self.env.now()))?;
             }
-            if let Some(offset) = patience.point(meaning, self.env.now())? {
-                let fenced = self.session.hold.fenced(batch, offset);
-                self.session.pressure.written(offset, asked.passed);
-                return fenced.map_err(|e| EndReason::ServerChanged(e.to_string()));
+            if let Some(offset) = timeout.offset_of(result, self.env.now())? {
+                let recorded = self.session.hold.on_barrier_reply(batch, offset);
+                self.session.pressure.on_barrier_offset(offset, sent_at.passed);
+                return recorded.map_err(|e| EndReason::ServerChanged(e.to_string()));
             }
             self.env.sleep(UPSTREAM_RETRY_PAUSE).await;
         }
     }
 
     /// Fails once the server has been silent for too long. A server that answers on other connections may only be slow.
-    fn bear_silence(&self, since: BootTime) -> Result<(), EndReason> {
+    fn check_silence(&self, since: BootTime) -> Result<(), EndReason> {
         let now = self.env.now();
-        let here = now.since(self.session.counts_from(since));
-        let everywhere = here.min(now.since(self.session.hold.free_at()));
-        if everywhere > self.failing_max || here / SLOW_SERVER_FACTOR > self.failing_max {
+        let barrier_silence = now.since(self.session.deadline_start(since));
+        let total_silence = barrier_silence.min(now.since(self.session.hold.free_at()));
+        if total_silence > self.failing_max || barrier_silence / SLOW_SERVER_FACTOR > self.failing_max {
             return Err(EndReason::ServerChanged(format!(
-                "it has not answered for {here:.1?}"
+                "it has not answered for {barrier_silence:.1?}"
             )));
         }
         Ok(())
     }
 
     /// Sends one barrier. Opens a connection first if there is none.
-    async fn ask(&mut self) -> Meaning {
+    async fn send_barrier(&mut self) -> BarrierResult {
         let mut control = match self.link.take() {
             Some(control) => control,
             None => match prove(self.session, self.env).await {
-                Ok(proven) => match know_server(self.session, proven.control).await {
+                Ok(proven) => match load_command_table(self.session, proven.control).await {
                     Ok(control) => control,
                     Err(error) => return not_reached(&error),
                 },
-                Err(ProveError::Changed(why)) => return Meaning::Changed(why),
-                Err(error @ ProveError::Refused(_)) => return Meaning::Failed(error.to_string()),
+                Err(ProveError::Changed(why)) => return BarrierResult::Changed(why),
+                Err(error @ ProveError::Refused(_)) => return BarrierResult::Failed(error.to_string()),
                 Err(ProveError::Unavailable(error)) => return not_reached(&error),
             },
         };
-        match control.call(FENCE, FENCE_ANSWER_MAX).await {
-            Ok(answer) => {
+        match control.call(BARRIER, BARRIER_REPLY_WAIT_MAX).await {
+            Ok(reply) => {
                 self.link = Some(control);
-                meaning_of(self.session, &answer)
+                barrier_result_of(self.session, &reply)
             }
             Err(error) => not_reached(&error),
         }
@@ -200,54 +206,58 @@ impl Fencer<'_> {
 }
 
 /// Reads the server's command table, once per session.
-async fn know_server(session: &Session, mut control: Control) -> io::Result<Control> {
+async fn load_command_table(session: &Session, mut control: Control) -> io::Result<Control> {
     if session.server_commands().is_none() {
-        let questions: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
-        let answers = control.call_all(questions, PROVE_DEADLINE).await?;
-        busy_is_no_answer(&answers)?;
-        let commands = answers
+        let requests: &[&[&[u8]]] = &[&[b"PING", OWN], &[b"COMMAND"]];
+        let replies = control.call_all(requests, PROVE_DEADLINE).await?;
+        reject_busy_replies(&replies)?;
+        let commands = replies
             .get(1)
             .inspect(|commands| session.peers.set_arities(commands));
         let commands = commands.map(ServerCommands::of);
-        session.know_server(commands.unwrap_or_default());
+        session.set_server_commands(commands.unwrap_or_default());
     }
     Ok(control)
 }
 
-fn not_reached(error: &io::Error) -> Meaning {
+fn not_reached(error: &io::Error) -> BarrierResult {
     tracing::debug!(%error, "fence connection");
-    Meaning::NotYet
+    BarrierResult::NoReply
 }
 
 /// Returns what a reply to `INFO replication` means for the session.
-pub(crate) fn meaning_of(session: &Session, answer: &Value) -> Meaning {
+pub(crate) fn barrier_result_of(session: &Session, reply: &Value) -> BarrierResult {
     // H14: the lease is released after the session ends, but the release point still treats it as valid. A thread that has not noticed the
     // end yet must not release the replies that it has received since.
     if let Some(reason) = session.ended() {
-        return Meaning::Changed(reason.to_string());
+        return BarrierResult::Changed(reason.to_string());
     }
-    match fence_of(answer) {
-        FenceAnswer::Master { replid, offset } => {
+    match classify_barrier_reply(reply) {
+        BarrierReply::Master { replid, offset } => {
             // H9: offsets of different histories can't be compared. If someone else sends REPLICAOF and then REPLICAOF NO ONE, the server
             // keeps its run_id but continues in a new history. Its offset there need not be lower, so only the replid shows the change.
             if replid != session.replid && !planted::on("h09_fence_ignores_replid") {
-                return Meaning::Changed(format!("its replid is {replid}, not {}", session.replid));
+                return BarrierResult::Changed(format!("its replid is {replid}, not {}", session.replid));
             }
-            Meaning::Point(offset)
+            BarrierResult::Offset(offset)
         }
         // H11: a busy server is not gone.
-        FenceAnswer::Busy if planted::on("h11_busy_is_gone") => Meaning::Changed("it is busy".to_owned()),
-        // H25: `BUSY` gives no barrier offset. A script's published messages go out before its effects are in the stream.
-        FenceAnswer::Busy if planted::on("h25_busy_is_a_fence") => Meaning::Point(session.hold.committed()),
-        FenceAnswer::Busy => Meaning::Busy(answer.as_error().unwrap_or("BUSY").to_owned()),
-        FenceAnswer::NotMaster if planted::on("h25_any_role_is_a_fence") => {
-            Meaning::Point(session.hold.committed())
+        BarrierReply::Busy if planted::on("h11_busy_is_gone") => {
+            BarrierResult::Changed("it is busy".to_owned())
         }
-        FenceAnswer::NotMaster => Meaning::Changed("it is no master any more".to_owned()),
-        FenceAnswer::Malformed => {
-            let said = answer.as_error().unwrap_or("what is no fence");
+        // H25: `BUSY` gives no barrier offset. A script's published messages go out before its effects are in the stream.
+        BarrierReply::Busy if planted::on("h25_busy_is_a_fence") => {
+            BarrierResult::Offset(session.hold.committed())
+        }
+        BarrierReply::Busy => BarrierResult::Busy(reply.as_error().unwrap_or("BUSY").to_owned()),
+        BarrierReply::NotMaster if planted::on("h25_any_role_is_a_fence") => {
+            BarrierResult::Offset(session.hold.committed())
+        }
+        BarrierReply::NotMaster => BarrierResult::Changed("it is no master any more".to_owned()),
+        BarrierReply::Malformed => {
+            let said = reply.as_error().unwrap_or("what is no fence");
             tracing::warn!(said, "INFO replication was not answered with a fence");
-            Meaning::Failed(format!("INFO replication was answered with {said}"))
+            BarrierResult::Failed(format!("INFO replication was answered with {said}"))
         }
     }
 }
@@ -287,52 +297,55 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn h09_a_fence_is_role_replid_and_offset_of_the_session() {
+    async fn h09_a_barrier_needs_the_sessions_role_and_replid() {
         let session = session();
         assert_eq!(
-            meaning_of(&session, &info("master", id(1), 42)),
-            Meaning::Point(Offset::new(42))
+            barrier_result_of(&session, &info("master", id(1), 42)),
+            BarrierResult::Offset(Offset::new(42))
         );
         assert!(matches!(
-            meaning_of(&session, &info("master", id(3), 42)),
-            Meaning::Changed(_)
+            barrier_result_of(&session, &info("master", id(3), 42)),
+            BarrierResult::Changed(_)
         ));
         assert!(matches!(
-            meaning_of(&session, &info("slave", id(1), 42)),
-            Meaning::Changed(_)
+            barrier_result_of(&session, &info("slave", id(1), 42)),
+            BarrierResult::Changed(_)
         ));
     }
 
     #[tokio::test]
-    async fn h14_an_answer_after_the_end_of_the_session_is_no_fence() {
+    async fn h14_a_reply_after_the_sessions_end_gives_no_offset() {
         let session = session();
         session.end(EndReason::Shutdown);
-        let meaning = meaning_of(&session, &info("master", id(1), 42));
-        assert!(matches!(meaning, Meaning::Changed(_)), "{meaning:?}");
+        let result = barrier_result_of(&session, &info("master", id(1), 42));
+        assert!(matches!(result, BarrierResult::Changed(_)), "{result:?}");
     }
 
     #[tokio::test]
-    async fn h11_busy_means_not_yet() {
+    async fn h11_a_busy_reply_only_delays_the_barrier() {
         let session = session();
         let busy = Value::Error("BUSY Redis is busy running a script.".into());
-        let meaning = meaning_of(&session, &busy);
+        let result = barrier_result_of(&session, &busy);
         assert_eq!(
-            meaning,
-            Meaning::Busy("BUSY Redis is busy running a script.".to_owned())
+            result,
+            BarrierResult::Busy("BUSY Redis is busy running a script.".to_owned())
         );
     }
 
     #[tokio::test]
-    async fn h25_what_is_no_masters_answer_is_no_fence() {
+    async fn h25_a_malformed_reply_gives_no_barrier_offset() {
         let session = session();
-        for odd in [
+        for invalid in [
             Value::Null,
             Value::Int(7),
             Value::Bulk("role:master\r\n".into()),
             Value::Error("NOAUTH".into()),
         ] {
-            let meaning = meaning_of(&session, &odd);
-            assert!(matches!(meaning, Meaning::Failed(_)), "{odd:?}: {meaning:?}");
+            let result = barrier_result_of(&session, &invalid);
+            assert!(
+                matches!(result, BarrierResult::Failed(_)),
+                "{invalid:?}: {result:?}"
+            );
         }
     }
 }

@@ -14,8 +14,8 @@ pub(crate) mod stopped;
 
 pub use access::{DEFAULT_USER, Login, Upstream};
 pub use control::Control;
-pub(crate) use prove::busy_is_no_answer;
-pub(crate) use prove::unproven;
+pub(crate) use prove::connect_unproven;
+pub(crate) use prove::reject_busy_replies;
 pub use prove::{ProveError, Proven, prove, prove_for_client};
 
 /// The last argument of the proxy's own commands. The server ignores it, and the proxy uses it to hide those commands from a client's

@@ -54,25 +54,25 @@ pub enum ProveError {
 pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
     let mut control = Control::connect(env, &session.upstream, PROVE_DEADLINE).await?;
     loop {
-        let asked = session.mark(env.now());
+        let sent_at = session.mark(env.now());
         let commands: &[&[&[u8]]] = &[&[b"INFO", b"server", OWN], &[b"CLIENT", b"INFO"]];
-        let answers = control.call_all(commands, PROVE_DEADLINE).await?;
-        if let Some(error) = answers.iter().find_map(Value::as_error) {
-            if is_for_now(error) {
-                session.refused_as_busy(error, asked, env.now());
+        let replies = control.call_all(commands, PROVE_DEADLINE).await?;
+        if let Some(error) = replies.iter().find_map(Value::as_error) {
+            if is_temporary_error(error) {
+                session.refused_as_busy(error, sent_at, env.now());
                 env.sleep(UPSTREAM_RETRY_PAUSE).await;
                 continue;
             }
             return Err(ProveError::Refused(error.to_owned()));
         }
-        let [server, client] = answers.as_slice() else {
+        let [server, client] = replies.as_slice() else {
             return Err(io::Error::other("two commands had not two answers").into());
         };
         check_process(session, server)?;
         session.hold.server_is_free();
-        let own = OwnConnection::of(client, Purpose::Asks)
+        let own_connection = OwnConnection::of(client, Purpose::Asks)
             .ok_or_else(|| io::Error::other("CLIENT INFO does not tell the connection's id and address"))?;
-        control.register(session.peers.register(own));
+        control.register(session.peers.register(own_connection));
         return Ok(Proven { control });
     }
 }
@@ -94,7 +94,7 @@ pub async fn prove_for_client(session: &Session, env: &Env) -> Result<Proven, Pr
 ///
 /// # Errors
 /// When connecting fails or times out.
-pub(crate) async fn unproven(session: &Session, env: &Env) -> io::Result<Control> {
+pub(crate) async fn connect_unproven(session: &Session, env: &Env) -> io::Result<Control> {
     let conn = env
         .timeout(PROVE_DEADLINE, session.upstream.connect(env))
         .await
@@ -107,12 +107,15 @@ pub(crate) async fn unproven(session: &Session, env: &Env) -> io::Result<Control
 ///
 /// # Errors
 /// When one of the replies is `BUSY` or `LOADING`. A retry may succeed.
-pub(crate) fn busy_is_no_answer(answers: &[Value]) -> io::Result<()> {
-    let busy = answers.iter().filter_map(Value::as_error).find(|e| is_for_now(e));
+pub(crate) fn reject_busy_replies(replies: &[Value]) -> io::Result<()> {
+    let busy = replies
+        .iter()
+        .filter_map(Value::as_error)
+        .find(|e| is_temporary_error(e));
     busy.map_or(Ok(()), |error| Err(io::Error::other(error.to_owned())))
 }
 
-fn is_for_now(error: &str) -> bool {
+fn is_temporary_error(error: &str) -> bool {
     error.starts_with("BUSY ") || error.starts_with("LOADING ")
 }
 

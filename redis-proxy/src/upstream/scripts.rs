@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause before the next attempt. A killed script takes a moment to stop.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Kills each script that keeps the session's server busy for longer than `after`, as long as the future is polled. A script that has
 /// written can't be killed without losing its writes, so it is left to an administrator.
-pub(crate) async fn end_long_ones(session: Arc<Session>, env: Env, after: Duration) {
+pub(crate) async fn kill_long_scripts(session: Arc<Session>, env: Env, after: Duration) {
     let mut busy = session.hold.busy();
     loop {
         if busy.wait_for(Option::is_some).await.is_err() {
@@ -23,23 +23,23 @@ pub(crate) async fn end_long_ones(session: Arc<Session>, env: Env, after: Durati
         if env.timeout(after, busy.wait_for(Option::is_none)).await.is_ok() {
             continue;
         }
-        let said = async {
+        let kill_attempt = async {
             let mut control = Control::connect(&env, &session.upstream, PROVE_DEADLINE).await?;
             let kill: &[&[&[u8]]] = &[&[b"SCRIPT", b"KILL"], &[b"FUNCTION", b"KILL"]];
             control.call_all(kill, PROVE_DEADLINE).await
         };
-        match said.await {
-            Ok(answers) if answers.iter().any(|answer| answer.as_error().is_none()) => {
+        match kill_attempt.await {
+            Ok(replies) if replies.iter().any(|reply| reply.as_error().is_none()) => {
                 tracing::warn!("a script that kept the server busy for more than {after:?} was ended");
             }
-            Ok(answers) => {
-                let why = answers.iter().find_map(Value::as_error).unwrap_or_default();
+            Ok(replies) => {
+                let why = replies.iter().find_map(Value::as_error).unwrap_or_default();
                 tracing::error!(
                     "a script keeps the server busy for more than {after:?}, and can't be ended: {why}"
                 );
             }
             Err(error) => tracing::debug!(%error, "a long script"),
         }
-        env.sleep(AGAIN).await;
+        env.sleep(RETRY_PAUSE).await;
     }
 }

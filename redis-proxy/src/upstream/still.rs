@@ -10,16 +10,16 @@ use redoubt_types::limits::PROVE_DEADLINE;
 use std::io;
 
 /// The length of the pause. It must last until the other cell has the lease and this cell has learned of that.
-const MILLISECONDS: &[u8] = b"1000";
+const PAUSE_MS: &[u8] = b"1000";
 
 /// Pauses the writes of the session's server. On return, the server has sent its earlier writes to its replicas.
 ///
 /// # Errors
 /// When the server can't be reached, or refuses.
-pub(crate) async fn be_still(session: &Session, env: &Env) -> io::Result<()> {
-    let still = async {
+pub(crate) async fn pause_writes(session: &Session, env: &Env) -> io::Result<()> {
+    let pause = async {
         let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
-        let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", MILLISECONDS, b"WRITE"];
+        let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", PAUSE_MS, b"WRITE"];
         let paused = control.call(paused, PROVE_DEADLINE).await?;
         // The server answers PING in the next iteration of its event loop, and writes to its replicas before that iteration.
         control.call(&[b"PING"], PROVE_DEADLINE).await?;
@@ -28,7 +28,7 @@ pub(crate) async fn be_still(session: &Session, env: &Env) -> io::Result<()> {
             Some(error) => Err(io::Error::other(error.to_owned())),
         }
     };
-    env.timeout(PROVE_DEADLINE, still)
+    env.timeout(PROVE_DEADLINE, pause)
         .await
         .map_err(io::Error::other)?
 }
@@ -37,7 +37,7 @@ pub(crate) async fn be_still(session: &Session, env: &Env) -> io::Result<()> {
 ///
 /// # Errors
 /// When the server can't be reached.
-pub(crate) async fn go_on(session: &Session, env: &Env) -> io::Result<()> {
+pub(crate) async fn resume_writes(session: &Session, env: &Env) -> io::Result<()> {
     let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
     control
         .call(&[b"CLIENT", b"UNPAUSE"], PROVE_DEADLINE)

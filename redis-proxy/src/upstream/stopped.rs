@@ -7,7 +7,7 @@
 //! host or in another container. The proxy uses the id only if that process has the age and the CPU time that the server reports.
 
 use super::{OWN, prove};
-use crate::cells::report::{REPORT_LIFE, Seen};
+use crate::cells::report::{REPORT_AGE_MAX, ServerObservation};
 use crate::session::{EndReason, Session};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -31,14 +31,14 @@ const STOPPED_AFTER: u32 = 14;
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Watches one session's server.
-pub(crate) struct StopWatch {
+pub(crate) struct StoppedServerWatch {
     pub(crate) env: Env,
     pub(crate) client: Client,
-    pub(crate) me: HolderId,
-    pub(crate) seen: watch::Receiver<Seen>,
+    pub(crate) holder: HolderId,
+    pub(crate) seen: watch::Receiver<ServerObservation>,
 }
 
-impl StopWatch {
+impl StoppedServerWatch {
     /// Runs until it has ended the session. Returns at once if the proxy can't see the server's process.
     pub(crate) async fn run(self, session: Arc<Session>) {
         let pid = loop {
@@ -52,23 +52,27 @@ impl StopWatch {
                 Err(_) => self.env.sleep(PROVE_DEADLINE).await,
             }
         };
-        let (mut answered, mut silent, mut cpu_ticks) = (None, 0, None);
+        let (mut last_reply_at, mut silent_checks, mut cpu_ticks) = (None, 0, None);
         loop {
             self.env.sleep(CHECK_EVERY).await;
             let last = Some(session.hold.free_at()).max(self.seen.borrow().at);
-            silent = if last > answered { 0 } else { silent + 1 };
-            answered = answered.max(last);
-            if silent < SUSPECT_AFTER {
+            silent_checks = if last > last_reply_at {
+                0
+            } else {
+                silent_checks + 1
+            };
+            last_reply_at = last_reply_at.max(last);
+            if silent_checks < SUSPECT_AFTER {
                 continue;
             }
-            let now = Process::read(&self.env, pid).filter(|process| !process.is_runnable);
+            let now = ProcessStat::read(&self.env, pid).filter(|process| !process.is_runnable);
             let now = now.map(|process| process.cpu_ticks);
-            if silent == SUSPECT_AFTER || now.is_none() || now != cpu_ticks {
-                (silent, cpu_ticks) = (SUSPECT_AFTER, now);
-                session.hold.ask_for_fence();
-            } else if silent >= STOPPED_AFTER
-                && let Some(standby) = self.fit_standby().await
-                && Some(session.hold.free_at()) <= answered
+            if silent_checks == SUSPECT_AFTER || now.is_none() || now != cpu_ticks {
+                (silent_checks, cpu_ticks) = (SUSPECT_AFTER, now);
+                session.hold.request_barrier();
+            } else if silent_checks >= STOPPED_AFTER
+                && let Some(standby) = self.find_ready_standby().await
+                && Some(session.hold.free_at()) <= last_reply_at
             {
                 return session.end(EndReason::ServerChanged(format!(
                     "it neither answers nor uses CPU time, and {standby} can take over"
@@ -80,49 +84,49 @@ impl StopWatch {
     /// Returns the server's process id, if `/proc` shows the server under it.
     async fn find_process(&self, session: &Session) -> io::Result<Option<u64>> {
         let mut control = prove(session, &self.env).await.map_err(io::Error::other)?.control;
-        let mut ask = async || {
-            let answer = control
+        let mut read_report = async || {
+            let reply = control
                 .call(&[b"INFO", b"server", b"cpu", OWN], PROVE_DEADLINE)
                 .await?;
-            let report = answer.as_bytes().and_then(Report::parse);
+            let report = reply.as_bytes().and_then(ServerReport::parse);
             report.ok_or_else(|| io::Error::other("INFO does not name the process"))
         };
-        let before = ask().await?;
-        let process = Process::read(&self.env, before.pid);
-        let (now, after) = (self.env.now().since_boot(), ask().await?);
-        let is_server = |process: Process| process.matches(now, &before, &after);
+        let before = read_report().await?;
+        let process = ProcessStat::read(&self.env, before.pid);
+        let (now, after) = (self.env.now().since_boot(), read_report().await?);
+        let is_server = |process: ProcessStat| process.matches(now, &before, &after);
         let is_proxy = before.pid == u64::from(std::process::id());
         Ok((process.is_some_and(is_server) && !is_proxy).then_some(before.pid))
     }
 
     /// Returns the name of another cell that could take over now.
-    async fn fit_standby(&self) -> Option<String> {
+    async fn find_ready_standby(&self) -> Option<String> {
         let statuses = self.client.status().await;
         let mut cells = statuses
             .into_iter()
             .filter_map(|(_, status)| status.ok())
             .map(|s| s.cells);
         // Use the node whose reports include this process. Only this journal's leader has them.
-        let cells = cells.rfind(|cells| cells.iter().any(|(cell, _)| cell.holder == self.me))?;
-        let mut fit = cells
-            .into_iter()
-            .filter(|(cell, age)| cell.holder != self.me && cell.unfit.is_empty() && *age < REPORT_LIFE);
-        fit.next().map(|(cell, _)| cell.name)
+        let cells = cells.rfind(|cells| cells.iter().any(|(cell, _)| cell.holder == self.holder))?;
+        let mut candidates = cells.into_iter().filter(|(cell, age)| {
+            cell.holder != self.holder && cell.unfit.is_empty() && *age < REPORT_AGE_MAX
+        });
+        candidates.next().map(|(cell, _)| cell.name)
     }
 }
 
 /// The server's own report on its process.
-struct Report {
+struct ServerReport {
     pid: u64,
     uptime_s: f64,
     cpu_s: f64,
 }
 
-impl Report {
+impl ServerReport {
     fn parse(text: &[u8]) -> Option<Self> {
         let info = parse_info(text);
         let seconds = |name| info.get(name)?.parse::<f64>().ok();
-        Some(Report {
+        Some(ServerReport {
             pid: info.number("process_id")?,
             uptime_s: seconds("uptime_in_seconds")?,
             cpu_s: seconds("used_cpu_sys")? + seconds("used_cpu_user")?,
@@ -132,7 +136,7 @@ impl Report {
 
 /// The kernel's report on a process.
 #[derive(Debug, PartialEq, Eq)]
-struct Process {
+struct ProcessStat {
     /// Whether the process runs, or waits for a core.
     is_runnable: bool,
     cpu_ticks: u64,
@@ -140,7 +144,7 @@ struct Process {
     start_ticks: u64,
 }
 
-impl Process {
+impl ProcessStat {
     fn read(env: &Env, pid: u64) -> Option<Self> {
         let stat = read_small(&**env.files(), Path::new(&format!("/proc/{pid}/stat")), 4096).ok()?;
         Self::parse(&String::from_utf8_lossy(&stat))
@@ -150,7 +154,7 @@ impl Process {
     fn parse(stat: &str) -> Option<Self> {
         let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
         let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
-        Some(Process {
+        Some(ProcessStat {
             is_runnable: fields[0] == "R",
             cpu_ticks: number(11)? + number(12)?,
             start_ticks: number(19)?,
@@ -158,7 +162,7 @@ impl Process {
     }
 
     /// Whether this process, read at `since_boot`, fits the server's reports from before and after.
-    fn matches(&self, since_boot: Duration, before: &Report, after: &Report) -> bool {
+    fn matches(&self, since_boot: Duration, before: &ServerReport, after: &ServerReport) -> bool {
         let cpu_s = self.cpu_ticks as f64 / TICKS_PER_SECOND;
         let age_s = since_boot.as_secs_f64() - self.start_ticks as f64 / TICKS_PER_SECOND;
         // Allow for rounding. The kernel rounds both user and system time down to ticks. The server counts its uptime in whole seconds, and
@@ -175,13 +179,13 @@ mod tests {
     #[test]
     fn a_process_is_the_servers_only_if_its_age_and_cpu_time_fit() {
         let stat = "7 (a) R (b) T 1 7 7 0 -1 4194560 90 0 0 0 120 30 0 0 20 0 5 0 40000 1000 2";
-        let process = Process::parse(stat).unwrap();
+        let process = ProcessStat::parse(stat).unwrap();
         assert!(!process.is_runnable);
         for (uptime, user, matches) in [(600, 1.21, true), (600, 9.0, false), (60, 1.21, false)] {
             let info = format!(
                 "process_id:7\r\nuptime_in_seconds:{uptime}\r\nused_cpu_sys:0.30\r\nused_cpu_user:{user}\r\n"
             );
-            let report = Report::parse(info.as_bytes()).unwrap();
+            let report = ServerReport::parse(info.as_bytes()).unwrap();
             assert_eq!(
                 process.matches(Duration::from_secs(1000), &report, &report),
                 matches

@@ -13,8 +13,8 @@ use bytes::BytesMut;
 use redoubt_env::net::Conn;
 use redoubt_env::{Env, Task};
 use redoubt_proxy::capture::buffer::{Bounds, DoubleBuffer};
-use redoubt_proxy::cells::whereabouts::Whereabouts;
-use redoubt_proxy::client::places::Places;
+use redoubt_proxy::cells::whereabouts::WriterLocation;
+use redoubt_proxy::client::places::ClientLimit;
 use redoubt_proxy::client::{self, Options};
 use redoubt_proxy::hold::Hold;
 use redoubt_proxy::session::Session;
@@ -29,9 +29,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 
 /// The timeout for an event that must happen.
-pub(crate) const SOON: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a test waits to check that an event does not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
-pub(crate) const A_WHILE: Duration = Duration::from_millis(150);
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(150);
 const LEASE: Duration = Duration::from_secs(3600);
 
 /// A server, a session, its barrier task and the proxy's client path.
@@ -44,35 +44,35 @@ pub(crate) struct Lab {
     /// Set to make the proxy drain its clients and stop.
     pub(crate) drain: watch::Sender<bool>,
     tasks: Vec<Task<()>>,
-    fence_failing_max: Duration,
+    barrier_failing_max: Duration,
     capture_paused: Arc<AtomicBool>,
 }
 
 /// The settings of a lab.
-pub(crate) struct Plan {
+pub(crate) struct LabOptions {
     pub(crate) release_deadline: Duration,
     pub(crate) clients_max: usize,
     pub(crate) lease: Duration,
     pub(crate) serving: bool,
-    pub(crate) fencing: bool,
-    pub(crate) fence_failing_max: Duration,
+    pub(crate) sends_barriers: bool,
+    pub(crate) barrier_failing_max: Duration,
     pub(crate) clean_reads: bool,
-    pub(crate) own_max: usize,
+    pub(crate) dedicated_max: usize,
     pub(crate) threads: usize,
     pub(crate) reply_bytes_max: usize,
 }
 
-impl Default for Plan {
+impl Default for LabOptions {
     fn default() -> Self {
-        Plan {
+        LabOptions {
             release_deadline: Duration::from_secs(60),
             clients_max: 100,
             lease: LEASE,
             serving: true,
-            fencing: true,
-            fence_failing_max: Duration::from_secs(60),
+            sends_barriers: true,
+            barrier_failing_max: Duration::from_secs(60),
             clean_reads: true,
-            own_max: 1000,
+            dedicated_max: 1000,
             reply_bytes_max: REPLY_BYTES_MAX,
             // Clients share a connection only within a thread.
             threads: if crate::SHARED { 1 } else { 3 },
@@ -82,50 +82,54 @@ impl Default for Plan {
 
 impl Lab {
     pub(crate) async fn new() -> Self {
-        Self::with(Plan::default()).await
+        Self::with_options(LabOptions::default()).await
     }
 
     /// Starts a lab that commits all writes at once.
     pub(crate) async fn committing() -> Self {
         let lab = Self::new().await;
-        lab.commit_ever();
+        lab.commit_forever();
         lab
     }
 
     /// Starts a lab that spreads its clients over three threads, in turn.
     pub(crate) async fn with_threads() -> Self {
-        Self::with(Plan {
+        Self::with_options(LabOptions {
             threads: 3,
-            ..Plan::default()
+            ..LabOptions::default()
         })
         .await
     }
 
-    pub(crate) async fn with(plan: Plan) -> Self {
-        let env = Env::real().with_threads("clients", plan.threads).await.unwrap();
+    pub(crate) async fn with_options(lab_options: LabOptions) -> Self {
+        let env = Env::real()
+            .with_threads("clients", lab_options.threads)
+            .await
+            .unwrap();
         let server = Server::start(&env).await;
-        let session = session_on(&env, &server, plan.lease).await;
-        let (serving, shown) = watch::channel(plan.serving.then(|| Arc::clone(&session)));
+        let session = session_on(&env, &server, lab_options.lease).await;
+        let (serving, current_session) = watch::channel(lab_options.serving.then(|| Arc::clone(&session)));
         let (drain, draining) = watch::channel(false);
         let listener = env.net().listen("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr();
         let options = Options {
-            release_deadline: plan.release_deadline,
+            release_deadline: lab_options.release_deadline,
             shared: crate::SHARED,
-            own_max: plan.own_max,
+            own_max: lab_options.dedicated_max,
             clients_per_thread: 1,
-            fence_failing_max: plan.fence_failing_max,
-            clean_reads: plan.clean_reads,
+            fence_failing_max: lab_options.barrier_failing_max,
+            clean_reads: lab_options.clean_reads,
             proxy_protocol: false,
             peer_port: None,
             journal: Default::default(),
         };
         // There is no other cell.
-        let (_, whereabouts) = watch::channel(Whereabouts::new(HolderId::new(1).unwrap(), None));
-        let places = Places::new(plan.clients_max).with_reply_bytes_max(plan.reply_bytes_max);
+        let (_, writer_location) = watch::channel(WriterLocation::new(HolderId::new(1).unwrap(), None));
+        let places =
+            ClientLimit::new(lab_options.clients_max).with_reply_bytes_max(lab_options.reply_bytes_max);
         let tasks = vec![env.spawn(client::serve(
             listener,
-            (shown, whereabouts),
+            (current_session, writer_location),
             options,
             places,
             env.clone(),
@@ -139,11 +143,11 @@ impl Lab {
             serving,
             addr,
             tasks,
-            fence_failing_max: plan.fence_failing_max,
+            barrier_failing_max: lab_options.barrier_failing_max,
             capture_paused: Arc::default(),
         };
-        if plan.fencing {
-            lab.begin_fencing();
+        if lab_options.sends_barriers {
+            lab.start_barriers();
         }
         lab
     }
@@ -157,7 +161,7 @@ impl Lab {
                 self.env.sleep(Duration::from_millis(1)).await;
             }
         };
-        let written = self.env.timeout(SOON, written).await;
+        let written = self.env.timeout(TIMEOUT, written).await;
         written.expect("the server executed no write");
     }
 
@@ -174,13 +178,13 @@ impl Lab {
             .expect("clients are still served");
     }
 
-    pub(crate) fn begin_fencing(&mut self) {
-        let fence = fence::run(
+    pub(crate) fn start_barriers(&mut self) {
+        let barrier = fence::run(
             Arc::clone(&self.session),
             self.env.clone(),
-            self.fence_failing_max,
+            self.barrier_failing_max,
         );
-        self.tasks.push(self.env.spawn(fence));
+        self.tasks.push(self.env.spawn(barrier));
     }
 
     /// Starts a stand-in for capture. It indexes the server's writes from now on, and commits nothing.
@@ -200,7 +204,10 @@ impl Lab {
                     env.sleep(Duration::from_millis(1)).await;
                 }
                 let wall = env.wall();
-                session.clean.index(|group| buffer.filled(wall, group)).unwrap();
+                session
+                    .clean
+                    .index(|on_transaction| buffer.filled(wall, on_transaction))
+                    .unwrap();
             }
         }));
     }
@@ -218,11 +225,17 @@ impl Lab {
     /// Opens a replication link that carries the server's stream from `from` on.
     pub(crate) async fn stream(&self, from: Offset) -> Box<dyn Conn> {
         let mut replica = self.env.net().connect(&self.server.addr).await.unwrap();
-        let ask = format!("PSYNC {} {}\r\n", self.session.replid, from.psync());
-        replica.write_all(ask.as_bytes()).await.unwrap();
+        let psync = format!("PSYNC {} {}\r\n", self.session.replid, from.psync());
+        replica.write_all(psync.as_bytes()).await.unwrap();
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
-            line.push(self.env.timeout(SOON, replica.read_u8()).await.unwrap().unwrap());
+            line.push(
+                self.env
+                    .timeout(TIMEOUT, replica.read_u8())
+                    .await
+                    .unwrap()
+                    .unwrap(),
+            );
         }
         assert!(line.starts_with(b"+CONTINUE"), "{line:?}");
         replica
@@ -236,7 +249,7 @@ impl Lab {
     }
 
     /// Connects a client directly to the server.
-    pub(crate) async fn direct(&self) -> Client {
+    pub(crate) async fn direct_client(&self) -> Client {
         Client {
             env: self.env.clone(),
             conn: self.env.net().connect(&self.server.addr).await.unwrap(),
@@ -261,7 +274,7 @@ impl Lab {
     }
 
     /// Commits all present and future writes.
-    pub(crate) fn commit_ever(&self) {
+    pub(crate) fn commit_forever(&self) {
         self.commit(Offset::new(u64::MAX / 2));
     }
 
@@ -287,9 +300,9 @@ pub(crate) async fn session_on(env: &Env, server: &Server, lease: Duration) -> A
 
 async fn identity_of(env: &Env, server: &Server) -> (ReplId, RunId, Offset) {
     let mut control = server.control(env).await;
-    let replication = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();
+    let replication = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
     let replication = parse_replication(replication.as_bytes().unwrap()).unwrap();
-    let info = control.call(&[b"INFO", b"server"], SOON).await.unwrap();
+    let info = control.call(&[b"INFO", b"server"], TIMEOUT).await.unwrap();
     let info = parse_server(info.as_bytes().unwrap()).unwrap();
     (replication.replid, info.run_id, replication.offset)
 }
@@ -309,20 +322,20 @@ impl Client {
         if crate::SHARED && inline && !bytes.contains(&b'$') {
             bytes = as_arrays(&bytes);
         }
-        self.send_as_it_is(bytes).await;
+        self.send_raw(bytes).await;
     }
 
-    pub(crate) async fn send_as_it_is(&mut self, bytes: impl AsRef<[u8]>) {
+    pub(crate) async fn send_raw(&mut self, bytes: impl AsRef<[u8]>) {
         self.env
-            .timeout(SOON, self.conn.write_all(bytes.as_ref()))
+            .timeout(TIMEOUT, self.conn.write_all(bytes.as_ref()))
             .await
             .unwrap()
             .unwrap();
     }
 
     /// Sends bytes to a peer that may close before it has read them all.
-    pub(crate) async fn send_some(&mut self, bytes: &[u8]) {
-        let sent = self.env.timeout(SOON, self.conn.write_all(bytes)).await;
+    pub(crate) async fn send_ignoring_close(&mut self, bytes: &[u8]) {
+        let sent = self.env.timeout(TIMEOUT, self.conn.write_all(bytes)).await;
         sent.expect("it takes them or closes").ok();
     }
 
@@ -330,7 +343,7 @@ impl Client {
     pub(crate) async fn expect(&mut self, want: impl AsRef<[u8]>) {
         let want = want.as_ref();
         let mut got = vec![0; want.len()];
-        let read = self.env.timeout(SOON, self.conn.read_exact(&mut got)).await;
+        let read = self.env.timeout(TIMEOUT, self.conn.read_exact(&mut got)).await;
         match read {
             Ok(Ok(_)) => assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(want)),
             other => panic!("{other:?} instead of {:?}", String::from_utf8_lossy(want)),
@@ -350,12 +363,12 @@ impl Client {
     }
 
     /// Reads the next line, without its CR LF.
-    pub(crate) async fn line(&mut self) -> String {
+    pub(crate) async fn read_line(&mut self) -> String {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             line.push(
                 self.env
-                    .timeout(SOON, self.conn.read_u8())
+                    .timeout(TIMEOUT, self.conn.read_u8())
                     .await
                     .unwrap()
                     .unwrap(),
@@ -366,11 +379,11 @@ impl Client {
     }
 
     /// Reads the next reply, which must be a bulk string.
-    pub(crate) async fn text(&mut self) -> String {
-        let len = self.line().await;
+    pub(crate) async fn read_bulk(&mut self) -> String {
+        let len = self.read_line().await;
         let len: usize = len[1..].parse().unwrap_or_else(|_| panic!("{len}"));
         let mut text = vec![0; len + 2];
-        let read = self.env.timeout(SOON, self.conn.read_exact(&mut text)).await;
+        let read = self.env.timeout(TIMEOUT, self.conn.read_exact(&mut text)).await;
         read.unwrap().unwrap();
         text.truncate(len);
         String::from_utf8(text).unwrap()
@@ -378,29 +391,29 @@ impl Client {
 
     /// Asserts that the next reply is the server's `BUSY` error.
     pub(crate) async fn expect_busy(&mut self) {
-        let line = self.line().await;
+        let line = self.read_line().await;
         assert!(line.starts_with("-BUSY Redis is busy"), "{line}");
     }
 
     /// Asserts that nothing arrives for a while, and that the connection stays open.
     pub(crate) async fn expect_silence(&mut self) {
         let mut byte = [0];
-        let read = self.env.timeout(A_WHILE, self.conn.read(&mut byte)).await;
+        let read = self.env.timeout(QUIET_PERIOD, self.conn.read(&mut byte)).await;
         assert!(read.is_err(), "{read:?} {byte:?} instead of silence");
     }
 
     /// Asserts that the connection closes without another byte.
     pub(crate) async fn expect_end(&mut self) {
-        assert_eq!(String::from_utf8_lossy(&self.rest().await), "");
+        assert_eq!(String::from_utf8_lossy(&self.read_to_end().await), "");
     }
 
     /// Reads until the connection closes.
-    pub(crate) async fn rest(&mut self) -> Vec<u8> {
+    pub(crate) async fn read_to_end(&mut self) -> Vec<u8> {
         let mut all = Vec::new();
         // A reset also counts as the end.
         let _ = self
             .env
-            .timeout(SOON, self.conn.read_to_end(&mut all))
+            .timeout(TIMEOUT, self.conn.read_to_end(&mut all))
             .await
             .expect("the connection must end");
         all

@@ -1,6 +1,6 @@
 //! A real redis-server that counts replication offsets from 0. The system tests of capture use this file too.
 
-use super::SOON;
+use super::TIMEOUT;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_proxy::upstream::{Control, Upstream};
@@ -24,25 +24,25 @@ impl Server {
         let process = ServerProcess::spawn(REDIS_SERVER, &Vec::from_iter(FLAGS.split(' ')), None);
         let addr = format!("127.0.0.1:{}", process.port);
         let server = Server { process, addr };
-        server.become_ready(env).await;
+        server.wait_until_ready(env).await;
         server
     }
 
     /// Kills the server and starts another at the same address, which begins empty.
     pub(crate) async fn replace(&mut self, env: &Env) {
         self.process.respawn(&Vec::from_iter(FLAGS.split(' ')));
-        self.become_ready(env).await;
+        self.wait_until_ready(env).await;
     }
 
-    async fn become_ready(&self, env: &Env) {
+    async fn wait_until_ready(&self, env: &Env) {
         for _ in 0..6000 {
-            if let Ok(mut control) = Control::connect(env, &self.upstream(), SOON).await
+            if let Ok(mut control) = Control::connect(env, &self.upstream(), TIMEOUT).await
                 && control
-                    .call(&[b"PING"], SOON)
+                    .call(&[b"PING"], TIMEOUT)
                     .await
                     .is_ok_and(|v| v.as_str() == Some("PONG"))
             {
-                self.begin_counting(env).await;
+                self.start_counting_offsets(env).await;
                 return;
             }
             env.sleep(Duration::from_millis(10)).await;
@@ -54,10 +54,10 @@ impl Server {
     ///
     /// The first run of the server's timer sends a PING to any replica, which would add to the offset. So this function first waits for
     /// that run. The run is over once the server reports its memory use, because the timer samples the memory just before the PING.
-    async fn begin_counting(&self, env: &Env) {
+    async fn start_counting_offsets(&self, env: &Env) {
         let mut timer = self.control(env).await;
         loop {
-            let info = timer.call(&[b"INFO", b"memory"], SOON).await.unwrap();
+            let info = timer.call(&[b"INFO", b"memory"], TIMEOUT).await.unwrap();
             let info = parse_info(info.as_bytes().unwrap());
             if info.number("used_memory_rss").unwrap() > 0 {
                 break;
@@ -65,15 +65,15 @@ impl Server {
             env.sleep(Duration::from_millis(1)).await;
         }
         let mut replica = env.net().connect(&self.addr).await.unwrap();
-        let (mut seen, mut control) = (BytesMut::new(), self.control(env).await);
+        let (mut received, mut control) = (BytesMut::new(), self.control(env).await);
         // Send the commands one at a time, because a server refuses a PSYNC while a reply is pending.
-        for (ask, answer) in [
+        for (command, reply) in [
             ("REPLCONF capa eof capa psync2\r\n", "+OK"),
             ("PSYNC ? -1\r\n", "+FULLRESYNC"),
         ] {
-            replica.write_all(ask.as_bytes()).await.unwrap();
-            while !seen.windows(answer.len()).any(|w| w == answer.as_bytes()) {
-                env.timeout(SOON, replica.read_buf(&mut seen))
+            replica.write_all(command.as_bytes()).await.unwrap();
+            while !received.windows(reply.len()).any(|w| w == reply.as_bytes()) {
+                env.timeout(TIMEOUT, replica.read_buf(&mut received))
                     .await
                     .unwrap()
                     .unwrap();
@@ -81,7 +81,7 @@ impl Server {
         }
         drop(replica);
         loop {
-            let info = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();
+            let info = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
             let info = parse_replication(info.as_bytes().unwrap()).unwrap();
             if info.connected_slaves == 0 {
                 return;
@@ -95,13 +95,13 @@ impl Server {
     }
 
     pub(crate) async fn control(&self, env: &Env) -> Control {
-        Control::connect(env, &self.upstream(), SOON).await.unwrap()
+        Control::connect(env, &self.upstream(), TIMEOUT).await.unwrap()
     }
 
     /// Returns the text of `INFO replication`.
     pub(crate) async fn replication_info(&self, env: &Env) -> Bytes {
         let mut control = self.control(env).await;
-        let info = control.call(&[b"INFO", b"replication"], SOON).await.unwrap();
+        let info = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
         Bytes::copy_from_slice(info.as_bytes().unwrap())
     }
 

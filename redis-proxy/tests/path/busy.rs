@@ -9,9 +9,9 @@ const BUSY: &str = "BUSY Redis is busy running a script. You can only call SCRIP
 
 /// Starts an endless script directly on the server, and waits until the server is busy.
 async fn keep_busy(lab: &Lab) -> Client {
-    let mut script = lab.direct().await;
+    let mut script = lab.direct_client().await;
     script
-        .send_as_it_is("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
+        .send_raw("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
         .await;
     wait_until_busy(lab).await;
     script
@@ -19,29 +19,29 @@ async fn keep_busy(lab: &Lab) -> Client {
 
 async fn wait_until_busy(lab: &Lab) {
     loop {
-        let mut asks = lab.direct().await;
-        asks.send_as_it_is("PING\r\n").await;
-        if asks.line().await.starts_with("-BUSY") {
+        let mut probe = lab.direct_client().await;
+        probe.send_raw("PING\r\n").await;
+        if probe.read_line().await.starts_with("-BUSY") {
             return;
         }
     }
 }
 
 async fn end_script(lab: &Lab, script: &mut Client) {
-    let mut killer = lab.direct().await;
-    killer.send_as_it_is("SCRIPT KILL\r\n").await;
+    let mut killer = lab.direct_client().await;
+    killer.send_raw("SCRIPT KILL\r\n").await;
     killer.expect("+OK\r\n").await;
-    assert!(script.line().await.starts_with("-ERR Script killed by user"));
+    assert!(script.read_line().await.starts_with("-ERR Script killed by user"));
 }
 
 #[tokio::test]
-async fn h11_who_comes_while_the_server_is_busy_is_answered_as_by_the_server() {
+async fn h11_a_new_client_gets_the_busy_servers_replies() {
     let lab = Lab::committing().await;
-    let mut was_there = lab.client().await;
-    was_there.exchange("PING\r\n", "+PONG\r\n").await;
+    let mut earlier_client = lab.client().await;
+    earlier_client.exchange("PING\r\n", "+PONG\r\n").await;
     let mut script = keep_busy(&lab).await;
-    was_there.send("GET k\r\nSET k v\r\n").await;
-    was_there.expect(format!("-{BUSY}\r\n-{BUSY}\r\n")).await;
+    earlier_client.send("GET k\r\nSET k v\r\n").await;
+    earlier_client.expect(format!("-{BUSY}\r\n-{BUSY}\r\n")).await;
     let conversations: [&[&str]; 8] = [
         &[
             "PING",
@@ -60,22 +60,22 @@ async fn h11_who_comes_while_the_server_is_busy_is_answered_as_by_the_server() {
         &["QUIT"],
     ];
     for conversation in conversations {
-        let (mut proxied, mut direct) = (lab.client().await, lab.direct().await);
+        let (mut proxied, mut direct) = (lab.client().await, lab.direct_client().await);
         for command in conversation {
             proxied.send(format!("{command}\r\n")).await;
             direct.send(format!("{command}\r\n")).await;
-            let (proxied, direct) = (answer(&mut proxied).await, answer(&mut direct).await);
+            let (proxied, direct) = (read_reply(&mut proxied).await, read_reply(&mut direct).await);
             assert_eq!(proxied, direct, "to {command} in {conversation:?}");
         }
     }
     end_script(&lab, &mut script).await;
-    was_there.exchange("SET k v\r\n", "+OK\r\n").await;
+    earlier_client.exchange("SET k v\r\n", "+OK\r\n").await;
     assert_eq!(lab.session.ended(), None);
 }
 
 /// Reads a reply as lines, without the connection's id.
-async fn answer(client: &mut Client) -> Vec<String> {
-    let mut lines = vec![client.line().await];
+async fn read_reply(client: &mut Client) -> Vec<String> {
+    let mut lines = vec![client.read_line().await];
     let items = match lines[0].as_bytes()[0] {
         b'%' => 2 * lines[0][1..].parse::<usize>().unwrap(),
         b'*' => lines[0][1..].parse().unwrap(),
@@ -83,9 +83,9 @@ async fn answer(client: &mut Client) -> Vec<String> {
     };
     let mut is_id = false;
     for _ in 0..items {
-        let mut line = client.line().await;
+        let mut line = client.read_line().await;
         if line.starts_with('$') {
-            line = client.line().await;
+            line = client.read_line().await;
         }
         if !is_id {
             lines.push(line.clone());
@@ -96,27 +96,28 @@ async fn answer(client: &mut Client) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn what_a_client_has_said_to_a_busy_server_is_in_force_afterwards() {
+async fn connection_state_set_on_a_busy_server_persists() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
-    let (mut speaks_3, mut aborts, mut begins) = (lab.client().await, lab.client().await, lab.client().await);
-    speaks_3.send("HELLO 3\r\n").await;
-    answer(&mut speaks_3).await;
-    aborts.exchange("MULTI\r\nSET k v\r\n", "+OK\r\n").await;
-    aborts.expect_busy().await;
-    begins.exchange("MULTI\r\n", "+OK\r\n").await;
+    let (mut resp3_client, mut aborting_client, mut multi_client) =
+        (lab.client().await, lab.client().await, lab.client().await);
+    resp3_client.send("HELLO 3\r\n").await;
+    read_reply(&mut resp3_client).await;
+    aborting_client.exchange("MULTI\r\nSET k v\r\n", "+OK\r\n").await;
+    aborting_client.expect_busy().await;
+    multi_client.exchange("MULTI\r\n", "+OK\r\n").await;
     end_script(&lab, &mut script).await;
-    speaks_3.exchange("GET none\r\n", "_\r\n").await;
-    aborts.send("SET k w\r\nEXEC\r\nEXISTS k\r\n").await;
-    aborts
+    resp3_client.exchange("GET none\r\n", "_\r\n").await;
+    aborting_client.send("SET k w\r\nEXEC\r\nEXISTS k\r\n").await;
+    aborting_client
         .expect("+QUEUED\r\n-EXECABORT Transaction discarded because of previous errors.\r\n:0\r\n")
         .await;
-    begins.send("SET k w\r\nEXEC\r\n").await;
-    begins.expect("+QUEUED\r\n*1\r\n+OK\r\n").await;
+    multi_client.send("SET k w\r\nEXEC\r\n").await;
+    multi_client.expect("+QUEUED\r\n*1\r\n+OK\r\n").await;
 }
 
 #[tokio::test]
-async fn what_a_busy_server_has_refused_is_never_executed() {
+async fn a_command_refused_as_busy_is_never_executed() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
     let mut clients = Vec::new();
@@ -127,7 +128,7 @@ async fn what_a_busy_server_has_refused_is_never_executed() {
             0 => {}
             1 => {
                 client.send("HELLO 3\r\n").await;
-                answer(&mut client).await;
+                read_reply(&mut client).await;
             }
             _ => {
                 client.exchange("RESET\r\n", "+RESET\r\n").await;
@@ -138,7 +139,7 @@ async fn what_a_busy_server_has_refused_is_never_executed() {
             "*3\r\n$3\r\nSET\r\n$9\r\nrefused:{n}\r\n${}\r\n{value}\r\n",
             value.len()
         );
-        client.send_as_it_is(set).await;
+        client.send_raw(set).await;
         client.expect_busy().await;
         clients.push(client);
     }
@@ -149,27 +150,27 @@ async fn what_a_busy_server_has_refused_is_never_executed() {
 }
 
 #[tokio::test]
-async fn a_script_that_is_sent_while_the_server_says_nothing_is_refused_once_it_does() {
+async fn a_script_sent_to_a_silent_server_is_refused_as_busy() {
     let lab = Lab::committing().await;
-    let mut own = lab.client().await;
-    own.send("SELECT 1\r\nEVAL return(1) 0\r\n").await;
-    own.expect("+OK\r\n:1\r\n").await;
-    let mut direct = lab.direct().await;
+    let mut dedicated_client = lab.client().await;
+    dedicated_client.send("SELECT 1\r\nEVAL return(1) 0\r\n").await;
+    dedicated_client.expect("+OK\r\n:1\r\n").await;
+    let mut direct = lab.direct_client().await;
     direct.send("CONFIG SET busy-reply-threshold 500\r\n").await;
     direct.expect("+OK\r\n").await;
     // The server replies to no client until the threshold has passed.
     direct
-        .send_as_it_is("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
+        .send_raw("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
         .await;
     lab.env.sleep(Duration::from_millis(100)).await;
-    own.send("EVAL return(1) 0\r\n").await;
-    own.expect_busy().await;
+    dedicated_client.send("EVAL return(1) 0\r\n").await;
+    dedicated_client.expect_busy().await;
     end_script(&lab, &mut direct).await;
-    own.exchange("EVAL return(1) 0\r\n", ":1\r\n").await;
+    dedicated_client.exchange("EVAL return(1) 0\r\n", ":1\r\n").await;
 }
 
 #[tokio::test]
-async fn h11_a_script_can_be_ended_by_whoever_comes_with_hello() {
+async fn h11_a_new_resp3_client_can_kill_a_script() {
     let lab = Lab::committing().await;
     let mut script = keep_busy(&lab).await;
     for words in ["FUNCTION KILL", "SCRIPT KILL"] {
@@ -177,48 +178,48 @@ async fn h11_a_script_can_be_ended_by_whoever_comes_with_hello() {
         for _ in 0..5 {
             let mut other = lab.client().await;
             other.send("HELLO 3\r\nGET k\r\n").await;
-            answer(&mut other).await;
+            read_reply(&mut other).await;
             other.expect_busy().await;
         }
         let mut killer = lab.client().await;
         killer.send(format!("HELLO 3\r\n{words}\r\n")).await;
-        answer(&mut killer).await;
-        let told = killer.line().await;
-        assert!(told == "+OK" || told.starts_with("-BUSY"), "{told}");
+        read_reply(&mut killer).await;
+        let reply = killer.read_line().await;
+        assert!(reply == "+OK" || reply.starts_with("-BUSY"), "{reply}");
     }
-    assert!(script.line().await.starts_with("-ERR Script killed by user"));
+    assert!(script.read_line().await.starts_with("-ERR Script killed by user"));
 }
 
 #[tokio::test]
-async fn h25_a_script_that_has_written_and_says_that_the_server_is_busy_waits_for_its_commit() {
+async fn h25_a_script_that_forges_busy_waits_for_its_commit() {
     let lab = Lab::new().await;
     lab.commit_all().await;
-    let mut forges = lab.client().await;
+    let mut forger = lab.client().await;
     let forged = format!("redis.call('SET', 'k', 'v') return redis.error_reply('{BUSY}')");
-    forges
-        .send_as_it_is(format!(
+    forger
+        .send_raw(format!(
             "*3\r\n$4\r\nEVAL\r\n${}\r\n{forged}\r\n$1\r\n0\r\n",
             forged.len()
         ))
         .await;
-    forges.expect_silence().await;
+    forger.expect_silence().await;
     let mut script = keep_busy(&lab).await;
     let mut other = lab.client().await;
     other.send("GET k\r\n").await;
     other.expect_busy().await;
-    forges.send_unanswered("GET k\r\n").await;
+    forger.send_unanswered("GET k\r\n").await;
     end_script(&lab, &mut script).await;
     lab.env.sleep(Duration::from_millis(100)).await;
-    forges.expect_silence().await;
+    forger.expect_silence().await;
     lab.commit_all().await;
-    forges.expect_busy().await;
-    forges.expect_busy().await;
+    forger.expect_busy().await;
+    forger.expect_busy().await;
 }
 
 #[test]
 fn catches_a_script_that_is_believed() {
     assert_catches(
-        "h25_a_script_that_has_written_and_says_that_the_server_is_busy_waits_for_its_commit",
+        "h25_a_script_that_forges_busy_waits_for_its_commit",
         "h25_any_busy_is_the_servers",
     );
 }
@@ -226,7 +227,8 @@ fn catches_a_script_that_is_believed() {
 /// Loads an endless function through the proxy, and calls it directly on the server. Returns a client that has selected database 9, and the
 /// two clients that loaded and called the function.
 async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [Client; 2]) {
-    let (mut client, mut loader, mut caller) = (lab.client().await, lab.client().await, lab.direct().await);
+    let (mut client, mut loader, mut caller) =
+        (lab.client().await, lab.client().await, lab.direct_client().await);
     lab.commit_all().await;
     client.exchange("SELECT 9\r\n", "+OK\r\n").await;
     let library = "#!lua name=l\nredis.register_function('endless', function() while true do end end)";
@@ -235,13 +237,13 @@ async fn keep_busy_with_a_function(lab: &Lab, is_committed: bool) -> (Client, [C
         library.len()
     );
     let before = lab.offset().await;
-    loader.send_as_it_is(load).await;
+    loader.send_raw(load).await;
     while lab.offset().await == before {}
     if is_committed {
-        lab.commit_ever();
+        lab.commit_forever();
         loader.expect("$1\r\nl\r\n").await;
     }
-    caller.send_as_it_is("FCALL endless 0\r\n").await;
+    caller.send_raw("FCALL endless 0\r\n").await;
     wait_until_busy(lab).await;
     client.send("PING\r\n").await;
     client.expect_busy().await;

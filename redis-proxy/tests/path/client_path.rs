@@ -1,6 +1,6 @@
 //! Tests the client path with a real server: which replies are held, and in which order they are released.
 
-use crate::lab::{A_WHILE, Lab, Plan, SOON, session_on};
+use crate::lab::{Lab, LabOptions, QUIET_PERIOD, TIMEOUT, session_on};
 use redoubt_proxy::session::{EndReason, Session};
 use redoubt_types::Offset;
 use redoubt_types::limits::PASSED_BYTES_MAX;
@@ -21,7 +21,7 @@ async fn a_reply_is_held_until_its_effects_are_committed() {
 }
 
 #[tokio::test]
-async fn a_reader_never_sees_what_is_not_committed() {
+async fn a_reader_never_sees_uncommitted_data() {
     let lab = Lab::new().await;
     let (mut writer, mut reader) = (lab.client().await, lab.client().await);
     reader.exchange("GET k\r\n", "$-1\r\n").await;
@@ -85,7 +85,7 @@ async fn a_long_pipeline_keeps_its_order() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_before_it_has_written_all_gets_all_its_answers() {
+async fn a_client_that_writes_before_reading_gets_all_replies() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let value = "v".repeat(100);
@@ -103,7 +103,7 @@ async fn a_client_that_reads_nothing_before_it_has_written_all_gets_all_its_answ
 }
 
 #[tokio::test]
-async fn a_script_may_nest_its_answer_as_deep_as_the_server_lets_it() {
+async fn a_script_may_nest_its_reply_as_deeply_as_the_server_allows() {
     let lab = Lab::committing().await;
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     let script = "local all={} local t=all for i=1,7000 do t[1]={} t=t[1] end return all";
@@ -128,17 +128,17 @@ async fn a_client_that_half_closes_gets_the_replies_that_remain() {
     client.conn.shutdown().await.unwrap();
     client.expect_silence().await;
     lab.commit_all().await;
-    assert_eq!(client.rest().await, b"+OK\r\n$1\r\nv\r\n");
+    assert_eq!(client.read_to_end().await, b"+OK\r\n$1\r\nv\r\n");
 }
 
 #[tokio::test]
-async fn when_the_server_closes_what_is_held_is_delivered_first() {
+async fn held_replies_are_delivered_before_the_servers_close() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
     lab.write(&mut client, "SET k v\r\nQUIT\r\n").await;
     client.expect_silence().await;
     lab.commit_all().await;
-    assert_eq!(client.rest().await, b"+OK\r\n+OK\r\n");
+    assert_eq!(client.read_to_end().await, b"+OK\r\n+OK\r\n");
 }
 
 #[tokio::test]
@@ -150,14 +150,14 @@ async fn the_sessions_end_closes_and_writes_nothing() {
     lab.session.end(EndReason::Fenced("by the test".to_owned()));
     writer.expect_end().await;
     idle.expect_end().await;
-    lab.commit_ever();
+    lab.commit_forever();
 }
 
 #[tokio::test]
 async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
-    let lab = Lab::with(Plan {
-        release_deadline: 2 * A_WHILE,
-        ..Plan::default()
+    let lab = Lab::with_options(LabOptions {
+        release_deadline: 2 * QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
     let mut client = lab.client().await;
@@ -168,9 +168,9 @@ async fn a_reply_held_past_the_deadline_closes_and_is_never_written() {
 
 #[tokio::test]
 async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
-    let lab = Lab::with(Plan {
-        release_deadline: A_WHILE,
-        ..Plan::default()
+    let lab = Lab::with_options(LabOptions {
+        release_deadline: QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
     let mut client = lab.client().await;
@@ -181,7 +181,7 @@ async fn a_client_that_waits_for_its_own_command_is_not_past_the_deadline() {
 }
 
 /// Turns backpressure on or off.
-fn press(session: &Session, on: bool) {
+fn set_backpressure(session: &Session, on: bool) {
     let at = session.hold.committed();
     session.pressure.capture(at, at, on);
 }
@@ -192,38 +192,38 @@ async fn backpressure_stops_requests_but_not_replies() {
     let mut client = lab.client().await;
     lab.write(&mut client, "SET k v\r\n").await;
     client.expect_silence().await;
-    press(&lab.session, true);
+    set_backpressure(&lab.session, true);
     client.send("INCR n\r\n").await;
-    lab.commit_ever();
+    lab.commit_forever();
     client.expect("+OK\r\n").await;
     client.expect_silence().await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct.exchange("EXISTS n\r\n", ":0\r\n").await;
-    press(&lab.session, false);
+    set_backpressure(&lab.session, false);
     client.expect(":1\r\n").await;
-    press(&lab.session, true);
+    set_backpressure(&lab.session, true);
     client.send_unanswered("INCR n\r\n").await;
-    press(&lab.session, false);
+    set_backpressure(&lab.session, false);
     client.expect(":2\r\n").await;
 }
 
 #[tokio::test]
-async fn a_request_that_waits_past_the_deadline_is_never_executed_and_who_says_nothing_may_wait() {
-    let lab = Lab::with(Plan {
-        release_deadline: 4 * A_WHILE,
-        ..Plan::default()
+async fn the_deadline_drops_waiting_requests_but_keeps_idle_clients() {
+    let lab = Lab::with_options(LabOptions {
+        release_deadline: 4 * QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
     let (mut client, mut silent) = (lab.client().await, lab.client().await);
     for client in [&mut client, &mut silent] {
         client.exchange("PING\r\n", "+PONG\r\n").await;
     }
-    press(&lab.session, true);
+    set_backpressure(&lab.session, true);
     client.send_unanswered("INCR n\r\n").await;
     client.expect_end().await;
     silent.expect_silence().await;
-    press(&lab.session, false);
-    lab.commit_ever();
+    set_backpressure(&lab.session, false);
+    lab.commit_forever();
     silent.exchange("EXISTS n\r\n", ":0\r\n").await;
 }
 
@@ -232,20 +232,20 @@ async fn requests_before_a_half_close_are_executed_although_they_had_to_wait() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client.exchange("PING\r\n", "+PONG\r\n").await;
-    press(&lab.session, true);
+    set_backpressure(&lab.session, true);
     client.send("INCR n\r\n").await;
     client.conn.shutdown().await.unwrap();
     client.expect_silence().await;
-    press(&lab.session, false);
+    set_backpressure(&lab.session, false);
     client.expect(":1\r\n").await;
     client.expect_end().await;
 }
 
 #[tokio::test]
-async fn who_comes_while_nothing_is_served_waits_for_a_session() {
-    let lab = Lab::with(Plan {
+async fn a_new_client_waits_for_a_session() {
+    let lab = Lab::with_options(LabOptions {
         serving: false,
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
     let mut client = lab.client().await;
@@ -255,11 +255,11 @@ async fn who_comes_while_nothing_is_served_waits_for_a_session() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_session_past_the_deadline_is_closed() {
-    let lab = Lab::with(Plan {
+async fn a_client_without_a_session_is_closed_at_the_deadline() {
+    let lab = Lab::with_options(LabOptions {
         serving: false,
-        release_deadline: 2 * A_WHILE,
-        ..Plan::default()
+        release_deadline: 2 * QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
     let mut client = lab.client().await;
@@ -269,12 +269,12 @@ async fn who_waits_for_a_session_past_the_deadline_is_closed() {
 
 #[tokio::test]
 async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
-    let lab = Lab::with(Plan {
+    let lab = Lab::with_options(LabOptions {
         lease: Duration::ZERO,
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let mut client = lab.client().await;
     client.send_unanswered("GET k\r\n").await;
     // A renewal of zero length counts only if the barrier's reply came before it, so repeat it.
@@ -290,20 +290,20 @@ async fn h14_a_lapsed_lease_holds_replies_and_a_renewal_lets_them_go() {
         () = renews => unreachable!("it never ends"),
     }
     client.send_unanswered("GET k\r\n").await;
-    lab.renew(SOON);
+    lab.renew(TIMEOUT);
     client.expect("$-1\r\n").await;
     client.exchange("GET k\r\n", "$-1\r\n").await;
 }
 
 #[tokio::test]
 async fn h09_another_process_at_the_address_ends_the_session() {
-    let lab = Lab::with(Plan {
+    let lab = Lab::with_options(LabOptions {
         serving: false,
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
     let other = crate::lab::Server::start(&lab.env).await;
-    let expected = session_on(&lab.env, &other, SOON).await;
+    let expected = session_on(&lab.env, &other, TIMEOUT).await;
     let hold = lab.session.hold.clone();
     // The session is bound to a different process from the one at its address.
     let wrong = Session::new(
@@ -318,35 +318,38 @@ async fn h09_another_process_at_the_address_ends_the_session() {
     lab.serving.send_replace(Some(wrong.clone()));
     let mut client = lab.client().await;
     client.send("SET k v\r\n").await;
-    let reason = lab.env.timeout(SOON, wrong.wait_end()).await.unwrap();
+    let reason = lab.env.timeout(TIMEOUT, wrong.wait_end()).await.unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
-async fn h09_a_promotion_from_outside_ends_the_session_and_drops_what_is_held() {
+async fn h09_an_outside_promotion_ends_the_session_and_drops_held_replies() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
     client.send_unanswered("SET k v\r\n").await;
     // After REPLICAOF and REPLICAOF NO ONE, the process is the same, the replid is new, and the offset need not be lower.
     let mut control = lab.server.control(&lab.env).await;
     control
-        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], SOON)
+        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], TIMEOUT)
         .await
         .unwrap();
-    control.call(&[b"REPLICAOF", b"NO", b"ONE"], SOON).await.unwrap();
+    control
+        .call(&[b"REPLICAOF", b"NO", b"ONE"], TIMEOUT)
+        .await
+        .unwrap();
     let mut reader = lab.client().await;
     reader.send("GET k\r\n").await;
-    let reason = lab.env.timeout(SOON, lab.session.wait_end()).await.unwrap();
+    let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
     assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason:?}");
-    lab.commit_ever();
+    lab.commit_forever();
     reader.expect_end().await;
     client.expect_end().await;
 }
 
 #[tokio::test]
-async fn when_the_server_dies_what_is_held_is_delivered_if_it_gets_committed() {
+async fn committed_replies_are_delivered_after_the_server_dies() {
     let mut lab = Lab::new().await;
     let mut client = lab.client().await;
     lab.write(&mut client, "SET k v\r\n").await;
@@ -359,22 +362,22 @@ async fn when_the_server_dies_what_is_held_is_delivered_if_it_gets_committed() {
 }
 
 #[tokio::test]
-async fn a_server_that_answers_with_no_fence_ends_the_session_after_a_while() {
-    let lab = Lab::with(Plan {
-        fence_failing_max: 2 * A_WHILE,
-        ..Plan::default()
+async fn failing_barriers_end_the_session_after_a_while() {
+    let lab = Lab::with_options(LabOptions {
+        barrier_failing_max: 2 * QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let mut client = lab.client().await;
     client.exchange("SET k v\r\n", "+OK\r\n").await;
     let mut control = lab.server.control(&lab.env).await;
     control
-        .call(&[b"ACL", b"SETUSER", b"default", b"-info"], SOON)
+        .call(&[b"ACL", b"SETUSER", b"default", b"-info"], TIMEOUT)
         .await
         .unwrap();
     client.send("GET k\r\n").await;
-    let reason = lab.env.timeout(SOON, lab.session.wait_end()).await.unwrap();
+    let reason = lab.env.timeout(TIMEOUT, lab.session.wait_end()).await.unwrap();
     assert!(
         matches!(&reason, EndReason::ServerChanged(why) if why.contains("NOPERM")),
         "{reason:?}"
@@ -383,13 +386,13 @@ async fn a_server_that_answers_with_no_fence_ends_the_session_after_a_while() {
 }
 
 #[tokio::test]
-async fn what_is_passed_between_two_fences_is_bounded() {
-    let mut lab = Lab::with(Plan {
-        fencing: false,
-        ..Plan::default()
+async fn the_bytes_forwarded_between_two_barriers_are_bounded() {
+    let mut lab = Lab::with_options(LabOptions {
+        sends_barriers: false,
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let (mut large, mut small) = (lab.client().await, lab.client().await);
     let value = "x".repeat(PASSED_BYTES_MAX as usize);
     large
@@ -398,11 +401,11 @@ async fn what_is_passed_between_two_fences_is_bounded() {
             value.len()
         ))
         .await;
-    lab.env.sleep(A_WHILE).await;
+    lab.env.sleep(QUIET_PERIOD).await;
     small.send_unanswered("INCR n\r\n").await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct.exchange("EXISTS n\r\n", ":0\r\n").await;
-    lab.begin_fencing();
+    lab.start_barriers();
     large.expect("+OK\r\n").await;
     small.expect(":1\r\n").await;
 }
@@ -411,7 +414,7 @@ async fn what_is_passed_between_two_fences_is_bounded() {
 #[test]
 fn catches_requests_that_are_passed_without_a_bound() {
     redoubt_env::planted::assert_catches(
-        "what_is_passed_between_two_fences_is_bounded",
+        "the_bytes_forwarded_between_two_barriers_are_bounded",
         "passed_without_bound",
     );
 }

@@ -1,10 +1,10 @@
 //! Tests what clients see while the proxy shuts down, with a real server.
 
-use crate::lab::{Lab, SOON};
+use crate::lab::{Lab, TIMEOUT};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 
 #[tokio::test]
-async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
+async fn a_drain_answers_only_earlier_commands_and_closes() {
     let lab = Lab::new().await;
     let (mut writer, mut midway) = (lab.client().await, lab.client().await);
     let (mut idle, mut blocked, mut listener) = (lab.client().await, lab.client().await, lab.client().await);
@@ -16,7 +16,7 @@ async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
     idle.exchange("PING\r\n", "+PONG\r\n").await;
     blocked.send("BLPOP list 0\r\n").await;
     midway
-        .send_as_it_is("*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$100\r\nx")
+        .send_raw("*1\r\n$4\r\nPING\r\n*2\r\n$3\r\nGET\r\n$100\r\nx")
         .await;
     midway.expect("+PONG\r\n").await;
     writer.send("SET k v\r\n").await;
@@ -32,11 +32,11 @@ async fn a_drain_gives_what_was_asked_for_and_nothing_else_and_closes() {
     );
     // This command comes too late, and is not executed.
     writer.send_unanswered("SET k later\r\n").await;
-    lab.commit_ever();
+    lab.commit_forever();
     writer.expect("+OK\r\n$1\r\nv\r\n").await;
     writer.expect_end().await;
-    let mut direct = lab.direct().await;
-    direct.send_as_it_is("GET k\r\n").await;
+    let mut direct = lab.direct_client().await;
+    direct.send_raw("GET k\r\n").await;
     direct.expect("$1\r\nv\r\n").await;
     lab.drained(DRAIN_CLIENTS_MAX).await;
 }
@@ -56,7 +56,7 @@ async fn a_drain_waits_for_a_slow_command() {
 }
 
 #[tokio::test]
-async fn a_drain_reads_what_has_arrived_and_lets_a_client_take_it_slowly() {
+async fn a_drain_answers_received_commands_and_waits_for_slow_readers() {
     let lab = Lab::new().await;
     let mut client = lab.client().await;
     client.exchange("PING\r\n", "+PONG\r\n").await;
@@ -68,11 +68,11 @@ async fn a_drain_reads_what_has_arrived_and_lets_a_client_take_it_slowly() {
     client.send("GET k\r\n".repeat(100)).await;
     lab.drain.send_replace(true);
     client.expect_silence().await;
-    lab.commit_ever();
+    lab.commit_forever();
     client.expect("+OK\r\n").await;
     for _ in 0..100 {
         client.expect(format!("$20000\r\n{value}\r\n")).await;
     }
     client.expect_end().await;
-    lab.drained(SOON).await;
+    lab.drained(TIMEOUT).await;
 }

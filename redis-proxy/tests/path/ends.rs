@@ -1,11 +1,11 @@
 //! Tests clients that turn replies off, reset, quit, half-close or stop reading.
 
-use crate::lab::{A_WHILE, Lab};
+use crate::lab::{Lab, QUIET_PERIOD};
 use std::fmt::Write;
 use tokio::io::AsyncWriteExt;
 
 #[tokio::test]
-async fn no_answers_come_to_who_wants_none_and_the_others_stay_in_order() {
+async fn suppressed_replies_are_omitted_and_the_rest_stay_in_order() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let mut commands = "INCR n\r\nCLIENT REPLY SKIP\r\nINCR n\r\nINCR n\r\nCLIENT REPLY OFF\r\n".to_owned();
@@ -16,7 +16,7 @@ async fn no_answers_come_to_who_wants_none_and_the_others_stay_in_order() {
 }
 
 #[tokio::test]
-async fn reset_begins_anew() {
+async fn reset_clears_the_connections_state() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client
@@ -30,44 +30,44 @@ async fn reset_begins_anew() {
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n+RESET\r\n+PONG\r\n")
         .await;
     client.send("HELLO 3\r\nRESET\r\nGET none\r\n").await;
-    while client.line().await != "+RESET" {}
+    while client.read_line().await != "+RESET" {}
     client.expect("$-1\r\n").await;
 }
 
 #[tokio::test]
-async fn nothing_behind_a_quit_is_executed() {
+async fn commands_after_quit_are_not_executed() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client.send("INCR n\r\nQUIT\r\nINCR n\r\n").await;
-    assert_eq!(client.rest().await, b":1\r\n+OK\r\n");
+    assert_eq!(client.read_to_end().await, b":1\r\n+OK\r\n");
     let mut client = lab.client().await;
     client.exchange("GET n\r\n", "$1\r\n1\r\n").await;
 }
 
 #[tokio::test]
-async fn every_answer_of_a_pipeline_comes_before_the_end_to_who_half_closes() {
+async fn a_half_closed_client_gets_every_reply_of_its_pipeline() {
     let lab = Lab::committing().await;
-    for own in [false, true] {
+    for is_dedicated in [false, true] {
         let (mut client, n) = (lab.client().await, 5_000);
-        let (mut commands, mut answers) = ("DEL n\r\n".to_owned(), ":".to_owned());
-        if own {
+        let (mut commands, mut replies) = ("DEL n\r\n".to_owned(), ":".to_owned());
+        if is_dedicated {
             commands = "MULTI\r\nDEL n\r\nEXEC\r\n".to_owned();
-            answers = "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n".to_owned();
+            replies = "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n".to_owned();
         } else {
-            answers += "0\r\n";
+            replies += "0\r\n";
         }
         for i in 1..=n {
             commands += "INCR n\r\n";
-            write!(answers, ":{i}\r\n").unwrap();
+            write!(replies, ":{i}\r\n").unwrap();
         }
         client.send(commands).await;
         client.conn.shutdown().await.unwrap();
-        assert!(client.rest().await == answers.as_bytes());
+        assert!(client.read_to_end().await == replies.as_bytes());
     }
 }
 
 /// Returns a `SET` of `len` bytes, the `GET` of its key, and the reply to that `GET`.
-fn large(len: usize) -> (String, &'static str, String) {
+fn large_set_and_get(len: usize) -> (String, &'static str, String) {
     let value = "v".repeat(len);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${len}\r\n{value}\r\n");
     (
@@ -78,18 +78,18 @@ fn large(len: usize) -> (String, &'static str, String) {
 }
 
 #[tokio::test]
-async fn who_is_owed_megabytes_may_write_megabytes_before_it_reads() {
+async fn a_client_with_large_unread_replies_may_keep_writing() {
     let lab = Lab::committing().await;
-    let (set, get, answer) = large(1_000_000);
+    let (set, get, reply) = large_set_and_get(1_000_000);
     let mut client = lab.client().await;
-    client.send_as_it_is(set.as_bytes()).await;
+    client.send_raw(set.as_bytes()).await;
     client.expect("+OK\r\n").await;
-    client.send_as_it_is(get.repeat(8) + &set.repeat(12)).await;
-    client.expect(answer.repeat(8) + &"+OK\r\n".repeat(12)).await;
+    client.send_raw(get.repeat(8) + &set.repeat(12)).await;
+    client.expect(reply.repeat(8) + &"+OK\r\n".repeat(12)).await;
 }
 
 #[tokio::test]
-async fn who_stops_reading_is_waited_for_and_hinders_nobody() {
+async fn a_client_that_stops_reading_delays_no_other_client() {
     let lab = Lab::committing().await;
     let (mut slow, mut other) = (lab.client().await, lab.client().await);
     let value = "v".repeat(1_000_000);
@@ -98,7 +98,7 @@ async fn who_stops_reading_is_waited_for_and_hinders_nobody() {
         .await;
     other.expect("+OK\r\n").await;
     slow.send("GET k\r\n".repeat(60)).await;
-    lab.env.sleep(2 * A_WHILE).await;
+    lab.env.sleep(2 * QUIET_PERIOD).await;
     for n in 1..=100 {
         other.send("INCR n\r\n").await;
         other.expect(format!(":{n}\r\n")).await;

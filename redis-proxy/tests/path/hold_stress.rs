@@ -1,7 +1,7 @@
 //! Checks held replies under load against the server's replication stream. Everything that a reply depends on must be committed before the
 //! client gets it.
 
-use crate::lab::{Client, Lab, SOON};
+use crate::lab::{Client, Lab, TIMEOUT};
 use redoubt_types::Offset;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ const CLIENTS: usize = 6;
 const ROUNDS: usize = 120;
 
 /// Each token that a client wrote or read, with the offset that was committed just after the reply. A token is a unique value.
-type Told = Arc<Mutex<Vec<(String, Offset)>>>;
+type Observations = Arc<Mutex<Vec<(String, Offset)>>>;
 
 /// Stands in for capture and the journal. Reads the server's stream from before the first write, and commits it slowly in small steps.
 async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done: Arc<AtomicBool>) {
@@ -37,7 +37,7 @@ async fn journal(lab: Arc<Lab>, from: Offset, stream: Arc<Mutex<Vec<u8>>>, done:
 }
 
 /// Writes this client's tokens and reads the tokens of other clients. Records each token as soon as its reply arrives.
-async fn client(lab: Arc<Lab>, number: usize, told: Told) {
+async fn client(lab: Arc<Lab>, number: usize, observations: Observations) {
     let mut client = lab.client().await;
     for round in 0..ROUNDS {
         let token = format!("<{number}:{round}>");
@@ -56,42 +56,45 @@ async fn client(lab: Arc<Lab>, number: usize, told: Told) {
                 client.expect("+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n").await;
             }
         }
-        note(&lab, &told, token);
+        record_observation(&lab, &observations, token);
         client.send("GET last\r\n").await;
-        if client.line().await != "$-1" {
-            let seen = client.line().await;
-            note(&lab, &told, seen);
+        if client.read_line().await != "$-1" {
+            let seen = client.read_line().await;
+            record_observation(&lab, &observations, seen);
         }
     }
 }
 
-async fn write(client: &mut Client, command: &str, answer: &str) {
+async fn write(client: &mut Client, command: &str, reply_prefix: &str) {
     client.send(command).await;
-    let line = client.line().await;
-    assert!(line.starts_with(answer), "{line} to {command}");
+    let line = client.read_line().await;
+    assert!(line.starts_with(reply_prefix), "{line} to {command}");
 }
 
-fn note(lab: &Lab, told: &Told, token: String) {
-    told.lock().unwrap().push((token, lab.session.hold.committed()));
+fn record_observation(lab: &Lab, observations: &Observations, token: String) {
+    observations
+        .lock()
+        .unwrap()
+        .push((token, lab.session.hold.committed()));
 }
 
 #[tokio::test]
-async fn nobody_is_told_of_anything_before_it_is_committed() {
+async fn no_client_sees_a_write_before_it_is_committed() {
     let mut lab = Lab::with_threads().await;
     lab.begin_capture().await;
     let lab = Arc::new(lab);
     let base = lab.offset().await;
-    let (stream, told) = (Arc::new(Mutex::new(Vec::new())), Told::default());
+    let (stream, observations) = (Arc::new(Mutex::new(Vec::new())), Observations::default());
     let done = Arc::new(AtomicBool::new(false));
     let journal = lab
         .env
         .spawn(journal(lab.clone(), base, stream.clone(), done.clone()));
     let clients: Vec<_> = (0..CLIENTS)
-        .map(|n| lab.env.spawn(client(lab.clone(), n, told.clone())))
+        .map(|n| lab.env.spawn(client(lab.clone(), n, observations.clone())))
         .collect();
     for client in clients {
         assert!(
-            lab.env.timeout(6 * SOON, client).await.unwrap().is_some(),
+            lab.env.timeout(6 * TIMEOUT, client).await.unwrap().is_some(),
             "a client failed"
         );
     }
@@ -109,9 +112,9 @@ async fn nobody_is_told_of_anything_before_it_is_committed() {
             ends.entry(token).or_insert(at as u64 + 1);
         }
     }
-    let told = told.lock().unwrap();
-    assert!(told.len() > CLIENTS * ROUNDS);
-    for (token, committed) in told.iter() {
+    let observations = observations.lock().unwrap();
+    assert!(observations.len() > CLIENTS * ROUNDS);
+    for (token, committed) in observations.iter() {
         let end = ends.get(token).map(|end| base.advance(*end));
         assert!(
             end.is_some_and(|end| end <= *committed),

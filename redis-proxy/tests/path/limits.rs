@@ -1,6 +1,6 @@
 //! The server enforces its own limits: clients get its current settings and its own error messages.
 
-use crate::lab::{A_WHILE, Client, Lab};
+use crate::lab::{Client, Lab, QUIET_PERIOD};
 
 async fn config(direct: &mut Client, name: &str, value: &str) {
     direct.send(format!("CONFIG SET {name} {value}\r\n")).await;
@@ -8,17 +8,17 @@ async fn config(direct: &mut Client, name: &str, value: &str) {
 }
 
 /// Returns the start of an ECHO command. Its argument has `bytes` bytes, of which only the first `sent` are included.
-fn echo(bytes: usize, sent: usize) -> Vec<u8> {
+fn partial_echo(bytes: usize, sent: usize) -> Vec<u8> {
     let mut out = format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n").into_bytes();
     out.resize(out.len() + sent, b'x');
     out
 }
 
 #[tokio::test]
-async fn how_long_an_argument_may_be_is_what_the_server_is_set_to() {
+async fn the_servers_setting_limits_an_arguments_length() {
     let lab = Lab::committing().await;
-    let mut direct = lab.direct().await;
-    for (limit, bytes, takes) in [
+    let mut direct = lab.direct_client().await;
+    for (limit, bytes, is_accepted) in [
         ("512mb", 512 * 1024 * 1024, true),
         ("512mb", 512 * 1024 * 1024 + 1, false),
         ("1mb", 1024 * 1024 + 1, false),
@@ -30,12 +30,12 @@ async fn how_long_an_argument_may_be_is_what_the_server_is_set_to() {
         for sent in [0, 1, 70_000] {
             let mut client = lab.client().await;
             client.exchange("PING\r\n", "+PONG\r\n").await;
-            client.send_as_it_is(echo(bytes, sent)).await;
-            if takes {
+            client.send_raw(partial_echo(bytes, sent)).await;
+            if is_accepted {
                 client.expect_silence().await;
             } else {
                 assert_eq!(
-                    client.rest().await,
+                    client.read_to_end().await,
                     b"-ERR Protocol error: invalid bulk length\r\n"
                 );
             }
@@ -50,58 +50,60 @@ async fn a_command_may_have_as_many_arguments_as_the_server_takes() {
     let keys = 1_200_000;
     let mut bytes = format!("SET k v\r\n*{}\r\n$3\r\nDEL\r\n", keys + 1).into_bytes();
     bytes.extend(b"$1\r\nk\r\n".repeat(keys));
-    client.send_as_it_is(bytes).await;
+    client.send_raw(bytes).await;
     client.expect("+OK\r\n:1\r\n").await;
-    let (mut direct, mut client) = (lab.direct().await, lab.client().await);
+    let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
     for bad in [
         "*2147483648\r\n",
         "*-2147483649\r\nPING\r\n*99999999999999999999\r\n",
     ] {
-        direct.send_as_it_is(bad).await;
-        client.send_as_it_is(bad).await;
-        let want = direct.rest().await;
+        direct.send_raw(bad).await;
+        client.send_raw(bad).await;
+        let want = direct.read_to_end().await;
         assert!(want.ends_with(b"-ERR Protocol error: invalid multibulk length\r\n"));
-        assert_eq!(client.rest().await, want);
-        (direct, client) = (lab.direct().await, lab.client().await);
+        assert_eq!(client.read_to_end().await, want);
+        (direct, client) = (lab.direct_client().await, lab.client().await);
     }
 }
 
 #[tokio::test]
-async fn a_query_beyond_the_servers_buffer_closes_as_there() {
+async fn a_query_beyond_the_servers_buffer_closes_the_connection() {
     let lab = Lab::committing().await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     config(&mut direct, "client-query-buffer-limit", "1mb").await;
-    for mut client in [lab.direct().await, lab.client().await] {
+    for mut client in [lab.direct_client().await, lab.client().await] {
         let mut bytes = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n".to_vec();
         bytes.resize(bytes.len() + 3_000_000, b'x');
-        client.send_some(&bytes).await;
+        client.send_ignoring_close(&bytes).await;
         client.expect_end().await;
     }
     direct.exchange("EXISTS k\r\n", ":0\r\n").await;
 }
 
 #[tokio::test]
-async fn who_is_one_too_many_for_the_server_is_told_so() {
+async fn a_client_beyond_maxclients_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let mut served = lab.client().await;
     served.send("SUBSCRIBE c\r\n").await;
     served.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
-    lab.env.sleep(A_WHILE).await;
-    let mut direct = lab.direct().await;
+    lab.env.sleep(QUIET_PERIOD).await;
+    let mut direct = lab.direct_client().await;
     direct.send("INFO clients\r\n").await;
     let connected = loop {
-        if let Some(n) = direct.line().await.strip_prefix("connected_clients:") {
+        if let Some(n) = direct.read_line().await.strip_prefix("connected_clients:") {
             break n.to_owned();
         }
     };
-    while !direct.line().await.is_empty() {}
+    while !direct.read_line().await.is_empty() {}
     config(&mut direct, "maxclients", &connected).await;
     // With shared connections, the proxy has a spare connection, so one more client may get in.
     let mut others = Vec::new();
     loop {
         let mut other = lab.client().await;
-        other.send_some(b"*2\r\n$9\r\nSUBSCRIBE\r\n$1\r\nd\r\n").await;
-        let line = other.line().await;
+        other
+            .send_ignoring_close(b"*2\r\n$9\r\nSUBSCRIBE\r\n$1\r\nd\r\n")
+            .await;
+        let line = other.read_line().await;
         if line.starts_with('-') {
             assert_eq!(line, "-ERR max number of clients reached");
             other.expect_end().await;
@@ -118,27 +120,27 @@ async fn who_is_one_too_many_for_the_server_is_told_so() {
 #[tokio::test]
 async fn a_server_without_memory_says_so() {
     let lab = Lab::committing().await;
-    let (mut direct, mut client) = (lab.direct().await, lab.client().await);
+    let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
     client.exchange("SET k v\r\n", "+OK\r\n").await;
     config(&mut direct, "maxmemory", "1").await;
     direct.send("SET k w\r\n").await;
-    let want = direct.line().await;
+    let want = direct.read_line().await;
     assert!(want.starts_with("-OOM "), "{want}");
     client
         .send("SET k w\r\nGET k\r\nWAIT 1 0\r\nMULTI\r\nSET k w\r\nEXEC\r\n")
         .await;
-    assert_eq!(client.line().await, want);
+    assert_eq!(client.read_line().await, want);
     client.expect("$1\r\nv\r\n:1\r\n+OK\r\n").await;
-    assert_eq!(client.line().await, want);
+    assert_eq!(client.read_line().await, want);
     client.expect("-EXECABORT ").await;
 }
 
 #[tokio::test]
 async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner() {
     let lab = Lab::committing().await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct
-        .send_as_it_is("CONFIG SET client-output-buffer-limit \"pubsub 8mb 0 0\"\r\n")
+        .send_raw("CONFIG SET client-output-buffer-limit \"pubsub 8mb 0 0\"\r\n")
         .await;
     direct.expect("+OK\r\n").await;
     let mut slow = lab.client().await;
@@ -151,14 +153,14 @@ async fn a_subscriber_that_does_not_read_is_dropped_by_the_server_and_no_sooner(
     let mut dropped = 0;
     for n in 1..200 {
         direct.send(&message).await;
-        if direct.line().await == ":0" {
+        if direct.read_line().await == ":0" {
             dropped = n;
             break;
         }
     }
     // The socket buffers hold some messages too, so the client is dropped later than the limit of 8 MB.
     assert!((8..100).contains(&dropped), "it was dropped at {dropped} MB");
-    let got = slow.rest().await;
+    let got = slow.read_to_end().await;
     assert!(got.starts_with(b"*3\r\n$7\r\nmessage\r\n"));
     assert!(got.len() < dropped * 1_000_100, "{} bytes", got.len());
 }

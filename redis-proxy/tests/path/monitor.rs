@@ -1,11 +1,11 @@
 //! MONITOR shows the clients' commands, and none of the proxy's own.
 
-use crate::lab::{A_WHILE, Client, Lab, SOON};
+use crate::lab::{Client, Lab, QUIET_PERIOD, TIMEOUT};
 use std::time::Duration;
 
 /// Reads the next line of MONITOR, and returns its command.
-async fn shown(monitor: &mut Client) -> String {
-    let line = monitor.line().await;
+async fn read_monitored_command(monitor: &mut Client) -> String {
+    let line = monitor.read_line().await;
     let (_, command) = line.split_once("] ").unwrap_or_else(|| panic!("{line}"));
     command.to_owned()
 }
@@ -17,7 +17,7 @@ async fn monitor(lab: &Lab) -> Client {
 }
 
 #[tokio::test]
-async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
+async fn monitor_shows_client_commands_and_hides_the_proxys() {
     let lab = Lab::committing().await;
     let mut watching = monitor(&lab).await;
     for round in 0..3 {
@@ -30,14 +30,14 @@ async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
             ))
             .await;
         client.expect("+OK\r\n-ERR MIGRATE is refused").await;
-        client.line().await;
+        client.read_line().await;
         client.expect(format!("$1\r\n{round}\r\n$")).await;
-        let mut left: usize = client.line().await.parse().unwrap();
+        let mut left: usize = client.read_line().await.parse().unwrap();
         while left > 0 {
-            left -= client.line().await.len() + 2;
+            left -= client.read_line().await.len() + 2;
         }
         client.expect("\r\n-ERR SHUTDOWN is refused").await;
-        client.line().await;
+        client.read_line().await;
         client.expect("+PONG\r\n:1\r\n").await;
         client.send("CLIENT SETNAME me\r\nGET k\r\nQUIT\r\n").await;
         client.expect(format!("+OK\r\n$1\r\n{round}\r\n+OK\r\n")).await;
@@ -52,27 +52,27 @@ async fn monitor_shows_what_clients_do_and_nothing_of_the_proxys_own() {
             "\"GET\" \"k\"".to_owned(),
             "\"QUIT\"".to_owned(),
         ] {
-            assert_eq!(shown(&mut watching).await, want);
+            assert_eq!(read_monitored_command(&mut watching).await, want);
         }
     }
     watching.expect_silence().await;
 }
 
 #[tokio::test]
-async fn monitor_asks_for_no_fence_while_no_client_does_anything() {
+async fn an_idle_monitor_causes_no_barriers() {
     let lab = Lab::committing().await;
     let (mut watching, mut other) = (monitor(&lab).await, monitor(&lab).await);
     let mut control = lab.server.control(&lab.env).await;
-    control.call(&[b"CONFIG", b"RESETSTAT"], SOON).await.unwrap();
+    control.call(&[b"CONFIG", b"RESETSTAT"], TIMEOUT).await.unwrap();
     lab.env.sleep(Duration::from_millis(300)).await;
-    let stats = control.call(&[b"INFO", b"commandstats"], SOON).await.unwrap();
+    let stats = control.call(&[b"INFO", b"commandstats"], TIMEOUT).await.unwrap();
     assert!(!stats.as_str().unwrap().contains("cmdstat_info"), "{stats:?}");
     // A monitor's own command causes only a few barriers, although each monitor sees every barrier.
     for watching in [&mut watching, &mut other] {
         watching.exchange("PING\r\n", "+").await;
     }
-    lab.env.sleep(A_WHILE).await;
-    let stats = control.call(&[b"INFO", b"commandstats"], SOON).await.unwrap();
+    lab.env.sleep(QUIET_PERIOD).await;
+    let stats = control.call(&[b"INFO", b"commandstats"], TIMEOUT).await.unwrap();
     let calls = stats.as_str().unwrap().split("cmdstat_info:calls=").nth(1);
     let calls: u64 = calls.unwrap().split(',').next().unwrap().parse().unwrap();
     assert!((1..=20).contains(&calls), "{calls} fences");
@@ -88,9 +88,12 @@ async fn monitor_ends_with_reset_and_shows_large_commands_whole() {
         .send(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$300000\r\n{value}\r\n"))
         .await;
     client.expect("+OK\r\n").await;
-    assert_eq!(shown(&mut watching).await, format!("\"SET\" \"k\" \"{value}\""));
+    assert_eq!(
+        read_monitored_command(&mut watching).await,
+        format!("\"SET\" \"k\" \"{value}\"")
+    );
     watching.send("RESET\r\n").await;
-    while watching.line().await != "+RESET" {}
+    while watching.read_line().await != "+RESET" {}
     client.exchange("GET k\r\n", "$300000\r\n").await;
     watching.expect_silence().await;
     watching.exchange("ECHO me\r\n", "$2\r\nme\r\n").await;

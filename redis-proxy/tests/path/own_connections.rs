@@ -1,6 +1,6 @@
 //! Tests that the server's reports about clients and commands omit the proxy's own connections.
 
-use crate::lab::{Lab, SOON};
+use crate::lab::{Lab, TIMEOUT};
 use redoubt_env::net::Conn;
 use redoubt_proxy::client::peers::{OwnConnection, Purpose, Registered};
 use std::time::Duration;
@@ -10,7 +10,7 @@ async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
     let link = lab.stream(lab.offset().await).await;
     let mut control = lab.server.control(&lab.env).await;
     let list = control
-        .call(&[b"CLIENT", b"LIST", b"TYPE", b"replica"], SOON)
+        .call(&[b"CLIENT", b"LIST", b"TYPE", b"replica"], TIMEOUT)
         .await
         .unwrap();
     let own = OwnConnection::of(&list, Purpose::Captures(0)).unwrap();
@@ -18,29 +18,29 @@ async fn capture(lab: &Lab) -> (Registered, Box<dyn Conn>) {
 }
 
 #[tokio::test]
-async fn the_only_replica_that_is_named_is_one_that_clients_can_use() {
+async fn info_and_role_hide_the_capture_link() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct.send("INFO replication\r\n").await;
-    assert!(direct.text().await.contains("\nslave0:ip=127.0.0.1,"));
+    assert!(direct.read_bulk().await.contains("\nslave0:ip=127.0.0.1,"));
     let mut client = lab.client().await;
-    for ask in ["INFO replication\r\n", "INFO\r\n", "INFO EVERYTHING\r\n"] {
-        client.send(ask).await;
-        let info = client.text().await;
+    for command in ["INFO replication\r\n", "INFO\r\n", "INFO EVERYTHING\r\n"] {
+        client.send(command).await;
+        let info = client.read_bulk().await;
         assert!(
             info.contains("connected_slaves:0") && !info.contains("slave0"),
             "{info}"
         );
         client.exchange("ROLE\r\n", "*3\r\n$6\r\nmaster\r\n:").await;
-        client.line().await;
+        client.read_line().await;
         client.expect("*0\r\n").await;
     }
     client.send("MULTI\r\nPING\r\nROLE\r\nEXEC\r\n").await;
     client
         .expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+PONG\r\n*3\r\n$6\r\nmaster\r\n:")
         .await;
-    client.line().await;
+    client.read_line().await;
     client.expect("*0\r\n").await;
 }
 
@@ -52,12 +52,12 @@ async fn client_list_shows_clients() {
     other.exchange("SUBSCRIBE c\r\n", "*3\r\n").await;
     client.send("CLIENT SETNAME me\r\nCLIENT ID\r\n").await;
     client.expect("+OK\r\n:").await;
-    client.line().await;
+    client.read_line().await;
     // List the proxy's connections before CLIENT LIST runs. A connection that opens meanwhile is not registered yet.
     let own = lab.session.peers.own();
     assert!(own.len() >= 2, "{own:?}");
     client.send("CLIENT LIST\r\n").await;
-    let list = client.text().await;
+    let list = client.read_bulk().await;
     for shown in ["name=me ", " sub=1 "] {
         assert!(list.lines().any(|line| line.contains(shown)), "{list}");
     }
@@ -67,7 +67,7 @@ async fn client_list_shows_clients() {
 }
 
 #[tokio::test]
-async fn the_slow_log_is_that_of_clients() {
+async fn the_slow_log_shows_only_client_commands() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
     let mut client = lab.client().await;
@@ -87,22 +87,22 @@ async fn the_slow_log_is_that_of_clients() {
         .send("CONFIG SET slowlog-log-slower-than -1\r\nSLOWLOG LEN\r\nSLOWLOG GET 100\r\n")
         .await;
     client.expect("+OK\r\n:").await;
-    let len: usize = client.line().await.parse().unwrap();
+    let len: usize = client.read_line().await.parse().unwrap();
     client.expect(format!("*{len}\r\n")).await;
     let mut commands = Vec::new();
     for _ in 0..len {
         client.expect("*6\r\n:").await;
         for _ in 0..3 {
-            client.line().await;
+            client.read_line().await;
         }
-        let count: usize = client.line().await[1..].parse().unwrap();
+        let count: usize = client.read_line().await[1..].parse().unwrap();
         let mut words = Vec::new();
         for _ in 0..count {
-            words.push(client.text().await);
+            words.push(client.read_bulk().await);
         }
         commands.push(words.join(" "));
-        client.text().await;
-        client.text().await;
+        client.read_bulk().await;
+        client.read_bulk().await;
     }
     commands.reverse();
     let mut want = vec!["SLOWLOG RESET".to_owned()];
@@ -118,7 +118,7 @@ async fn the_slow_log_is_that_of_clients() {
 }
 
 #[tokio::test]
-async fn who_has_subscribed_is_shown_no_more_than_others() {
+async fn the_capture_link_is_hidden_from_former_subscribers_too() {
     let lab = Lab::committing().await;
     let (_registered, _link) = capture(&lab).await;
     let mut client = lab.client().await;
@@ -127,7 +127,7 @@ async fn who_has_subscribed_is_shown_no_more_than_others() {
         .expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n*3\r\n$11\r\nunsubscribe\r\n$1\r\nc\r\n:0\r\n")
         .await;
     client.exchange("ROLE\r\n", "*3\r\n$6\r\nmaster\r\n:").await;
-    client.line().await;
+    client.read_line().await;
     client.expect("*0\r\n").await;
     client.send("PING\r\nEXISTS k\r\nGET k\r\nPING x\r\n").await;
     client.expect("+PONG\r\n:0\r\n$-1\r\n$1\r\nx\r\n").await;
@@ -135,9 +135,9 @@ async fn who_has_subscribed_is_shown_no_more_than_others() {
     client
         .expect("+OK\r\n+QUEUED\r\n*1\r\n*3\r\n$6\r\nmaster\r\n:")
         .await;
-    client.line().await;
+    client.read_line().await;
     client.expect("*0\r\n").await;
     client.send("INFO replication\r\n").await;
-    let info = client.text().await;
+    let info = client.read_bulk().await;
     assert!(info.contains("connected_slaves:0"), "{info}");
 }

@@ -1,12 +1,12 @@
 //! Tests which commands CLIENT PAUSE delays, and for how long. The proxy implements the pause, and the real server does not see it.
 
-use crate::lab::{A_WHILE, Client, Lab, Plan};
+use crate::lab::{Client, Lab, LabOptions, QUIET_PERIOD};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
-async fn two(lab: &Lab) -> (Client, Client) {
-    lab.commit_ever();
+async fn two_clients(lab: &Lab) -> (Client, Client) {
+    lab.commit_forever();
     let (mut one, mut other) = (lab.client().await, lab.client().await);
     for client in [&mut one, &mut other] {
         client.exchange("PING\r\n", "+PONG\r\n").await;
@@ -17,7 +17,7 @@ async fn two(lab: &Lab) -> (Client, Client) {
 #[tokio::test]
 async fn a_pause_of_all_keeps_every_command_until_its_end() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
+    let (mut one, mut other) = two_clients(&lab).await;
     let begun = lab.env.now();
     one.exchange("CLIENT PAUSE 600\r\nGET k\r\n", "+OK\r\n").await;
     other.send("PING\r\nSET k v\r\n").await;
@@ -34,9 +34,9 @@ async fn a_pause_of_all_keeps_every_command_until_its_end() {
 }
 
 #[tokio::test]
-async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
+async fn a_write_pause_holds_writing_commands_until_unpause() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
+    let (mut one, mut other) = two_clients(&lab).await;
     let mut watching = lab.client().await;
     watching.send("SET k v\r\nSUBSCRIBE c\r\n").await;
     watching
@@ -76,11 +76,11 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
     let mut last = lab.client().await;
     last.exchange("CLIENT UNPAUSE\r\n", "+OK\r\n").await;
     for (client, command) in &mut waiting {
-        let answer = client.line().await;
-        assert!(!answer.is_empty(), "{command}");
+        let reply = client.read_line().await;
+        assert!(!reply.is_empty(), "{command}");
     }
     // Clients need not resume in the order in which they waited.
-    let queued = other.line().await;
+    let queued = other.read_line().await;
     assert_eq!(queued, "+QUEUED");
     other.expect("*2\r\n$1\r\n").await;
     one.expect("+OK\r\n").await;
@@ -89,7 +89,7 @@ async fn a_pause_of_writes_keeps_what_may_write_until_it_is_ended() {
 #[tokio::test]
 async fn a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
+    let (mut one, mut other) = two_clients(&lab).await;
     other.exchange("MULTI\r\nSET k v\r\n", "+OK\r\n+QUEUED\r\n").await;
     one.send("CLIENT PAUSE 60000 WRITE\r\nPING\r\n").await;
     one.expect("+OK\r\n+PONG\r\n").await;
@@ -101,7 +101,7 @@ async fn a_transaction_with_a_write_from_before_the_pause_waits_with_its_exec() 
 #[tokio::test]
 async fn the_latest_end_and_the_stronger_kind_win() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
+    let (mut one, mut other) = two_clients(&lab).await;
     let begun = lab.env.now();
     one.exchange("CLIENT PAUSE 700 WRITE\r\n", "+OK\r\n").await;
     one.exchange("CLIENT PAUSE 50 ALL\r\n", "+OK\r\n").await;
@@ -110,30 +110,30 @@ async fn the_latest_end_and_the_stronger_kind_win() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_pause_is_not_past_the_deadline_and_a_session_that_ends_drops_it() {
-    let lab = Lab::with(Plan {
-        release_deadline: 2 * A_WHILE,
-        ..Plan::default()
+async fn a_paused_client_outlasts_the_deadline_but_not_the_session() {
+    let lab = Lab::with_options(LabOptions {
+        release_deadline: 2 * QUIET_PERIOD,
+        ..LabOptions::default()
     })
     .await;
-    let (mut one, mut other) = two(&lab).await;
+    let (mut one, mut other) = two_clients(&lab).await;
     for kind in ["WRITE", "ALL"] {
         one.send(format!("CLIENT PAUSE 1000 {kind}\r\n")).await;
         one.expect("+OK\r\n").await;
         other.send_unanswered("INCR n\r\n").await;
         other.expect(":").await;
-        other.line().await;
+        other.read_line().await;
     }
     one.exchange("CLIENT PAUSE 60000\r\n", "+OK\r\n").await;
     other.send_unanswered("INCR n\r\n").await;
     lab.session.end(EndReason::Fenced("by the test".to_owned()));
     other.expect_end().await;
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct.exchange("GET n\r\n", "$1\r\n2\r\n").await;
 }
 
 #[tokio::test]
-async fn replies_of_what_was_executed_before_a_pause_leave_during_it() {
+async fn replies_to_earlier_commands_leave_during_a_pause() {
     let lab = Lab::new().await;
     let (mut one, mut other) = (lab.client().await, lab.client().await);
     lab.write(&mut other, "SET k v\r\n").await;
@@ -143,26 +143,26 @@ async fn replies_of_what_was_executed_before_a_pause_leave_during_it() {
     other.expect("+OK\r\n").await;
     one.expect("+OK\r\n").await;
     // The server is not paused, so the proxy's own connections are not either.
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     direct.exchange("SET k w\r\n", "+OK\r\n").await;
 }
 
 #[tokio::test]
-async fn who_closes_while_it_waits_is_executed_all_the_same() {
+async fn commands_of_a_half_closed_client_run_after_the_pause() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
+    let (mut one, mut other) = two_clients(&lab).await;
     one.exchange("CLIENT PAUSE 400\r\n", "+OK\r\n").await;
     other.send("INCR n\r\nINCR n\r\n").await;
     other.conn.shutdown().await.unwrap();
     other.expect_silence().await;
-    assert_eq!(other.rest().await, b":1\r\n:2\r\n");
+    assert_eq!(other.read_to_end().await, b":1\r\n:2\r\n");
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_told_by_the_server_and_pauses_nothing() {
+async fn an_invalid_pause_gets_an_error_and_pauses_nothing() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
-    let mut direct = lab.direct().await;
+    let (mut one, mut other) = two_clients(&lab).await;
+    let mut direct = lab.direct_client().await;
     for wrong in [
         "CLIENT PAUSE",
         "CLIENT PAUSE x",
@@ -173,20 +173,20 @@ async fn what_is_wrong_is_told_by_the_server_and_pauses_nothing() {
         "CLIENT UNPAUSE now",
     ] {
         direct.send(format!("{wrong}\r\n")).await;
-        let want = direct.line().await;
+        let want = direct.read_line().await;
         assert!(want.starts_with("-ERR "), "{want}");
         one.send(format!("{wrong}\r\n")).await;
-        assert_eq!(one.line().await, want);
+        assert_eq!(one.read_line().await, want);
     }
     one.send("MULTI\r\nCLIENT PAUSE 60000\r\nEXEC\r\n").await;
     one.expect("+OK\r\n-ERR CLIENT PAUSE in a transaction").await;
-    one.line().await;
+    one.read_line().await;
     one.expect("-EXECABORT").await;
-    one.line().await;
+    one.read_line().await;
     one.send("CLIENT PAUSE 60000 ALL x\r\n").await;
     one.expect("-ERR CLIENT PAUSE in a transaction, or with more")
         .await;
-    one.line().await;
+    one.read_line().await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
     // This pause would end beyond the clock's range, so it lasts until CLIENT UNPAUSE.
     one.send("CLIENT PAUSE 9223372036854775807 WRITE\r\n").await;
@@ -197,16 +197,16 @@ async fn what_is_wrong_is_told_by_the_server_and_pauses_nothing() {
 }
 
 #[tokio::test]
-async fn who_may_not_pause_does_not() {
+async fn a_client_without_permission_cannot_pause() {
     let lab = Lab::new().await;
-    let (mut one, mut other) = two(&lab).await;
-    let mut direct = lab.direct().await;
+    let (mut one, mut other) = two_clients(&lab).await;
+    let mut direct = lab.direct_client().await;
     direct
         .exchange("ACL SETUSER few on nopass ~* +@all -client|kill\r\n", "+OK\r\n")
         .await;
     one.send("AUTH few x\r\nCLIENT PAUSE 60000\r\nPING\r\n").await;
     one.expect("+OK\r\n-NOPERM ").await;
-    one.line().await;
+    one.read_line().await;
     one.expect("+PONG\r\n").await;
     other.exchange("SET k v\r\n", "+OK\r\n").await;
     // A client with replies turned off can't pause either. Without a reply, the proxy can't learn whether it has the permission.

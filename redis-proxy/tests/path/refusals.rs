@@ -1,6 +1,6 @@
 //! Tests which commands the client path refuses, and how. The server is real, and gives its usual replies.
 
-use crate::lab::{A_WHILE, Lab, Plan};
+use crate::lab::{Lab, LabOptions, QUIET_PERIOD};
 
 #[tokio::test]
 async fn refusals_come_in_their_place_in_a_pipeline() {
@@ -12,18 +12,18 @@ async fn refusals_come_in_their_place_in_a_pipeline() {
     client
         .expect(":1\r\n-ERR REPLICAOF is refused by Redoubt: ")
         .await;
-    client.line().await;
+    client.read_line().await;
     client
         .expect(":2\r\n-ERR CONFIG REWRITE is refused by Redoubt: ")
         .await;
-    client.line().await;
+    client.read_line().await;
     client.expect(":3\r\n").await;
 }
 
 #[tokio::test]
 async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_error() {
     let lab = Lab::committing().await;
-    let (mut direct, mut client) = (lab.direct().await, lab.client().await);
+    let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
     // A dedicated connection's first reply waits until the proxy has read the server's command table.
     let mut first = lab.client().await;
     first.exchange("SELECT 1\r\nINCR n\r\n", "+OK\r\n:1\r\n").await;
@@ -44,12 +44,12 @@ async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_e
     ] {
         direct.send(format!("{command}\r\n")).await;
         client.send(format!("{command}\r\n")).await;
-        let error = direct.line().await;
+        let error = direct.read_line().await;
         assert!(
             error.starts_with("-ERR wrong number of arguments"),
             "{command}: {error}"
         );
-        assert_eq!(client.line().await, error, "{command}");
+        assert_eq!(client.read_line().await, error, "{command}");
     }
     for command in [
         "SLAVEOF x x",
@@ -59,12 +59,15 @@ async fn a_refused_command_with_the_wrong_number_of_arguments_gets_the_servers_e
         "MODULE LOAD x",
     ] {
         client.send(format!("{command}\r\n")).await;
-        assert!(client.line().await.contains("is refused by Redoubt"), "{command}");
+        assert!(
+            client.read_line().await.contains("is refused by Redoubt"),
+            "{command}"
+        );
     }
 }
 
 #[tokio::test]
-async fn what_has_many_arguments_is_read_whole() {
+async fn all_arguments_of_a_long_command_are_inspected() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     let harmless = "CONFIG SET maxmemory-samples 6 lfu-log-factor 11 hz 11 slowlog-max-len 100 \
@@ -78,14 +81,14 @@ async fn what_has_many_arguments_is_read_whole() {
     client
         .expect("+OK\r\n-ERR CONFIG SET of this parameter is refused by Redoubt: ")
         .await;
-    client.line().await;
+    client.read_line().await;
     client
         .expect("*2\r\n$12\r\nrepl-timeout\r\n$2\r\n60\r\n:0\r\n-ERR ACL of all users, or of one whose ")
         .await;
 }
 
 #[tokio::test]
-async fn who_wants_an_rdb_file_is_told_how_to_get_one() {
+async fn an_rdb_download_is_refused_with_advice() {
     let lab = Lab::committing().await;
     let address = lab.addr.clone();
     let (_, port) = address.rsplit_once(':').unwrap();
@@ -94,15 +97,15 @@ async fn who_wants_an_rdb_file_is_told_how_to_get_one() {
         .args(["-p", port, "--rdb"])
         .arg(file.path().join("dump.rdb"))
         .output();
-    let told = cli.await.unwrap();
-    let said = format!(
+    let output = cli.await.unwrap();
+    let text = format!(
         "{}{}",
-        String::from_utf8_lossy(&told.stdout),
-        String::from_utf8_lossy(&told.stderr)
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        !told.status.success() && said.contains("`redoubt export` writes an RDB file"),
-        "{said}"
+        !output.status.success() && text.contains("`redoubt export` writes an RDB file"),
+        "{text}"
     );
 }
 
@@ -116,7 +119,7 @@ async fn a_refused_command_aborts_a_transaction() {
     client
         .expect("+OK\r\n+QUEUED\r\n-ERR SHUTDOWN is refused by Redoubt: ")
         .await;
-    client.line().await;
+    client.read_line().await;
     client
         .expect("-EXECABORT Transaction discarded because of previous errors.\r\n$-1\r\n")
         .await;
@@ -141,7 +144,7 @@ async fn resp3_passes_and_is_refused_alike() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     client.exchange("HELLO 3\r\n", "%7\r\n").await;
-    while client.line().await != "modules" {}
+    while client.read_line().await != "modules" {}
     client.expect("*0\r\n").await;
     client
         .send("HSET h f v\r\nHGETALL h\r\nPSYNC ? -1\r\nGET none\r\n")
@@ -149,12 +152,12 @@ async fn resp3_passes_and_is_refused_alike() {
     client
         .expect(":1\r\n%1\r\n$1\r\nf\r\n$1\r\nv\r\n-ERR PSYNC is refused by Redoubt: ")
         .await;
-    client.line().await;
+    client.read_line().await;
     client.expect("_\r\n").await;
 }
 
 #[tokio::test]
-async fn protocol_errors_are_answered_as_the_server_itself_does_behind_what_is_held() {
+async fn a_protocol_error_matches_the_servers_and_follows_held_replies() {
     let lab = Lab::new().await;
     let long = "1".repeat(70_000);
     for bad in [
@@ -169,15 +172,15 @@ async fn protocol_errors_are_answered_as_the_server_itself_does_behind_what_is_h
         format!("*1\r\n${long}"),
         long.clone(),
     ] {
-        let (mut direct, mut client) = (lab.direct().await, lab.client().await);
-        direct.send_as_it_is(&bad).await;
-        let error = direct.rest().await;
+        let (mut direct, mut client) = (lab.direct_client().await, lab.client().await);
+        direct.send_raw(&bad).await;
+        let error = direct.read_to_end().await;
         assert!(error.starts_with(b"-ERR Protocol error"), "{error:?}");
         lab.write(&mut client, "SET k v\r\n").await;
-        client.send_as_it_is(&bad).await;
+        client.send_raw(&bad).await;
         client.expect_silence().await;
         lab.commit_all().await;
-        let got = client.rest().await;
+        let got = client.read_to_end().await;
         let want = [b"+OK\r\n", &error[..]].concat();
         assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(&want));
     }
@@ -194,7 +197,7 @@ async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
         ))
         .await;
     assert_eq!(
-        client.rest().await,
+        client.read_to_end().await,
         b":1\r\n-ERR Protocol error: invalid bulk length\r\n"
     );
     let mut client = lab.client().await;
@@ -202,18 +205,21 @@ async fn a_protocol_error_within_a_large_command_executes_nothing_of_it() {
 }
 
 #[tokio::test]
-async fn one_client_too_many_is_told_so() {
-    let lab = Lab::with(Plan {
+async fn a_client_beyond_the_limit_gets_an_error() {
+    let lab = Lab::with_options(LabOptions {
         clients_max: 1,
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
     let mut client = lab.client().await;
     client.exchange("PING\r\n", "+PONG\r\n").await;
     let mut second = lab.client().await;
-    assert_eq!(second.rest().await, b"-ERR max number of clients reached\r\n");
+    assert_eq!(
+        second.read_to_end().await,
+        b"-ERR max number of clients reached\r\n"
+    );
     drop(client);
-    lab.env.sleep(A_WHILE).await;
+    lab.env.sleep(QUIET_PERIOD).await;
     let mut third = lab.client().await;
     third.exchange("PING\r\n", "+PONG\r\n").await;
 }

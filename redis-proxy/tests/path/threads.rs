@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Returns a client for each of the lab's threads, in their order.
-async fn one_on_each_thread(lab: &Lab) -> [Client; 3] {
-    lab.commit_ever();
+async fn client_per_thread(lab: &Lab) -> [Client; 3] {
+    lab.commit_forever();
     let mut clients = [lab.client().await, lab.client().await, lab.client().await];
     for client in &mut clients {
         client.exchange("PING\r\n", "+PONG\r\n").await;
@@ -31,7 +31,7 @@ async fn block(lab: &Lab, thread: usize) -> (mpsc::Sender<()>, Task<()>) {
 #[tokio::test]
 async fn a_blocked_thread_delays_only_its_own_clients() {
     let lab = Lab::with_threads().await;
-    let [mut first, mut second, mut third] = one_on_each_thread(&lab).await;
+    let [mut first, mut second, mut third] = client_per_thread(&lab).await;
     let blocked = block(&lab, 1).await;
     second.send("INCR n\r\n").await;
     first.exchange("INCR n\r\n", ":1\r\n").await;
@@ -43,7 +43,7 @@ async fn a_blocked_thread_delays_only_its_own_clients() {
 #[tokio::test]
 async fn a_pause_is_confirmed_only_when_every_thread_obeys_it() {
     let lab = Lab::with_threads().await;
-    let [mut pausing, mut writer, _] = one_on_each_thread(&lab).await;
+    let [mut pausing, mut writer, _] = client_per_thread(&lab).await;
     let blocked = block(&lab, 1).await;
     pausing.send_unanswered("CLIENT PAUSE 600000 WRITE\r\n").await;
     drop(blocked);
@@ -56,9 +56,9 @@ async fn a_pause_is_confirmed_only_when_every_thread_obeys_it() {
 #[tokio::test]
 async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation() {
     let lab = Lab::with_threads().await;
-    let [_first, mut reader, mut writer] = one_on_each_thread(&lab).await;
+    let [_first, mut reader, mut writer] = client_per_thread(&lab).await;
     reader.send("HELLO 3\r\nCLIENT TRACKING on\r\nGET k\r\n").await;
-    while reader.line().await != "_" {}
+    while reader.read_line().await != "_" {}
     let blocked = block(&lab, 1).await;
     writer.send_unanswered("SET k v\r\n").await;
     drop(blocked);
@@ -70,22 +70,27 @@ async fn a_write_is_answered_only_after_another_thread_has_sent_its_invalidation
 }
 
 #[tokio::test]
-async fn h11_a_script_is_refused_while_one_from_another_thread_runs() {
+async fn h11_a_script_is_refused_while_another_threads_script_runs() {
     let lab = Lab::with_threads().await;
-    let [mut killer, mut long, mut short] = one_on_each_thread(&lab).await;
-    let mut direct = lab.direct().await;
+    let [mut killer, mut long, mut short] = client_per_thread(&lab).await;
+    let mut direct = lab.direct_client().await;
     direct.send("CONFIG SET busy-reply-threshold 2000\r\n").await;
     direct.expect("+OK\r\n").await;
     long.send("*3\r\n$4\r\nEVAL\r\n$17\r\nwhile true do end\r\n$1\r\n0\r\n")
         .await;
     // The server is silent for two seconds before it says that it is busy.
-    while lab.env.timeout(Duration::from_secs(1), pongs(&mut direct)).await == Ok(true) {}
+    while lab
+        .env
+        .timeout(Duration::from_secs(1), answers_ping(&mut direct))
+        .await
+        == Ok(true)
+    {}
     short.send("EVAL return(1) 0\r\n").await;
     short.expect_busy().await;
     killer.exchange("SCRIPT KILL\r\n", "+OK\r\n").await;
 }
 
-async fn pongs(client: &mut Client) -> bool {
+async fn answers_ping(client: &mut Client) -> bool {
     client.send("PING\r\n").await;
-    client.line().await == "+PONG"
+    client.read_line().await == "+PONG"
 }

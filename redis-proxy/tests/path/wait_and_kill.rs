@@ -1,6 +1,6 @@
 //! Tests, with a real server, the proxy's implementation of WAIT, and which connections a client may kill.
 
-use crate::lab::{Lab, Plan, SOON};
+use crate::lab::{Lab, LabOptions, TIMEOUT};
 use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ async fn h12_a_wait_is_answered_when_all_before_it_is_committed() {
 }
 
 #[tokio::test]
-async fn h12_who_waits_for_more_replicas_than_there_are_waits_no_longer_than_it_said() {
-    let lab = Lab::with(Plan {
+async fn h12_a_wait_for_too_many_replicas_ends_at_its_timeout() {
+    let lab = Lab::with_options(LabOptions {
         release_deadline: Duration::from_secs(2),
-        ..Plan::default()
+        ..LabOptions::default()
     })
     .await;
-    lab.commit_ever();
+    lab.commit_forever();
     let (mut client, mut other) = (lab.client().await, lab.client().await);
     client.send("INCR n\r\nWAIT 3 300\r\nINCR n\r\n").await;
     client.expect(":1\r\n").await;
@@ -38,7 +38,7 @@ async fn h12_who_waits_for_more_replicas_than_there_are_waits_no_longer_than_it_
     let begun = lab.env.now();
     client.exchange("WAIT 3 0\r\n", ":1\r\n").await;
     let took = lab.env.now().since(begun);
-    assert!(took >= Duration::from_secs(2) && took < SOON, "{took:?}");
+    assert!(took >= Duration::from_secs(2) && took < TIMEOUT, "{took:?}");
 }
 
 #[tokio::test]
@@ -57,7 +57,7 @@ async fn a_wait_within_a_transaction_is_answered_in_its_place() {
 }
 
 #[tokio::test]
-async fn a_wait_that_is_wrong_is_told_so_by_the_server() {
+async fn an_invalid_wait_gets_the_servers_error() {
     let lab = Lab::committing().await;
     let mut client = lab.client().await;
     for (wrong, error) in [
@@ -71,11 +71,11 @@ async fn a_wait_that_is_wrong_is_told_so_by_the_server() {
 }
 
 #[tokio::test]
-async fn h11_a_client_may_end_anybody_but_the_proxy() {
+async fn h11_a_client_may_kill_any_connection_except_the_proxys() {
     let lab = Lab::committing().await;
     let (mut client, mut other, mut third) = (lab.client().await, lab.client().await, lab.client().await);
     client.send("CLIENT ID\r\n").await;
-    let id: u64 = client.line().await[1..].parse().unwrap();
+    let id: u64 = client.read_line().await[1..].parse().unwrap();
     third.send("SUBSCRIBE c\r\n").await;
     third.expect("*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
 
@@ -96,13 +96,13 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
         other
             .expect("-ERR CLIENT KILL of the proxy's own connections is refused by Redoubt: ")
             .await;
-        other.line().await;
+        other.read_line().await;
     }
     other.send(format!("CLIENT UNBLOCK {own_id}\r\n")).await;
     other
         .expect("-ERR CLIENT UNBLOCK of the proxy's own connection is refused by Redoubt: ")
         .await;
-    other.line().await;
+    other.read_line().await;
 
     other.send(format!("CLIENT KILL ID {id}\r\n")).await;
     other.expect(":1\r\n").await;
@@ -111,7 +111,7 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
     third.expect_end().await;
 
     // The server itself answers for unknown targets and malformed commands.
-    let mut direct = lab.direct().await;
+    let mut direct = lab.direct_client().await;
     for line in [
         format!("CLIENT KILL ID {id}"),
         "CLIENT KILL ID 999999 TYPE normal USER default SKIPME no LADDR 127.0.0.1:1 ADDR 127.0.0.1:1"
@@ -133,11 +133,11 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
     ] {
         direct.send(format!("{line}\r\n")).await;
         other.send(format!("{line}\r\n")).await;
-        assert_eq!(other.line().await, direct.line().await, "{line}");
+        assert_eq!(other.read_line().await, direct.read_line().await, "{line}");
     }
 
     other.send("CLIENT ID\r\n").await;
-    let own: u64 = other.line().await[1..].parse().unwrap();
+    let own: u64 = other.read_line().await[1..].parse().unwrap();
     other.send(format!("CLIENT KILL ID {own} SKIPME no\r\n")).await;
     other.expect(":1\r\n").await;
     other.expect_end().await;
@@ -146,7 +146,7 @@ async fn h11_a_client_may_end_anybody_but_the_proxy() {
 #[test]
 fn catches_waits_that_are_left_to_the_server() {
     assert_catches(
-        "h12_who_waits_for_more_replicas_than_there_are_waits_no_longer_than_it_said",
+        "h12_a_wait_for_too_many_replicas_ends_at_its_timeout",
         "h12_wait_is_the_servers",
     );
 }

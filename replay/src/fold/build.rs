@@ -1,11 +1,11 @@
 //! Runs one compaction, from the start of the scratch server to the commit of the new base.
 
 use super::candidates::Candidate;
-use super::live::{Live, LiveError};
-use crate::config::{COMMIT_DEADLINE, FOLD_CONFIRM_DEADLINE, FoldConfig};
+use super::live::{LiveDataset, LiveError};
+use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
 use crate::master::Shared;
-use crate::scratch::{Content, Scratch, ScratchError, clear_litter, difference, uncertain};
-use crate::source::{Standpoint, walk};
+use crate::scratch::{RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning};
+use crate::source::{StreamPosition, position_at};
 use redoubt_client::{ClientError, NoMajority, WriterError};
 use redoubt_env::planted;
 use redoubt_rdb::Summary;
@@ -13,7 +13,7 @@ use redoubt_types::{Base, BaseName, Offset, ReplId};
 
 /// Why a compaction failed. The old base and all editlogs are unchanged.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FoldError {
+pub(super) enum CompactionError {
     #[error("the journal's tail can't be confirmed: {0}")]
     Journal(#[from] ClientError),
     #[error("the scratch server: {0}")]
@@ -38,21 +38,21 @@ pub(super) enum FoldError {
     },
     #[error("{server} stands at {at}, no further than the base")]
     NothingNew { server: String, at: Offset },
-    #[error("{server} differs from the journal at {at}: {what}; {outcome}")]
+    #[error("{server} differs from the journal at {at}: {detail}; {outcome}")]
     Differs {
         server: String,
         at: Offset,
-        what: String,
+        detail: String,
         outcome: &'static str,
     },
     #[error(
-        "{server} ({theirs}) differs from a scratch server ({ours}) at {at}: {what}; they are different servers, so \
+        "{server} ({theirs}) differs from a scratch server ({ours}) at {at}: {detail}; they are different servers, so \
          nobody is blamed"
     )]
-    Unlike {
+    DifferentServers {
         server: String,
         at: Offset,
-        what: String,
+        detail: String,
         ours: String,
         theirs: String,
     },
@@ -63,76 +63,90 @@ pub(super) enum FoldError {
 }
 
 /// A compaction in progress.
-pub(super) struct Fold<'a> {
+pub(super) struct Compaction<'a> {
     pub(super) shared: &'a Shared,
-    pub(super) config: &'a FoldConfig,
+    pub(super) config: &'a CompactionConfig,
     /// Receives the progress messages.
     pub(super) progress: &'a (dyn Fn(String) + Send + Sync),
 }
 
-impl Fold<'_> {
+impl Compaction<'_> {
     /// Builds a new base, uploads it and commits it.
     ///
     /// # Errors
     /// When a step fails, or the base differs from the live server's data.
-    pub(super) async fn run(self) -> Result<Base, FoldError> {
-        let Fold { shared, config, .. } = self;
-        clear_litter(&shared.env, &config.scratch.dir);
-        self.say("starting a scratch server");
-        let journal = shared.client.describe(FOLD_CONFIRM_DEADLINE).await?;
+    pub(super) async fn run(self) -> Result<Base, CompactionError> {
+        let Compaction { shared, config, .. } = self;
+        remove_orphans(&shared.env, &config.scratch.dir);
+        self.report_progress("starting a scratch server");
+        let journal = shared.client.describe(COMPACTION_CONFIRM_DEADLINE).await?;
         let mut scratch = Scratch::start(&shared.env, &config.scratch, &journal).await?;
-        let (server, live, at) = self.live(&journal, scratch.announced()).await?;
+        let (server, live, at) = self
+            .read_live_server(&journal, scratch.announced_version())
+            .await?;
         // Read the master's uncommitted bytes now. Its backlog may have dropped them by the time the base is saved.
         let uncommitted = match at < live.at {
-            true => Some(self.stream_of(&server, (live.replid, at..live.at)).await?),
+            true => Some(
+                self.read_master_stream(&server, (live.replid, at..live.at))
+                    .await?,
+            ),
             false => None,
         };
-        let from = Standpoint::of(journal.base.as_ref());
-        let here = walk(&shared.env, &shared.client, from, at);
-        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, here, self.progress);
-        let (replid, here) = saved.await?;
-        let mut ahead = None;
+        let from = StreamPosition::at_base(journal.base.as_ref());
+        let position = position_at(&shared.env, &shared.client, from, at);
+        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, position, self.progress);
+        let (replid, position) = saved.await?;
+        let mut content_ahead = None;
         if let Some(stream) = uncommitted {
-            self.say("the scratch server gets the master's uncommitted writes, only to be compared");
-            ahead = Some(scratch.content_ahead(&stream, replid, at..live.at).await?);
+            self.report_progress(
+                "the scratch server gets the master's uncommitted writes, only to be compared",
+            );
+            content_ahead = Some(scratch.content_ahead(&stream, replid, at..live.at).await?);
         }
-        let content = scratch.finish(replid, &here, self.progress).await?;
-        if !readable(&content.summary, &live.content.summary) {
-            let of = |s: &Summary| format!("{} {}", s.magic, s.version);
-            return Err(FoldError::Unfit(format!(
+        let content = scratch.finish(replid, &position, self.progress).await?;
+        if !is_readable_by(&content.summary, &live.content.summary) {
+            let format_version = |s: &Summary| format!("{} {}", s.magic, s.version);
+            return Err(CompactionError::Unfit(format!(
                 "it writes RDBs of version {}, and {server} one of {}, so it may not read them",
-                of(&content.summary),
-                of(&live.content.summary)
+                format_version(&content.summary),
+                format_version(&live.content.summary)
             )));
         }
-        self.compare(&server, ahead.as_ref().unwrap_or(&content), &live)?;
-        let base = manifest(&content, &live, &here);
+        self.compare(&server, content_ahead.as_ref().unwrap_or(&content), &live)?;
+        let base = manifest(&content, &live, &position);
         let previous = journal.base.as_ref().map(|b| b.name);
         let rate = config.bytes_per_second_max;
         let rdb = scratch.rdb();
-        let given = shared.client.give_base(&base, &rdb, rate, |text| self.say(&text));
-        given.await?;
-        self.say("making it the journal's base");
+        let upload = shared
+            .client
+            .upload_base(&base, &rdb, rate, |text| self.report_progress(&text));
+        upload.await?;
+        self.report_progress("making it the journal's base");
         let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
-        committed.map_err(FoldError::Commit)?;
+        committed.map_err(CompactionError::Commit)?;
         Ok(base)
     }
 
-    pub(super) fn say(&self, text: &str) {
+    pub(super) fn report_progress(&self, text: &str) {
         (self.progress)(text.to_owned());
     }
 
     /// Checks that the scratch server and the live server hold the same data.
-    fn compare(&self, server: &Candidate, content: &Content, live: &Live) -> Result<(), FoldError> {
+    fn compare(
+        &self,
+        server: &Candidate,
+        content: &RdbContent,
+        live: &LiveDataset,
+    ) -> Result<(), CompactionError> {
         // This planted bug compares the RDB with itself, so a base that does not match the editlogs would pass (H19).
         let theirs = if planted::on("h19_compared_with_itself") {
             content
         } else {
             &live.content
         };
-        let Some(what) = difference(content, theirs) else {
-            if let Some(what) = uncertain(&content.summary, &theirs.summary) {
-                tracing::warn!(%server, "{what}");
+        let Some(detail) = difference(content, theirs) else {
+            if let Some(detail) = uncompared_warning(&content.summary, &theirs.summary) {
+                tracing::warn!(%server, "{detail}");
             }
             return Ok(());
         };
@@ -140,47 +154,49 @@ impl Fold<'_> {
         let name = |s: &Summary| s.server.clone().unwrap_or_else(|| "an unknown server".to_owned());
         let (ours, theirs) = (name(&content.summary), name(&theirs.summary));
         if ours != theirs {
-            return Err(FoldError::Unlike {
+            return Err(CompactionError::DifferentServers {
                 server,
                 at,
-                what,
+                detail,
                 ours,
                 theirs,
             });
         }
-        links.iter().for_each(|address| self.shared.differs(address));
+        links
+            .iter()
+            .for_each(|address| self.shared.mark_differing(address));
         let outcome = match links.is_empty() {
             false => "it is sent away and gets a full sync",
             true => "it keeps its data, and the journal keeps its base",
         };
-        Err(FoldError::Differs {
+        Err(CompactionError::Differs {
             server,
             at,
-            what,
+            detail,
             outcome,
         })
     }
 }
 
 /// Whether the server that wrote `theirs` can read `ours` (H24).
-fn readable(ours: &Summary, theirs: &Summary) -> bool {
+fn is_readable_by(ours: &Summary, theirs: &Summary) -> bool {
     ours.magic == theirs.magic && ours.version <= theirs.version
 }
 
-fn manifest(content: &Content, live: &Live, here: &Standpoint) -> Base {
-    let Content {
+fn manifest(content: &RdbContent, live: &LiveDataset, position: &StreamPosition) -> Base {
+    let RdbContent {
         summary, checksum, ..
     } = content;
     Base {
         name: BaseName {
-            at: here.at,
+            at: position.at,
             checksum: *checksum,
         },
         replid: live.replid,
-        chain: here.chain,
-        groups: here.groups,
-        db: here.db,
-        captured: here.captured,
+        chain: position.chain,
+        groups: position.transactions,
+        db: position.db,
+        captured: position.captured,
         bytes: summary.bytes,
         rdb_version: summary.version,
         server: summary.server.clone().unwrap_or_default(),

@@ -13,7 +13,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 /// The load to report as a last resort: the leader then picks this replay to compact only if no other replay offers to.
-const LAST_RESORT: u32 = u32::MAX;
+const LAST_RESORT_LOAD: u32 = u32::MAX;
 
 /// A server that may be compared with a new base.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,29 +38,29 @@ impl fmt::Display for Candidate {
 }
 
 /// The servers that a replay knows.
-pub(super) struct Servers<'a> {
+pub(super) struct KnownServers<'a> {
     /// The replay's machine and network namespace.
     pub(super) network: &'a str,
     /// Its own replicas, the most advanced first.
-    pub(super) own: Vec<Follower>,
+    pub(super) own_replicas: Vec<Follower>,
     /// The cells' servers.
     pub(super) upstreams: Vec<Upstream>,
 }
 
-impl Servers<'_> {
+impl KnownServers<'_> {
     /// Returns the load that the replay reports when it offers to compact. A replay that reaches no server reports the highest load, so
     /// that the master's replay is preferred.
     pub(super) fn load(&self) -> u32 {
         let master_is_known = self.upstreams.iter().any(|upstream| upstream.is_master);
-        match self.own.len() {
-            0 if master_is_known && self.reachable().next().is_none() => LAST_RESORT,
+        match self.own_replicas.len() {
+            0 if master_is_known && self.reachable().next().is_none() => LAST_RESORT_LOAD,
             replicas => replicas as u32,
         }
     }
 
     /// Whether the master is the only server that this replay knows.
     pub(super) fn has_only_master(&self) -> bool {
-        self.own.is_empty() && matches!(&self.upstreams[..], [only] if only.is_master)
+        self.own_replicas.is_empty() && matches!(&self.upstreams[..], [only] if only.is_master)
     }
 
     /// Returns the candidates in order. `others` are the online replicas of other replays.
@@ -73,7 +73,7 @@ impl Servers<'_> {
             links: vec![address.clone()],
         };
         let own = self
-            .own
+            .own_replicas
             .iter()
             .map(|own| replica(&own.address, own.showed_password));
         // A loopback address that another host reports would connect to this host's server, which may be the master.
@@ -89,12 +89,12 @@ impl Servers<'_> {
         // needless full sync is better than a standby that differs from the journal and can be promoted.
         let listed: Vec<String> = all.iter().map(|listed| listed.address.clone()).collect();
         let links_of = |standby: &Upstream| {
-            let mut at_its_port = listed.clone();
-            at_its_port.retain(|address| port_of(address) == port_of(&standby.address));
-            let mut links = if at_its_port.is_empty() {
+            let mut same_port = listed.clone();
+            same_port.retain(|address| port_of(address) == port_of(&standby.address));
+            let mut links = if same_port.is_empty() {
                 listed.clone()
             } else {
-                at_its_port
+                same_port
             };
             // Another replay may feed the standby under this address.
             links.extend((!is_local(&standby.address)).then(|| standby.address.clone()));
@@ -118,10 +118,10 @@ impl Servers<'_> {
     fn reachable(&self) -> impl Iterator<Item = &Upstream> {
         self.upstreams
             .iter()
-            .filter(|upstream| self.is_near(upstream) || !is_local(&upstream.address))
+            .filter(|upstream| self.shares_network(upstream) || !is_local(&upstream.address))
     }
 
-    fn is_near(&self, upstream: &Upstream) -> bool {
+    fn shares_network(&self, upstream: &Upstream) -> bool {
         !self.network.is_empty() && upstream.network == self.network
     }
 
@@ -131,7 +131,7 @@ impl Servers<'_> {
         let matches =
             |u: &Upstream| u.cell_host == host_of(address) && port_of(&u.address) == port_of(address);
         !is_local(address)
-            && !self.upstreams.iter().any(|u| self.is_near(u))
+            && !self.upstreams.iter().any(|u| self.shares_network(u))
             && self.upstreams.iter().any(matches)
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! The request is `rdb-only` and acknowledges nothing. So a master never counts it for `WAIT` or `min-replicas-to-write`.
 
-use crate::config::{LIVE_ANSWER_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
-use crate::scratch::Content;
+use crate::config::{LIVE_REPLY_DEADLINE, LIVE_SILENCE_MAX, RDB_READ_BYTES, SERVER_DEADLINE};
+use crate::scratch::RdbContent;
 use bytes::Bytes;
 use redoubt_env::{Elapsed, Env};
 use redoubt_rdb::{Sketch, Transfer, TransferError};
@@ -18,12 +18,12 @@ use std::ops::Range;
 
 /// The dataset of a live server, and its position.
 #[derive(Clone, Debug)]
-pub(super) struct Live {
+pub(super) struct LiveDataset {
     /// The replid that the server named.
     pub(super) replid: ReplId,
     /// The RDB holds exactly the effects before this offset.
     pub(super) at: Offset,
-    pub(super) content: Content,
+    pub(super) content: RdbContent,
 }
 
 /// Why a live server could not be read.
@@ -68,10 +68,10 @@ pub(super) async fn read(
     address: &str,
     auth: Option<Auth>,
     version: Option<String>,
-) -> Result<Live, LiveError> {
+) -> Result<LiveDataset, LiveError> {
     let mut link = Link::connect(env, address).await?;
     // No server knows this random replid, so the request forces a full sync.
-    let stranger = ReplId::from_random(env.random_bytes());
+    let unknown_replid = ReplId::from_random(env.random_bytes());
     let identity = ReplicaIdentity {
         auth,
         listening_port: 0,
@@ -79,11 +79,11 @@ pub(super) async fn read(
         rdb_only: true,
     };
     let (replid, at) = link
-        .ask(identity, stranger, Offset::ZERO)
+        .request_psync(identity, unknown_replid, Offset::ZERO)
         .await?
         .ok_or(LiveError::Continues)?;
-    let content = link.rdb().await?;
-    Ok(Live { replid, at, content })
+    let content = link.read_rdb().await?;
+    Ok(LiveDataset { replid, at, content })
 }
 
 /// Reads the bytes `range` of the stream `replid` from the backlog of the master at `address`.
@@ -104,7 +104,7 @@ pub(super) async fn stream(
         rdb_only: false,
     };
     let (from, len) = (range.start, (range.end.get() - range.start.get()) as usize);
-    if link.ask(identity, replid, from).await?.is_some() {
+    if link.request_psync(identity, replid, from).await?.is_some() {
         return Err(LiveError::Refused(format!(
             "its backlog does not reach back to {from}"
         )));
@@ -124,17 +124,21 @@ impl Link {
         })
     }
 
-    /// Asks for the stream after offset `held`. Returns `None` if the server continues from there. If the server starts a full sync
+    /// Asks for the stream after offset `replica_offset`. Returns `None` if the server continues from there. If the server starts a full sync
     /// instead, returns the replid and offset of its RDB.
-    async fn ask(
+    async fn request_psync(
         &mut self,
         identity: ReplicaIdentity,
         replid: ReplId,
-        held: Offset,
+        replica_offset: Offset,
     ) -> Result<Option<(ReplId, Offset)>, LiveError> {
-        let (env, until) = (&self.env, self.env.now().plus(LIVE_ANSWER_DEADLINE));
+        let (env, until) = (&self.env, self.env.now().plus(LIVE_REPLY_DEADLINE));
         let within = || until.since(env.now()).min(LIVE_SILENCE_MAX);
-        match self.conn.psync(env, identity, (replid, held), within).await? {
+        match self
+            .conn
+            .psync(env, identity, (replid, replica_offset), within)
+            .await?
+        {
             HandshakeOutcome::FullResync { replid, offset } => Ok(Some((replid, offset))),
             HandshakeOutcome::Continue { replid: Some(other) } if other != replid => Err(LiveError::Refused(
                 format!("it continues under the replid {other}"),
@@ -144,11 +148,11 @@ impl Link {
         }
     }
 
-    async fn rdb(&mut self) -> Result<Content, LiveError> {
+    async fn read_rdb(&mut self) -> Result<RdbContent, LiveError> {
         let (mut transfer, mut sketch) = (Transfer::default(), Sketch::default());
         // Before the header, the server can send newlines for any length of time: it must fork, and may first wait for another child
         // process.
-        let until = self.env.now().plus(LIVE_ANSWER_DEADLINE);
+        let until = self.env.now().plus(LIVE_REPLY_DEADLINE);
         while !transfer.is_whole() {
             let within = match transfer.has_begun() {
                 true => LIVE_SILENCE_MAX,
@@ -159,7 +163,7 @@ impl Link {
                 .await?;
         }
         let (summary, checksum) = transfer.finish()?;
-        Ok(Content {
+        Ok(RdbContent {
             summary,
             checksum,
             sketch,

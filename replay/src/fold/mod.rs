@@ -16,5 +16,5 @@ mod live;
 mod tally;
 mod turn;
 
-pub(crate) use tally::FoldTally;
-pub(crate) use turn::take_turns;
+pub(crate) use tally::CompactionCounters;
+pub(crate) use turn::run_compactions;

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 struct Reservation {
     bytes: usize,
     /// When the link's current write began to wait for the replica.
-    waits_since: Option<BootTime>,
+    waiting_since: Option<BootTime>,
     replaced: Arc<Notify>,
 }
 
@@ -43,29 +43,36 @@ impl Budget {
 
     /// Reserves memory for `link`. Returns `None` if too little is free, even after closing the stalled links.
     pub(super) fn reserve(&self, link: u64, sends_base: bool, now: BootTime) -> Option<Share<'_>> {
-        let mut all = self.lock();
-        let used = |all: &BTreeMap<u64, Reservation>| all.values().map(|r| r.bytes).sum::<usize>();
-        let large_links = all.values().filter(|r| r.bytes == LARGE_LINK_BYTES).count();
-        let is_large = large_links < LARGE_LINKS_MAX && used(&all) + LARGE_LINK_BYTES <= LINKS_BYTES_MAX;
+        let mut reservations = self.lock();
+        let used =
+            |reservations: &BTreeMap<u64, Reservation>| reservations.values().map(|r| r.bytes).sum::<usize>();
+        let large_links = reservations
+            .values()
+            .filter(|r| r.bytes == LARGE_LINK_BYTES)
+            .count();
+        let is_large =
+            large_links < LARGE_LINKS_MAX && used(&reservations) + LARGE_LINK_BYTES <= LINKS_BYTES_MAX;
         let bytes = match (is_large, sends_base) {
             (true, _) => LARGE_LINK_BYTES,
             (false, true) => SMALL_BASE_LINK_BYTES,
             (false, false) => SMALL_LINK_BYTES,
         };
-        while used(&all) + bytes > LINKS_BYTES_MAX {
-            let waiting = all.iter().filter_map(|(link, r)| Some((r.waits_since?, *link)));
+        while used(&reservations) + bytes > LINKS_BYTES_MAX {
+            let waiting = reservations
+                .iter()
+                .filter_map(|(link, r)| Some((r.waiting_since?, *link)));
             let (_, stalled) = waiting
                 .min()
                 .filter(|(since, _)| now.since(*since) >= STALLED_AFTER)?;
-            all.remove(&stalled)?.replaced.notify_one();
+            reservations.remove(&stalled)?.replaced.notify_one();
         }
         let replaced = Arc::new(Notify::new());
         let reservation = Reservation {
             bytes,
-            waits_since: None,
+            waiting_since: None,
             replaced: replaced.clone(),
         };
-        all.insert(link, reservation);
+        reservations.insert(link, reservation);
         Some(Share {
             budget: self,
             link,
@@ -93,9 +100,9 @@ impl Share<'_> {
         if let Some(done) = write.as_mut().now_or_never() {
             return done;
         }
-        self.update(|r| r.waits_since = Some(env.now()));
+        self.update(|r| r.waiting_since = Some(env.now()));
         let done = write.await;
-        self.update(|r| r.waits_since = None);
+        self.update(|r| r.waiting_since = None);
         done
     }
 

@@ -33,15 +33,15 @@ pub(super) struct FullSync {
 ///
 /// # Errors
 /// When the replica can't load the base. The message names both versions.
-pub(super) fn readable(base: &Base, version: Option<&str>) -> Result<(), String> {
+pub(super) fn check_loadable(base: &Base, version: Option<&str>) -> Result<(), String> {
     let Some((version, major)) = version.and_then(|v| Some((v, v.split('.').next()?.parse::<u32>().ok()?)))
     else {
         return Ok(());
     };
-    let theirs = base.rdb_version >= VALKEY_RDB_MIN;
+    let is_valkey_format = base.rdb_version >= VALKEY_RDB_MIN;
     if planted::on("h24_any_base")
         || base.rdb_version <= COMMON_RDB_MAX
-        || (theirs && major >= VALKEY_RDB_SINCE)
+        || (is_valkey_format && major >= VALKEY_RDB_SINCE)
     {
         return Ok(());
     }
@@ -124,7 +124,7 @@ mod tests {
     use redoubt_types::{BaseName, Chain, Db, Offset, ReplId, WallTime};
 
     #[test]
-    fn h24_a_base_is_given_to_no_server_that_is_known_not_to_read_it() {
+    fn h24_a_replica_that_cannot_load_the_base_is_refused() {
         let base = |rdb_version| Base {
             name: BaseName {
                 at: Offset::new(9),
@@ -150,7 +150,7 @@ mod tests {
             (12, None, true),
             (12, Some("no version"), true),
         ] {
-            let found = readable(&base(rdb), version);
+            let found = check_loadable(&base(rdb), version);
             assert_eq!(found.is_ok(), fits, "{rdb} {version:?}");
             if let Err(why) = found {
                 assert!(

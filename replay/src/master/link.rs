@@ -5,14 +5,14 @@
 //! the replica reads. [`LinkPlan`] decides what may be sent.
 
 use super::budget::Share;
-use super::full_sync::{FullSync, readable};
+use super::full_sync::{FullSync, check_loadable};
 use super::registry::address;
 use super::serve::Shared;
 use crate::config::{
     CATCH_UP_POLL_EVERY, CLOSE_DEADLINE, HANDSHAKE_DEADLINE, KEEPALIVE_EVERY, LINK_BUFFER_BYTES,
     REPLICA_SILENCE_MAX,
 };
-use crate::source::{LinkPlan, PlanError, Verdict, confirmed};
+use crate::source::{LinkAction, LinkPlan, PlanError, confirmed};
 use bytes::{BufMut, BytesMut};
 use futures_util::FutureExt;
 use redoubt_client::{CatchUp, Client, ClientError, Description, TailError, TailEvent};
@@ -62,17 +62,17 @@ struct Replica {
     id: u64,
     address: String,
     /// Whether the replica is receiving a base. It sends nothing meanwhile.
-    takes_base: AtomicBool,
+    is_receiving_base: AtomicBool,
 }
 
 impl Replica {
     fn new(shared: &Arc<Shared>, id: u64, address: String) -> Self {
-        shared.registry().waiting(&address, id);
+        shared.registry().record_psync(&address, id);
         Replica {
             shared: shared.clone(),
             id,
             address,
-            takes_base: AtomicBool::new(false),
+            is_receiving_base: AtomicBool::new(false),
         }
     }
 
@@ -95,7 +95,7 @@ impl Replica {
 
 impl Drop for Replica {
     fn drop(&mut self) {
-        self.shared.registry().gone(&self.address, self.id);
+        self.shared.registry().remove_link(&self.address, self.id);
     }
 }
 
@@ -107,7 +107,7 @@ pub(super) async fn serve(shared: Arc<Shared>, id: u64, conn: Box<dyn Conn>, pee
         }
         Err(e @ (LinkError::Tail(_) | LinkError::Plan(_) | LinkError::Base(_) | LinkError::Differs)) => {
             tracing::error!(peer, "link closed: {e}");
-            shared.registry().troubled(e.to_string());
+            shared.registry().record_error(e.to_string());
         }
         Err(e) => tracing::info!(peer, "link closed: {e}"),
     }
@@ -122,15 +122,15 @@ async fn link(
 ) -> Result<LineageStep, LinkError> {
     let mut input = BytesMut::new();
     let asking = handshake(shared.password.is_some(), &mut conn, &mut input);
-    let asked = shared.env.timeout(HANDSHAKE_DEADLINE, asking).await;
-    let (asked, handshake) = match asked.map_err(|_| LinkError::Slow)? {
+    let request = shared.env.timeout(HANDSHAKE_DEADLINE, asking).await;
+    let (request, handshake) = match request.map_err(|_| LinkError::Slow)? {
         Err(error @ LinkError::Handshake(_)) => {
             // The replica was sent the reason. Closing with unread input could discard that message.
             conn.shutdown().await?;
             drain(shared, &mut conn).await;
             return Err(error);
         }
-        asked => asked?,
+        request => request?,
     };
     if shared
         .password
@@ -143,7 +143,7 @@ async fn link(
         )
         .await;
     }
-    let replica = Replica::new(shared, id, address(peer, asked.ip.as_deref(), asked.port));
+    let replica = Replica::new(shared, id, address(peer, request.ip.as_deref(), request.port));
     if shared
         .login
         .as_ref()
@@ -152,8 +152,8 @@ async fn link(
         shared.registry().showed_password(&replica.address, id);
     }
     let quorum = confirmed(&shared.env, &shared.client, &shared.endpoints);
-    let description = keep_waiting(shared, &mut conn, &mut input, quorum).await?;
-    let (plan, full, share) = give_answer(&replica, &asked, description, &mut conn, &mut input).await?;
+    let description = await_with_keepalive(shared, &mut conn, &mut input, quorum).await?;
+    let (plan, full, share) = reply_to_psync(&replica, &request, description, &mut conn, &mut input).await?;
     stream(&replica, &share, plan, full, conn, input).await
 }
 
@@ -169,35 +169,35 @@ pub(crate) async fn handshake(
     };
     let mut out = BytesMut::new();
     loop {
-        let asked = handshake.feed(input, &mut out);
-        if let Err(error) = &asked {
+        let request = handshake.feed(input, &mut out);
+        if let Err(error) = &request {
             // PSYNC is not answered yet, so this line is not part of any stream (H15).
             out.put_slice(format!("-ERR {error}\r\n").as_bytes());
         }
         // Write before handling an error, so that the replica can log our reply.
         conn.write_all(&out).await?;
         out.clear();
-        if let Some(asked) = asked? {
-            return Ok((asked, handshake));
+        if let Some(request) = request? {
+            return Ok((request, handshake));
         }
         read_more(conn, input).await?;
     }
 }
 
-/// Awaits `wanted`, and sends newlines to the replica meanwhile. To a stock replica, newlines mean that the master is preparing its reply.
-async fn keep_waiting<T>(
+/// Awaits `future`, and sends newlines to the replica meanwhile. To a stock replica, newlines mean that the master is preparing its reply.
+async fn await_with_keepalive<T>(
     shared: &Shared,
     conn: &mut Box<dyn Conn>,
     input: &mut BytesMut,
-    wanted: impl Future<Output = T>,
+    future: impl Future<Output = T>,
 ) -> Result<T, LinkError> {
     let env = &shared.env;
-    let mut wanted = pin!(wanted);
+    let mut future = pin!(future);
     let mut newline_at = env.now().plus(KEEPALIVE_EVERY);
     loop {
         tokio::select! {
             biased;
-            found = &mut wanted => return Ok(found),
+            found = &mut future => return Ok(found),
             () = env.sleep_until(newline_at) => {
                 conn.write_all(b"\n").await?;
                 newline_at = env.now().plus(KEEPALIVE_EVERY);
@@ -214,15 +214,15 @@ async fn keep_waiting<T>(
 }
 
 /// Answers the PSYNC. After this, only the base of a full sync and the stream may be written.
-async fn give_answer<'a>(
+async fn reply_to_psync<'a>(
     replica: &'a Replica,
-    asked: &PsyncRequest,
+    request: &PsyncRequest,
     description: Description,
     conn: &mut Box<dyn Conn>,
     input: &mut BytesMut,
 ) -> Result<(LinkPlan, Option<FullSync>, Share<'a>), LinkError> {
     let shared = &replica.shared;
-    if !asked.psync2 {
+    if !request.psync2 {
         // Without psync2 the replica can't receive the newest replid, which every reply must name (H15).
         return refuse(conn, "this master needs replicas with capa psync2").await;
     }
@@ -234,7 +234,7 @@ async fn give_answer<'a>(
     let ask = if (shared.span.is_some() && !had_base) || differs {
         PsyncAsk::Full
     } else {
-        asked.ask
+        request.ask
     };
     let Description {
         lineage,
@@ -248,12 +248,12 @@ async fn give_answer<'a>(
     let base = shared.span.as_ref().map_or(base, |span| span.base.clone());
     let base_at = base.as_ref().map_or(Offset::ZERO, |b| b.at());
     let beginning = if shared.span.is_some() { base_at } else { beginning };
-    let given = answer(&lineage, position.tail, beginning, base_at, &ask);
-    let sends_base = base.is_some() && matches!(given, PsyncAnswer::FullResync { .. });
+    let reply = answer(&lineage, position.tail, beginning, base_at, &ask);
+    let sends_base = base.is_some() && matches!(reply, PsyncAnswer::FullResync { .. });
     let Some(share) = shared.budget.reserve(replica.id, sends_base, shared.env.now()) else {
         return refuse(conn, "the replay has no memory for another replica").await;
     };
-    let (from, full) = match given {
+    let (from, full) = match reply {
         PsyncAnswer::Continue { from, .. } => (from, None),
         PsyncAnswer::FullResync { at, .. } if at < beginning => {
             return refuse(conn, "the journal has no base to begin from").await;
@@ -263,17 +263,17 @@ async fn give_answer<'a>(
         PsyncAnswer::FullResync { at, .. } => {
             if let Some(why) = base
                 .as_ref()
-                .and_then(|b| readable(b, asked.version.as_deref()).err())
+                .and_then(|b| check_loadable(b, request.version.as_deref()).err())
             {
-                shared.registry().troubled(why.clone());
+                shared.registry().record_error(why.clone());
                 return refuse(conn, &why).await;
             }
             let client = replica.client(&share);
-            let begun = FullSync::begin(&shared.env, &client, base);
-            match keep_waiting(shared, conn, input, begun).await? {
+            let starting_sync = FullSync::begin(&shared.env, &client, base);
+            match await_with_keepalive(shared, conn, input, starting_sync).await? {
                 Ok(full) => (at, Some(full)),
                 Err(e) => {
-                    shared.registry().troubled(e.to_string());
+                    shared.registry().record_error(e.to_string());
                     return refuse(conn, &format!("the journal's base can't be read: {e}")).await;
                 }
             }
@@ -281,11 +281,12 @@ async fn give_answer<'a>(
     };
     let replid = lineage.last().replid;
     let mut out = BytesMut::new();
-    given.encode(asked.psync2, &mut out);
-    replica.takes_base.store(full.is_some(), Ordering::Relaxed);
-    let full_syncs = shared
-        .registry()
-        .answered(&replica.address, replica.id, replid, from, full.is_some());
+    reply.encode(request.psync2, &mut out);
+    replica.is_receiving_base.store(full.is_some(), Ordering::Relaxed);
+    let full_syncs =
+        shared
+            .registry()
+            .record_reply(&replica.address, replica.id, replid, from, full.is_some());
     let (address, offset, tail) = (&replica.address, from.get(), position.tail.get());
     match &full {
         // This is a scratch server or a rebuild target, so no replica loses data.
@@ -294,11 +295,11 @@ async fn give_answer<'a>(
             tracing::info!(address, %replid, offset, bytes, "feeding it from the base");
         }
         Some(full) => {
-            warn_of_foreign_data(replica, &asked.ask, &lineage);
+            warn_of_foreign_data(replica, &request.ask, &lineage);
             let bytes = full.bytes();
-            tracing::info!(address, %replid, offset, bytes, tail, full_syncs, asked = ?asked.ask, "full sync");
+            tracing::info!(address, %replid, offset, bytes, tail, full_syncs, asked = ?request.ask, "full sync");
         }
-        None => tracing::info!(address, %replid, offset, tail, full_syncs, asked = ?asked.ask, "continue"),
+        None => tracing::info!(address, %replid, offset, tail, full_syncs, asked = ?request.ask, "continue"),
     }
     conn.write_all(&out).await?;
     Ok((
@@ -310,8 +311,11 @@ async fn give_answer<'a>(
 
 /// Warns when a base replaces data that this journal never had, such as that of a deleted journal of the same name.
 fn warn_of_foreign_data(replica: &Replica, ask: &PsyncAsk, lineage: &Lineage) {
-    if let PsyncAsk::Partial { replid, held } = ask
-        && *held > Offset::ZERO
+    if let PsyncAsk::Partial {
+        replid,
+        held: acked_offset,
+    } = ask
+        && *acked_offset > Offset::ZERO
         && lineage.steps().all(|step| step.replid != *replid)
     {
         let (address, journal) = (&replica.address, replica.shared.client.journal());
@@ -340,11 +344,11 @@ async fn stream(
     input: BytesMut,
 ) -> Result<LineageStep, LinkError> {
     let (mut reader, mut writer) = split(conn);
-    let given = async {
+    let sending = async {
         if let Some(full) = full {
             full.send(&replica.shared.env, share, &mut writer).await?;
             share.base_sent();
-            replica.takes_base.store(false, Ordering::Relaxed);
+            replica.is_receiving_base.store(false, Ordering::Relaxed);
         }
         let mut buffered = BufWriter::with_capacity(LINK_BUFFER_BYTES, &mut writer);
         let fed = feed(replica, share, plan, &mut buffered).await;
@@ -361,11 +365,11 @@ async fn stream(
     };
     let next = tokio::select! {
         biased;
-        gone = acknowledgements(replica, &mut reader, input) => return gone.map(|never| match never {}),
-        () = expelled(replica) => return Err(LinkError::Differs),
+        gone = read_acks(replica, &mut reader, input) => return gone.map(|never| match never {}),
+        () = wait_until_expelled(replica) => return Err(LinkError::Differs),
         () = share.replaced() => return Err(LinkError::Stalled),
         never = mark_online(replica) => match never {},
-        fed = given => fed?,
+        fed = sending => fed?,
     };
     // Close the write side first. With unread acknowledgements, a full close would reset the connection, and the replica could lose bytes
     // that it has not read yet.
@@ -379,11 +383,11 @@ async fn mark_online(replica: &Replica) -> std::convert::Infallible {
     let (shared, mut catch_up) = (&replica.shared, CatchUp::default());
     // Skip this when feeding a span (a fixed range): it does not follow the tail, and no clients read from its server.
     while shared.span.is_none() {
-        let held = shared.registry().held(&replica.address, replica.id);
-        if let Some(held) = held
-            && catch_up.check(&shared.client, held, RPC_DEADLINE).await
+        let acked_offset = shared.registry().acked_offset(&replica.address, replica.id);
+        if let Some(acked_offset) = acked_offset
+            && catch_up.check(&shared.client, acked_offset, RPC_DEADLINE).await
         {
-            shared.registry().caught_up(&replica.address, replica.id);
+            shared.registry().mark_online(&replica.address, replica.id);
             break;
         }
         shared.env.sleep(CATCH_UP_POLL_EVERY).await;
@@ -392,7 +396,7 @@ async fn mark_online(replica: &Replica) -> std::convert::Infallible {
 }
 
 /// Waits until the link must close because the replica differs from the journal.
-async fn expelled(replica: &Replica) {
+async fn wait_until_expelled(replica: &Replica) {
     let mut differing = replica.shared.differing.subscribe();
     while !replica.shared.registry().is_expelled(replica.id) {
         if differing.changed().await.is_err() {
@@ -420,7 +424,7 @@ async fn feed(
     mut plan: LinkPlan,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Option<LineageStep>, LinkError> {
-    if plan.verdict()? == Verdict::Rest {
+    if plan.next_action()? == LinkAction::Idle {
         return Ok(None);
     }
     let env = &replica.shared.env;
@@ -436,37 +440,37 @@ async fn feed(
         };
         // Handle the lineage first. A promotion may have happened between the reply to PSYNC and the tail's start, and the link must know
         // where its replid ends before it handles an entry.
-        let mut verdict = plan.verdict()?;
+        let mut decision = plan.next_action()?;
         if let Some(lineage) = tailer.lineage()
             && lineage.len() != steps_known
         {
             steps_known = lineage.len();
-            verdict = plan.learn(lineage)?;
+            decision = plan.learn_lineage(lineage)?;
         }
-        if verdict == Verdict::GoOn {
-            verdict = match event {
+        if decision == LinkAction::Continue {
+            decision = match event {
                 TailEvent::Entry(entry) => {
-                    let bytes = plan.entry(entry.start, entry.bytes, entry.replid)?;
+                    let bytes = plan.sendable_part(entry.start, entry.bytes, entry.replid)?;
                     // Record the offset before writing, or the acknowledgement could arrive first.
                     replica.sent(plan.position());
                     share.write(env, writer.write_all(&bytes)).await?;
-                    plan.verdict()?
+                    plan.next_action()?
                 }
-                TailEvent::Lineage(step) => plan.step(&step)?,
-                TailEvent::Mark { .. } | TailEvent::End => verdict,
+                TailEvent::Lineage(step) => plan.learn_step(&step)?,
+                TailEvent::Mark { .. } | TailEvent::End => decision,
             };
         }
-        match verdict {
-            Verdict::GoOn => {}
-            Verdict::Ended(next) => return Ok(Some(next)),
-            Verdict::Rest => return Ok(None),
+        match decision {
+            LinkAction::Continue => {}
+            LinkAction::Ended(next) => return Ok(Some(next)),
+            LinkAction::Idle => return Ok(None),
         }
     }
 }
 
 /// Reads acknowledgements until the replica is gone. A replica is silent while it receives a base, and sends newlines while it loads it.
 /// The code that sends the base has its own timeout.
-async fn acknowledgements(
+async fn read_acks(
     replica: &Replica,
     reader: &mut (impl AsyncRead + Unpin),
     mut input: BytesMut,
@@ -474,7 +478,7 @@ async fn acknowledgements(
     let mut acks = ReplicaAcks::new();
     loop {
         acks.feed(&mut input, |ack| replica.acked(ack.offset))?;
-        let takes_base = replica.takes_base.load(Ordering::Relaxed);
+        let is_receiving_base = replica.is_receiving_base.load(Ordering::Relaxed);
         let read = replica
             .shared
             .env
@@ -482,7 +486,7 @@ async fn acknowledgements(
             .await;
         match read {
             Ok(read) => read?,
-            Err(_) if takes_base => {}
+            Err(_) if is_receiving_base => {}
             Err(_) => return Err(LinkError::Silent),
         }
     }

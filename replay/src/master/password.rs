@@ -41,7 +41,8 @@ impl PortPassword {
 
     /// Whether the replica has sent the password.
     pub(super) fn admits(&self, env: &Env, handshake: &MasterHandshake) -> bool {
-        let present = || read_password(&**env.files(), self.file.as_ref()?).ok();
-        handshake.has_shown(&self.loaded.borrow()) || present().is_some_and(|new| handshake.has_shown(&new))
+        let read_current = || read_password(&**env.files(), self.file.as_ref()?).ok();
+        handshake.has_shown(&self.loaded.borrow())
+            || read_current().is_some_and(|new| handshake.has_shown(&new))
     }
 }

@@ -5,7 +5,7 @@ use crate::error::Error;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ServerFiles, TlsServer};
 use redoubt_env::net::{Listener, Prepare, Prepared, host_of, is_loopback};
-use redoubt_security::limits::{LOBBY_MAX, Limited, Lobby, PortOptions, Protocol};
+use redoubt_security::limits::{LOBBY_MAX, Limited, PortOptions, Protocol, UnauthenticatedConnections};
 use redoubt_security::{PacedLog, PortRoles, Role};
 use redoubt_types::JournalName;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(crate) async fn listen_on(
     address: &str,
     ports: &PortOptions,
 ) -> Result<Box<dyn Listener>, Error> {
-    Ok(limited(env, bind(env, address).await?, ports))
+    Ok(with_limits(env, bind(env, address).await?, ports))
 }
 
 /// Listens on `address` with TLS. A connection counts towards the limits only after its handshake.
@@ -33,24 +33,24 @@ pub(super) async fn listen_with_tls(
         .reloads
         .add_certificates("the TLS port's certificates", server.certificates());
     let log = PacedLog::new(env);
-    let lobby = Lobby::new(env, LOBBY_MAX);
+    let unauthenticated = UnauthenticatedConnections::new(env, LOBBY_MAX);
     let prepare: Prepare = Box::new(move |conn, peer| {
-        let (ticket, mut eviction) = lobby.enter(&peer);
+        let (ticket, mut eviction) = unauthenticated.enter(&peer);
         let (accepting, roles, journal) = (server.accept_known(conn), roles.clone(), journal.clone());
         let log = log.clone();
         Box::pin(async move {
             let _ticket = ticket;
             let refused = |error: &_| log.refused_handshake(&peer, error);
-            let (conn, shown) = eviction.race(accepting).await?.inspect_err(refused)?;
+            let (conn, certificate) = eviction.race(accepting).await?.inspect_err(refused)?;
             roles
-                .check(shown.as_deref(), Role::Reader, journal.as_str())
+                .check(certificate.as_deref(), Role::Reader, journal.as_str())
                 .inspect_err(refused)?;
             Ok((conn, peer))
         })
     });
     let inner = bind(env, address).await?;
     tracing::info!(listen = inner.local_addr(), "replicas may connect over TLS");
-    Ok(limited(
+    Ok(with_limits(
         env,
         Box::new(Prepared::new(env.clone(), inner, prepare)),
         ports,
@@ -62,16 +62,19 @@ pub(crate) type Exposure = (&'static str, Option<String>);
 
 /// Finds the ports that expose the data without authentication.
 pub(super) fn exposures(config: &Config) -> Vec<Exposure> {
-    let servers_have_password = config.fold.as_ref().is_some_and(|fold| fold.auth.is_some());
+    let servers_have_password = config
+        .fold
+        .as_ref()
+        .is_some_and(|compaction| compaction.auth.is_some());
     let warning = |address: &str| {
-        let who = match is_loopback(host_of(address)) {
+        let audience = match is_loopback(host_of(address)) {
             _ if config.access.password_file.is_some() => return None,
             false => "anyone who can reach this address",
             true if servers_have_password => "every user of this host",
             true => return None,
         };
         Some(format!(
-            "{who} can read all data: {address} requires no password (--listen-password-file)"
+            "{audience} can read all data: {address} requires no password (--listen-password-file)"
         ))
     };
     let plain = Some(&config.listen).filter(|address| *address != "none");
@@ -90,7 +93,7 @@ async fn bind(env: &Env, address: &str) -> Result<Box<dyn Listener>, Error> {
     })
 }
 
-fn limited(env: &Env, listener: Box<dyn Listener>, ports: &PortOptions) -> Box<dyn Listener> {
+fn with_limits(env: &Env, listener: Box<dyn Listener>, ports: &PortOptions) -> Box<dyn Listener> {
     let limits = ports.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4);
     Limited::wrap(env, listener, "replication", Protocol::Resp, limits)
 }

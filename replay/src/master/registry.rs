@@ -8,7 +8,7 @@ use redoubt_client::ReplicaReport;
 use redoubt_types::{Offset, ReplId};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::config::{DIFFERING_TOLD_MAX, REPLICA_ADDRESSES_MAX};
+use crate::config::{DIFFERING_REPORTED_MAX, REPLICA_ADDRESSES_MAX};
 
 /// Returns a replica's `host:port`. Uses the `ip` and `port` that the replica announced, and takes any missing part from `peer`.
 pub(crate) fn address(peer: &str, ip: Option<&str>, port: Option<u16>) -> String {
@@ -76,22 +76,22 @@ pub(crate) struct Follower {
 pub(crate) struct Registry {
     links: BTreeMap<String, Link>,
     /// The replid that the last PSYNC was answered with.
-    newest: Option<ReplId>,
+    last_replid: Option<ReplId>,
     full_syncs: BTreeMap<String, u64>,
     /// The total of full syncs, including those of forgotten addresses.
     all_full_syncs: u64,
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// The replicas that differ from the journal and have not loaded a base since.
     differing: BTreeSet<String>,
     /// The differing replicas of other replays, until they are reported to the leader.
-    elsewhere: BTreeSet<String>,
+    unreported_differing: BTreeSet<String>,
     /// The ids of the links that must close because their replica differs from the journal.
     expelled: BTreeSet<u64>,
 }
 
 impl Registry {
     /// Records that the replica at `address` has sent PSYNC on connection `id`.
-    pub(crate) fn waiting(&mut self, address: &str, id: u64) {
+    pub(crate) fn record_psync(&mut self, address: &str, id: u64) {
         let link = Link {
             id,
             state: LinkState::Waiting,
@@ -105,7 +105,7 @@ impl Registry {
 
     /// Records the reply on connection `id`: the stream of `replid` starts at `from`, after a full sync if `full`. Returns how many full
     /// syncs the address has had.
-    pub(crate) fn answered(
+    pub(crate) fn record_reply(
         &mut self,
         address: &str,
         id: u64,
@@ -124,7 +124,7 @@ impl Registry {
                 LinkState::CatchingUp
             };
         }
-        self.newest = Some(replid);
+        self.last_replid = Some(replid);
         if full {
             self.count_full_sync(address);
         }
@@ -139,13 +139,13 @@ impl Registry {
     }
 
     /// Returns the offset that the replica of connection `id` has acknowledged, once it has loaded its base.
-    pub(crate) fn held(&mut self, address: &str, id: u64) -> Option<Offset> {
+    pub(crate) fn acked_offset(&mut self, address: &str, id: u64) -> Option<Offset> {
         let link = self.link(address, id)?;
         (link.state >= LinkState::CatchingUp).then_some(link.acked)
     }
 
     /// Records that the replica of connection `id` has reached the tail.
-    pub(crate) fn caught_up(&mut self, address: &str, id: u64) {
+    pub(crate) fn mark_online(&mut self, address: &str, id: u64) {
         if let Some(link) = self.link(address, id) {
             link.state = LinkState::Online;
         }
@@ -172,12 +172,12 @@ impl Registry {
 
     /// Records that the replica at `address` differs from the journal. Its link must close, and its next sync must be a full sync. If the
     /// replica has no link here, its address is queued for a report, which the leader passes to the replay that feeds it.
-    pub(crate) fn differs(&mut self, address: &str) {
+    pub(crate) fn mark_differing(&mut self, address: &str) {
         let link = self.links.get(address);
         self.expelled.extend(link.map(|link| link.id));
         let all = match link {
             Some(_) => &mut self.differing,
-            None => &mut self.elsewhere,
+            None => &mut self.unreported_differing,
         };
         if all.len() < REPLICA_ADDRESSES_MAX {
             all.insert(address.to_owned());
@@ -185,13 +185,18 @@ impl Registry {
     }
 
     /// Returns the differing replicas that have no link here.
-    pub(crate) fn elsewhere(&self) -> Vec<String> {
-        self.elsewhere.iter().take(DIFFERING_TOLD_MAX).cloned().collect()
+    pub(crate) fn unreported_differing(&self) -> Vec<String> {
+        self.unreported_differing
+            .iter()
+            .take(DIFFERING_REPORTED_MAX)
+            .cloned()
+            .collect()
     }
 
     /// Records that these replicas were reported to the journal's leader.
-    pub(crate) fn told_elsewhere(&mut self, told: &[String]) {
-        self.elsewhere.retain(|address| !told.contains(address));
+    pub(crate) fn mark_reported(&mut self, reported: &[String]) {
+        self.unreported_differing
+            .retain(|address| !reported.contains(address));
     }
 
     /// Whether the replica at `address` must get a base, whatever offset it claims.
@@ -206,7 +211,11 @@ impl Registry {
 
     /// Returns this replay's replicas that differ from the journal.
     pub(crate) fn differing(&self) -> Vec<String> {
-        self.differing.iter().take(DIFFERING_TOLD_MAX).cloned().collect()
+        self.differing
+            .iter()
+            .take(DIFFERING_REPORTED_MAX)
+            .cloned()
+            .collect()
     }
 
     /// Returns the replicas that have loaded their base, the most advanced first.
@@ -226,7 +235,7 @@ impl Registry {
     }
 
     /// Records that connection `id` has closed.
-    pub(crate) fn gone(&mut self, address: &str, id: u64) {
+    pub(crate) fn remove_link(&mut self, address: &str, id: u64) {
         if self.link(address, id).is_some() {
             self.links.remove(address);
         }
@@ -241,7 +250,7 @@ impl Registry {
                 address: address.clone(),
                 acked: link.acked,
                 sent: link.sent,
-                replid: link.replid.or(self.newest)?,
+                replid: link.replid.or(self.last_replid)?,
                 state: link.state.name().to_owned(),
                 full_syncs: self.full_syncs(address),
             })
@@ -250,13 +259,13 @@ impl Registry {
     }
 
     /// Records why the journal could not be sent to a link.
-    pub(crate) fn troubled(&mut self, why: String) {
-        self.trouble = Some(why);
+    pub(crate) fn record_error(&mut self, why: String) {
+        self.last_error = Some(why);
     }
 
     /// Returns the last reason why the journal could not be sent to a link.
-    pub(crate) fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+    pub(crate) fn last_error(&self) -> Option<&str> {
+        self.last_error.as_deref()
     }
 
     /// Returns the number of full syncs of `address`.
@@ -315,19 +324,19 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_shown_once_as_its_newest_link_has_it() {
+    fn an_address_is_reported_once_with_its_newest_link() {
         let mut r = Registry::default();
-        r.waiting("h:1", 1);
+        r.record_psync("h:1", 1);
         assert!(r.reports().is_empty(), "nothing is known of it yet");
-        assert_eq!(r.answered("h:1", 1, replid(), Offset::ZERO, true), 1);
+        assert_eq!(r.record_reply("h:1", 1, replid(), Offset::ZERO, true), 1);
         assert_eq!(r.reports()[0].state, "sync");
         r.sent("h:1", 1, Offset::new(9));
         r.acked("h:1", 1, Offset::new(7));
         // The replica comes back before its old connection is known to be gone.
-        r.waiting("h:1", 2);
-        assert_eq!(r.answered("h:1", 2, replid(), Offset::new(9), false), 1);
-        r.caught_up("h:1", 2);
-        r.gone("h:1", 1);
+        r.record_psync("h:1", 2);
+        assert_eq!(r.record_reply("h:1", 2, replid(), Offset::new(9), false), 1);
+        r.mark_online("h:1", 2);
+        r.remove_link("h:1", 1);
         r.acked("h:1", 1, Offset::new(8));
         let reports = r.reports();
         assert_eq!(reports.len(), 1);
@@ -336,25 +345,25 @@ mod tests {
             (Offset::new(9), Offset::new(9))
         );
         assert_eq!((reports[0].state.as_str(), reports[0].full_syncs), ("online", 1));
-        r.gone("h:1", 2);
+        r.remove_link("h:1", 2);
         assert!(r.reports().is_empty());
     }
 
     #[test]
-    fn h19_a_replica_that_differs_is_sent_away_and_gets_nothing_but_a_base() {
+    fn h19_a_differing_replica_is_disconnected_and_gets_a_full_sync() {
         let mut r = Registry::default();
         for (id, address) in [(1, "h:1"), (2, "h:2")] {
-            r.waiting(address, id);
-            r.answered(address, id, replid(), Offset::ZERO, false);
+            r.record_psync(address, id);
+            r.record_reply(address, id, replid(), Offset::ZERO, false);
         }
         r.acked("h:2", 2, Offset::new(9));
         assert_eq!(followers(&r), ["h:2", "h:1"], "the furthest first");
-        r.differs("h:1");
+        r.mark_differing("h:1");
         assert!(r.is_differing("h:1") && r.is_expelled(1) && !r.is_expelled(2));
-        r.gone("h:1", 1);
-        r.waiting("h:1", 3);
+        r.remove_link("h:1", 1);
+        r.record_psync("h:1", 3);
         assert!(!r.is_expelled(3), "the link over which it gets its base");
-        r.answered("h:1", 3, replid(), Offset::ZERO, true);
+        r.record_reply("h:1", 3, replid(), Offset::ZERO, true);
         assert_eq!(r.differing(), ["h:1"], "it has not loaded it yet");
         assert_eq!(followers(&r), ["h:2"]);
         r.acked("h:1", 3, Offset::new(1));
@@ -362,17 +371,17 @@ mod tests {
     }
 
     #[test]
-    fn h19_of_a_replica_that_another_feeds_that_one_is_told() {
+    fn h19_a_differing_replica_of_another_replay_is_reported() {
         let mut r = Registry::default();
-        r.differs("h:1");
+        r.mark_differing("h:1");
         assert!(!r.is_differing("h:1"));
-        assert_eq!(r.elsewhere(), ["h:1"]);
-        r.told_elsewhere(&["h:1".to_owned()]);
-        assert_eq!(r.elsewhere(), [""; 0]);
+        assert_eq!(r.unreported_differing(), ["h:1"]);
+        r.mark_reported(&["h:1".to_owned()]);
+        assert_eq!(r.unreported_differing(), [""; 0]);
     }
 
     #[test]
-    fn an_address_is_what_was_announced_and_the_rest_is_seen() {
+    fn an_address_uses_announced_parts_and_falls_back_to_the_peer() {
         assert_eq!(address("10.0.0.7:40001", None, Some(6380)), "10.0.0.7:6380");
         assert_eq!(
             address("10.0.0.7:40001", Some("redis-2"), Some(6380)),
@@ -384,13 +393,13 @@ mod tests {
     }
 
     #[test]
-    fn strangers_cannot_fill_the_memory() {
+    fn many_announced_addresses_cannot_fill_the_memory() {
         let mut r = Registry::default();
         for i in 0..3 * REPLICA_ADDRESSES_MAX {
             let address = format!("h:{i}");
-            r.waiting(&address, i as u64);
-            r.answered(&address, i as u64, replid(), Offset::ZERO, true);
-            r.gone(&address, i as u64);
+            r.record_psync(&address, i as u64);
+            r.record_reply(&address, i as u64, replid(), Offset::ZERO, true);
+            r.remove_link(&address, i as u64);
         }
         assert_eq!(r.full_syncs.len(), REPLICA_ADDRESSES_MAX);
         assert!(r.links.is_empty());

@@ -7,9 +7,9 @@ use super::link;
 use super::password::PortPassword;
 use super::ports::{Exposure, exposures, listen_on, listen_with_tls};
 use super::registry::Registry;
-use crate::config::{ACCEPT_PAUSE, Config, FoldConfig, REPORT_EVERY, UPSTREAMS_AGE_MAX};
+use crate::config::{ACCEPT_PAUSE, CompactionConfig, Config, REPORT_EVERY, UPSTREAMS_AGE_MAX};
 use crate::error::Error;
-use crate::fold::{FoldTally, take_turns};
+use crate::fold::{CompactionCounters, run_compactions};
 use crate::metrics;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     /// Notified whenever a replica is found to differ.
     pub(super) differing: watch::Sender<()>,
     registry: Mutex<Registry>,
-    folds: Mutex<FoldTally>,
+    compaction_counters: Mutex<CompactionCounters>,
 }
 
 impl Shared {
@@ -70,7 +70,7 @@ impl Shared {
             differing: watch::Sender::new(()),
             upstreams: watch::Sender::new(None),
             registry: Mutex::default(),
-            folds: Mutex::default(),
+            compaction_counters: Mutex::default(),
         }
     }
 
@@ -93,8 +93,8 @@ impl Shared {
 
     /// Records that the replica at `address` differs from the journal (H17, H19). Its link closes at once, which keeps it from being
     /// promoted. It is fed again only after a full sync.
-    pub(crate) fn differs(&self, address: &str) {
-        self.registry().differs(address);
+    pub(crate) fn mark_differing(&self, address: &str) {
+        self.registry().mark_differing(address);
         self.differing.send_replace(());
     }
 
@@ -105,8 +105,10 @@ impl Shared {
     }
 
     /// Locks the compaction counters. Never hold the guard across an await.
-    pub(crate) fn folds(&self) -> MutexGuard<'_, FoldTally> {
-        self.folds.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn compaction_counters(&self) -> MutexGuard<'_, CompactionCounters> {
+        self.compaction_counters
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -115,7 +117,7 @@ pub struct Replay {
     shared: Arc<Shared>,
     listener: Box<dyn Listener>,
     name: String,
-    fold: Option<FoldConfig>,
+    compaction: Option<CompactionConfig>,
     metrics: Option<Task<()>>,
 }
 
@@ -135,7 +137,7 @@ impl Replay {
             cluster,
             name,
             metrics,
-            fold,
+            fold: compaction,
             ports,
         } = config;
         if endpoints.is_empty() {
@@ -175,7 +177,7 @@ impl Replay {
         let shared = Arc::new(Shared {
             endpoints,
             exposures,
-            login: fold.as_ref().and_then(|fold| fold.auth.clone()),
+            login: compaction.as_ref().and_then(|compaction| compaction.auth.clone()),
             ..Shared::new(env, client, password)
         });
         let metrics = match metrics {
@@ -194,7 +196,7 @@ impl Replay {
             shared,
             listener,
             name,
-            fold,
+            compaction,
             metrics,
         })
     }
@@ -208,11 +210,15 @@ impl Replay {
     pub async fn serve(self) {
         let env = &self.shared.env;
         let _metrics = self.metrics;
-        let _folding = self
-            .fold
-            .map(|fold| env.spawn(take_turns(self.shared.clone(), self.name.clone(), fold)));
+        let _compaction_task = self.compaction.map(|compaction| {
+            env.spawn(run_compactions(
+                self.shared.clone(),
+                self.name.clone(),
+                compaction,
+            ))
+        });
         let _reporting = env.spawn(report(self.shared.clone(), self.name));
-        env.tell_service_manager(ServiceState::Ready);
+        env.notify_service_manager(ServiceState::Ready);
         accept(self.shared, self.listener).await;
     }
 }
@@ -254,21 +260,21 @@ async fn report(shared: Arc<Shared>, name: String) {
     loop {
         // Report a differing replica at once.
         let _woken = shared.env.timeout(REPORT_EVERY, differing.changed()).await;
-        let (replicas, named) = {
+        let (replicas, differing_replicas) = {
             let registry = shared.registry();
             (registry.reports(), registry.differing())
         };
-        let answer = shared
+        let response = shared
             .client
-            .report_replay(&name, &replicas, &named, &warnings)
+            .report_replay(&name, &replicas, &differing_replicas, &warnings)
             .await;
-        for replica in &answer.differing {
-            shared.differs(replica);
+        for replica in &response.differing {
+            shared.mark_differing(replica);
         }
-        if !answer.upstreams.is_empty() {
+        if !response.upstreams.is_empty() {
             shared
                 .upstreams
-                .send_replace(Some((shared.env.now(), answer.upstreams)));
+                .send_replace(Some((shared.env.now(), response.upstreams)));
         }
     }
 }

@@ -12,7 +12,7 @@ pub use verdict::Unfit;
 use crate::error::Error;
 use crate::feed::{Feed, Progress};
 use crate::moment::{MomentError, resolve};
-use crate::server::{Server, ServerError};
+use crate::server::{ServerConnection, ServerError};
 use crate::source::Moment;
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -89,33 +89,33 @@ pub async fn rebuild(
         target: into.to_owned(),
         why: e.to_string(),
     };
-    let mut target = Server::connect(&env, into).await.map_err(unreachable)?;
-    look(&mut target, into).await?;
+    let mut target = ServerConnection::connect(&env, into).await.map_err(unreachable)?;
+    check_target(&mut target, into).await?;
     // Resolve the moment first, so that the server stays untouched if the journal has no quorum.
     let place = resolve(&env, &client, moment).await?;
-    let goal = place.here.at;
-    let this_side = target.this_side().await.map_err(unreachable)?;
+    let goal = place.position.at;
+    let local_host = target.local_address().await.map_err(unreachable)?;
     // Set the password to its current value. This changes nothing, and shows whether the server allows CONFIG.
-    let own_password = match target.master_password().await {
-        Ok(own) if target.set_master_password(&own).await.is_ok() => Some(own),
+    let original_password = match target.master_password().await {
+        Ok(original) if target.set_master_password(&original).await.is_ok() => Some(original),
         _ => {
             tracing::warn!("{into} refuses CONFIG, so the port that feeds it requires no password");
             None
         }
     };
-    let password = own_password.as_ref().map(|_| Feed::new_password(&env));
-    let feed = Feed::listen(&env, client, &this_side, password.clone(), place.base, goal).await?;
+    let password = original_password.as_ref().map(|_| Feed::new_password(&env));
+    let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
     // Check again. A client may have written to the server while we waited for the quorum, and would lose its data.
-    look(&mut target, into).await?;
+    check_target(&mut target, into).await?;
 
     let fed = async {
         if let Some(password) = &password {
             target.set_master_password(password).await?;
         }
-        let replid = feed.bring(&mut target, &mut progress).await?;
-        target.let_go(own_password.as_deref()).await?;
+        let replid = feed.drive_to_goal(&mut target, &mut progress).await?;
+        target.detach(original_password.as_deref()).await?;
         let state = target.state().await?;
-        if !verdict::let_go(&state.replication, replid, goal) {
+        if !verdict::is_detached_at(&state.replication, replid, goal) {
             let why = format!("it was let go at {goal} but then said {:?}", state.replication);
             return Err(ServerError::Unexpected(why));
         }
@@ -129,7 +129,9 @@ pub async fn rebuild(
     match fed.await {
         Ok(report) => Ok(report),
         Err(why) => {
-            let left = match Server::release(&env, into, own_password.as_deref()).await {
+            let left = match ServerConnection::reconnect_and_detach(&env, into, original_password.as_deref())
+                .await
+            {
                 Ok(()) => "it was told REPLICAOF NO ONE".to_owned(),
                 Err(e) => format!(
                     "it may still be a replica of {}:{}, which is gone ({e})",
@@ -146,13 +148,13 @@ pub async fn rebuild(
 }
 
 /// Checks that the server is a valid target.
-async fn look(target: &mut Server, into: &str) -> Result<(), RebuildError> {
+async fn check_target(target: &mut ServerConnection, into: &str) -> Result<(), RebuildError> {
     let state = target.state().await;
     let state = state.map_err(|e| RebuildError::Unreachable {
         target: into.to_owned(),
         why: e.to_string(),
     })?;
-    verdict::fit(&state.server, &state.replication, state.keys, state.functions).map_err(|why| {
+    verdict::check_target(&state.server, &state.replication, state.keys, state.functions).map_err(|why| {
         RebuildError::Unfit {
             target: into.to_owned(),
             why,

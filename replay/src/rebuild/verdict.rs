@@ -35,7 +35,7 @@ pub enum Unfit {
 ///
 /// # Errors
 /// When it is not. The error is the first reason found.
-pub(super) fn fit(
+pub(super) fn check_target(
     server: &ServerInfo,
     replication: &ReplicationInfo,
     keys: u64,
@@ -65,7 +65,7 @@ pub(super) fn fit(
 }
 
 /// Whether a detached server is a master whose old replid ends at exactly `goal`.
-pub(super) fn let_go(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool {
+pub(super) fn is_detached_at(replication: &ReplicationInfo, replid: ReplId, goal: Offset) -> bool {
     replication.role == Role::Master
         && replication.replid2 == Some(replid)
         && replication.second_offset == Some(goal)
@@ -101,27 +101,27 @@ mod tests {
     }
 
     #[test]
-    fn h22_only_an_empty_unattached_server_is_rebuilt_into() {
+    fn h22_a_rebuild_accepts_only_an_empty_unattached_server() {
         let new = server("7.0.15");
-        assert_eq!(fit(&new, &master(0), 0, 0), Ok(()));
+        assert_eq!(check_target(&new, &master(0), 0, 0), Ok(()));
         assert_eq!(
-            fit(&server("6.2.14"), &master(0), 0, 0),
+            check_target(&server("6.2.14"), &master(0), 0, 0),
             Err(Unfit::TooOld((6, 2, 14)))
         );
-        assert_eq!(fit(&new, &master(0), 1, 0), Err(Unfit::HasKeys(1)));
-        assert_eq!(fit(&new, &master(0), 0, 2), Err(Unfit::HasFunctions(2)));
+        assert_eq!(check_target(&new, &master(0), 1, 0), Err(Unfit::HasKeys(1)));
+        assert_eq!(check_target(&new, &master(0), 0, 2), Err(Unfit::HasFunctions(2)));
         assert_eq!(
-            fit(&new, &replica("up", 5), 0, 0),
+            check_target(&new, &replica("up", 5), 0, 0),
             Err(Unfit::IsReplica("127.0.0.1:1".to_owned()))
         );
-        assert_eq!(fit(&new, &master(1), 0, 0), Err(Unfit::HasReplicas(1)));
+        assert_eq!(check_target(&new, &master(1), 0, 0), Err(Unfit::HasReplicas(1)));
     }
 
     #[test]
-    fn a_promotion_is_believed_only_at_the_goal() {
+    fn a_promotion_counts_only_at_the_goal_offset() {
         let x = ReplId::parse(X.as_bytes()).unwrap();
-        assert!(let_go(&master(0), x, Offset::new(90)));
-        assert!(!let_go(&master(0), x, Offset::new(89)));
-        assert!(!let_go(&replica("up", 90), x, Offset::new(90)));
+        assert!(is_detached_at(&master(0), x, Offset::new(90)));
+        assert!(!is_detached_at(&master(0), x, Offset::new(89)));
+        assert!(!is_detached_at(&replica("up", 90), x, Offset::new(90)));
     }
 }

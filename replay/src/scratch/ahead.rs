@@ -4,7 +4,7 @@
 //! that is not committed. So no live server is at a committed offset. The scratch server first saves the base at the tail. It then gets the
 //! master's uncommitted bytes and saves again. The second RDB is only compared with the master's RDB (H19).
 
-use super::content::{self, Content};
+use super::content::{self, RdbContent};
 use super::{RDB, Scratch, ScratchError};
 use crate::config::{FEED_POLL_EVERY, FEED_STALL_MAX, SCRATCH_SAVE_DEADLINE};
 use crate::feed::Feed;
@@ -20,7 +20,7 @@ use std::ops::Range;
 use tokio::io::AsyncWriteExt;
 
 /// The temporary name of the base while the server saves again.
-const KEPT: &str = "base.rdb";
+const SAVED_BASE: &str = "base.rdb";
 
 impl Scratch {
     /// Feeds the server `stream`, which holds the bytes `range` of a master's stream. The server must be at the start of `range`, under
@@ -33,10 +33,12 @@ impl Scratch {
         stream: &[u8],
         replid: ReplId,
         range: Range<Offset>,
-    ) -> Result<Content, ScratchError> {
-        let (env, rdb, kept) = (self.env.clone(), self.dir.join(RDB), self.dir.join(KEPT));
+    ) -> Result<RdbContent, ScratchError> {
+        let (env, rdb, saved_base) = (self.env.clone(), self.dir.join(RDB), self.dir.join(SAVED_BASE));
         let server = self.server.as_mut().ok_or(ServerError::Closed)?;
-        env.files().rename(&rdb, &kept).map_err(ScratchError::Ahead)?;
+        env.files()
+            .rename(&rdb, &saved_base)
+            .map_err(ScratchError::Ahead)?;
         let mut listener = env
             .net()
             .listen("127.0.0.1:0")
@@ -49,10 +51,10 @@ impl Scratch {
 
         let fed = async {
             let mut link = accept_replica(&env, &mut listener, &password).await?;
-            let mut answer = BytesMut::new();
+            let mut reply = BytesMut::new();
             let from = range.start;
-            PsyncAnswer::Continue { replid, from }.encode(true, &mut answer);
-            link.write_all(&answer).await?;
+            PsyncAnswer::Continue { replid, from }.encode(true, &mut reply);
+            link.write_all(&reply).await?;
             link.write_all(stream).await?;
             while server.replication().await.map_err(io::Error::other)?.offset != range.end {
                 env.sleep(FEED_POLL_EVERY).await;
@@ -63,7 +65,9 @@ impl Scratch {
         let _link = fed.flatten().map_err(ScratchError::Ahead)?;
         server.save(SCRATCH_SAVE_DEADLINE).await?;
         let content = content::read(&env, rdb.clone()).await?;
-        env.files().rename(&kept, &rdb).map_err(ScratchError::Ahead)?;
+        env.files()
+            .rename(&saved_base, &rdb)
+            .map_err(ScratchError::Ahead)?;
         Ok(content)
     }
 }
@@ -77,8 +81,8 @@ async fn accept_replica(
     loop {
         let (mut conn, _) = listener.accept().await?;
         let mut input = BytesMut::new();
-        let asked = env.timeout(FEED_STALL_MAX / 8, handshake(false, &mut conn, &mut input));
-        if matches!(asked.await, Ok(Ok((_, shown))) if shown.has_shown(password)) {
+        let psync_received = env.timeout(FEED_STALL_MAX / 8, handshake(false, &mut conn, &mut input));
+        if matches!(psync_received.await, Ok(Ok((_, shown))) if shown.has_shown(password)) {
             return Ok(conn);
         }
     }

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 /// The summary of one RDB.
 #[derive(Clone, Debug)]
-pub(crate) struct Content {
+pub(crate) struct RdbContent {
     pub(crate) summary: Summary,
     pub(crate) checksum: u64,
     /// Identifies the keys in which this RDB differs from another.
@@ -19,7 +19,7 @@ pub(crate) struct Content {
 }
 
 /// The most keys that a message names.
-const NAMED_MAX: usize = 3;
+const NAMED_KEYS_MAX: usize = 3;
 
 /// Why a file can't be used as a base.
 #[derive(Debug, thiserror::Error)]
@@ -34,19 +34,19 @@ pub(crate) enum ContentError {
 ///
 /// # Errors
 /// When the file can't be read or is not a valid RDB.
-pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<Content, ContentError> {
+pub(crate) async fn read(env: &Env, path: PathBuf) -> Result<RdbContent, ContentError> {
     let (done, content) = oneshot::channel();
     let inner = env.clone();
     env.spawn_thread("fold-read", move || {
         // The receiver is gone if the compaction was cancelled.
-        let _unwanted = done.send(read_now(&inner, &path));
+        let _unwanted = done.send(read_blocking(&inner, &path));
     })?;
     content
         .await
         .unwrap_or_else(|_| Err(io::Error::other("reading it panicked").into()))
 }
 
-fn read_now(env: &Env, path: &Path) -> Result<Content, ContentError> {
+fn read_blocking(env: &Env, path: &Path) -> Result<RdbContent, ContentError> {
     let file = env.files().open(path, Mode::Read)?;
     let (mut reader, mut checksum) = (RdbReader::new(), BaseChecksum::default());
     let mut sketch = Sketch::default();
@@ -61,7 +61,7 @@ fn read_now(env: &Env, path: &Path) -> Result<Content, ContentError> {
             }
         }
     }
-    Ok(Content {
+    Ok(RdbContent {
         summary: reader.finish()?,
         checksum: checksum.get(),
         sketch,
@@ -69,23 +69,23 @@ fn read_now(env: &Env, path: &Path) -> Result<Content, ContentError> {
 }
 
 /// Describes how two servers' datasets at the same offset differ. Returns `None` if no difference can be detected.
-pub(crate) fn difference(scratch: &Content, live: &Content) -> Option<String> {
+pub(crate) fn difference(scratch: &RdbContent, live: &RdbContent) -> Option<String> {
     let (ours, theirs) = (&scratch.summary, &live.summary);
     if (ours.meaning, ours.keys, ours.functions) == (theirs.meaning, theirs.keys, theirs.functions) {
         return None;
     }
-    let (keys, places) = scratch.sketch.differing(&live.sketch, NAMED_MAX);
+    let (keys, differing_count) = scratch.sketch.differing(&live.sketch, NAMED_KEYS_MAX);
     let mut found: Vec<String> = keys.iter().map(ToString::to_string).collect();
-    if places > found.len() {
+    if differing_count > found.len() {
         found.push(match found.len() {
-            0 => format!("at least {places} keys have other values, types or times to live"),
-            named => format!("and so do {} more at least", places - named),
+            0 => format!("at least {differing_count} keys have other values, types or times to live"),
+            named => format!("and so do {} more at least", differing_count - named),
         });
     }
     let dbs: std::collections::BTreeSet<_> = ours.keys_by_db.keys().chain(theirs.keys_by_db.keys()).collect();
     for db in dbs {
-        let of = |s: &Summary| s.keys_by_db.get(db).copied().unwrap_or(0);
-        let (ours, theirs) = (of(ours), of(theirs));
+        let key_count = |s: &Summary| s.keys_by_db.get(db).copied().unwrap_or(0);
+        let (ours, theirs) = (key_count(ours), key_count(theirs));
         if ours != theirs {
             found.push(format!(
                 "{theirs} keys instead of {ours} in database {}",
@@ -106,7 +106,7 @@ pub(crate) fn difference(scratch: &Content, live: &Content) -> Option<String> {
 }
 
 /// Returns a warning for the log if two matching datasets hold module data that could not be compared.
-pub(crate) fn uncertain(scratch: &Summary, live: &Summary) -> Option<String> {
+pub(crate) fn uncompared_warning(scratch: &Summary, live: &Summary) -> Option<String> {
     let (ours, theirs) = (&scratch.unread, &live.unread);
     if ours.digest == theirs.digest {
         return None;
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     /// Returns the content of an RDB with these keys. Each value is its type byte followed by its encoded bytes.
-    fn content(keys: &[(&str, &[u8])]) -> Content {
+    fn content(keys: &[(&str, &[u8])]) -> RdbContent {
         let mut rdb = b"REDIS0012".to_vec();
         for (name, value) in keys {
             let (type_byte, value) = value.split_first().unwrap();
@@ -140,7 +140,7 @@ mod tests {
         rdb.extend_from_slice(b"\xff\0\0\0\0\0\0\0\0");
         let (mut reader, mut sketch) = (RdbReader::new(), Sketch::default());
         reader.feed_with(&rdb, |key| sketch.add(key)).unwrap();
-        Content {
+        RdbContent {
             summary: reader.finish().unwrap(),
             checksum: 0,
             sketch,
@@ -151,7 +151,7 @@ mod tests {
     fn keys_that_differ_are_named() {
         let ours = content(&[("a", b"\0\x011"), ("b", b"\0\x011")]);
         assert_eq!(difference(&ours, &ours), None);
-        assert_eq!(uncertain(&ours.summary, &ours.summary), None);
+        assert_eq!(uncompared_warning(&ours.summary, &ours.summary), None);
         let other = difference(&ours, &content(&[("a", b"\0\x012"), ("b", b"\0\x011")])).unwrap();
         assert_eq!(
             other,
@@ -165,14 +165,14 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_module_can_read_accuses_nobody() {
+    fn opaque_module_data_causes_a_warning_and_no_difference() {
         let module = |n: u8| content(&[("m", &[7, 0x81, 1, 2, 3, 4, 5, 6, 7, 8, 2, n, 0])]);
         assert_eq!(difference(&module(1), &module(2)), None);
-        assert_eq!(uncertain(&module(1).summary, &module(1).summary), None);
-        let said = uncertain(&module(1).summary, &module(2).summary).unwrap();
+        assert_eq!(uncompared_warning(&module(1).summary, &module(1).summary), None);
+        let warning = uncompared_warning(&module(1).summary, &module(2).summary).unwrap();
         assert!(
-            said.starts_with("1 keys, the first of them \"m\" of database 0"),
-            "{said}"
+            warning.starts_with("1 keys, the first of them \"m\" of database 0"),
+            "{warning}"
         );
         assert!(difference(&module(1), &content(&[("n", b"\0\x011")])).is_some());
     }

@@ -1,26 +1,26 @@
 //! Runs a scratch server: a temporary stock server that is fed the journal up to one offset and then writes its RDB.
 //!
 //! The server listens only on a socket in its own directory, which only this process's user may enter. A directory is in use as long as its
-//! lock is held. If a replay is killed, the next replay removes its leftover server and directory ([`clear_litter`]).
+//! lock is held. If a replay is killed, the next replay removes its leftover server and directory ([`remove_orphans`]).
 
 mod ahead;
 mod content;
 
-pub(crate) use content::{Content, difference, uncertain};
+pub(crate) use content::{RdbContent, difference, uncompared_warning};
 
 use crate::config::ScratchConfig;
 use crate::config::{SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE};
 use crate::error::Error;
 use crate::feed::{Feed, Progress};
-use crate::server::{Server, ServerError};
-use crate::source::{HistoryError, Standpoint};
+use crate::server::{ServerConnection, ServerError};
+use crate::source::{HistoryError, StreamPosition};
 use content::ContentError;
 use redoubt_client::{Client, Description};
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files};
 use redoubt_env::net::UNIX;
 use redoubt_rdb::{RdbError, Summary, reads_files_of};
-use redoubt_resp::fitness::Fitness;
+use redoubt_resp::fitness::ServerCapabilities;
 use redoubt_resp::info::{Flavor, ServerInfo};
 use redoubt_types::{Base, Offset, ReplId};
 use rustix::process::{Pid, Signal, kill_process};
@@ -51,7 +51,7 @@ pub(crate) enum ScratchError {
     Directory { dir: PathBuf, source: io::Error },
     #[error("{program} can't be started: {source}")]
     Start { program: PathBuf, source: io::Error },
-    #[error("{program} ended at once{}", said(.log))]
+    #[error("{program} ended at once{}", log_suffix(.log))]
     Ended { program: PathBuf, log: String },
     #[error("it can't be fed: {0}")]
     Listen(#[from] Error),
@@ -73,7 +73,7 @@ pub(crate) enum ScratchError {
     Rdb(String),
 }
 
-fn said(log: &str) -> String {
+fn log_suffix(log: &str) -> String {
     if log.is_empty() {
         String::new()
     } else {
@@ -82,33 +82,33 @@ fn said(log: &str) -> String {
 }
 
 /// Returns the version and capabilities of the server that last wrote `journal`.
-fn writer_of(journal: &Description) -> Option<Fitness> {
-    Fitness::parse(&journal.writer.session.as_ref()?.server)
+fn writer_of(journal: &Description) -> Option<ServerCapabilities> {
+    ServerCapabilities::parse(&journal.writer.session.as_ref()?.server)
 }
 
 /// The version and modules of the scratch server's program.
-pub(crate) struct Program {
+pub(crate) struct ServerProgram {
     identity: ServerInfo,
     modules: Vec<(String, u64)>,
 }
 
-impl Program {
+impl ServerProgram {
     /// Starts a scratch server briefly, to ask for its version and modules.
     ///
     /// # Errors
     /// When the program can't be used to make bases.
-    pub(crate) async fn ask(env: &Env, config: &ScratchConfig) -> Result<Self, ScratchError> {
+    pub(crate) async fn probe(env: &Env, config: &ScratchConfig) -> Result<Self, ScratchError> {
         let (mut scratch, modules) = Scratch::launch(env, config, DATABASES).await?;
         let identity = scratch.identity.take().ok_or(ServerError::Closed)?;
-        Ok(Program { identity, modules })
+        Ok(ServerProgram { identity, modules })
     }
 
     /// Returns the reason why this program can't make a base of `journal`, if there is one.
-    pub(crate) fn unfit(&self, journal: &Description) -> Option<String> {
+    pub(crate) fn incompatibility(&self, journal: &Description) -> Option<String> {
         let writer = writer_of(journal)?;
         let databases = writer.databases().unwrap_or_default();
-        let own = Fitness::new(&self.identity, databases, self.modules.clone());
-        let why = own.passes_over(&writer)?;
+        let scratch_server = ServerCapabilities::new(&self.identity, databases, self.modules.clone());
+        let why = scratch_server.passes_over(&writer)?;
         Some(ScratchError::Unfit(why).to_string())
     }
 }
@@ -119,7 +119,7 @@ pub(crate) struct Scratch {
     child: Child,
     dir: PathBuf,
     /// `None` until the server accepts connections.
-    server: Option<Server>,
+    server: Option<ServerConnection>,
     identity: Option<ServerInfo>,
     _lock: Box<dyn DirLock>,
 }
@@ -135,11 +135,16 @@ impl Scratch {
         journal: &Description,
     ) -> Result<Self, ScratchError> {
         let writer = writer_of(journal);
-        let databases = writer.as_ref().and_then(Fitness::databases);
+        let databases = writer.as_ref().and_then(ServerCapabilities::databases);
         let (scratch, modules) = Self::launch(env, config, databases.unwrap_or(DATABASES)).await?;
-        let own = scratch.identity.as_ref();
-        let own = own.map(|own| Fitness::new(own, databases.unwrap_or_default(), modules));
-        if let Some(why) = own.zip(writer).and_then(|(own, writer)| own.passes_over(&writer)) {
+        let scratch_server = scratch.identity.as_ref();
+        let scratch_server = scratch_server.map(|scratch_server| {
+            ServerCapabilities::new(scratch_server, databases.unwrap_or_default(), modules)
+        });
+        if let Some(why) = scratch_server
+            .zip(writer)
+            .and_then(|(scratch_server, writer)| scratch_server.passes_over(&writer))
+        {
             return Err(ScratchError::Unfit(why));
         }
         Ok(scratch)
@@ -172,7 +177,7 @@ impl Scratch {
             identity: None,
             _lock: lock,
         };
-        let mut server = scratch.answers(config).await?;
+        let mut server = scratch.wait_for_connection(config).await?;
         let (identity, modules) = server.identity().await?;
         let dump = server.function_dump().await?;
         reads_files_of(&dump).map_err(|source| ScratchError::Unreadable {
@@ -186,13 +191,13 @@ impl Scratch {
 
     /// Returns the version to announce to the live server, if this server is a Valkey. A Valkey chooses its RDB format by the announced
     /// version (H24).
-    pub(crate) fn announced(&self) -> Option<String> {
+    pub(crate) fn announced_version(&self) -> Option<String> {
         let identity = self.identity.as_ref().filter(|i| i.flavor == Flavor::Valkey)?;
         let (major, minor, patch) = identity.version;
         Some(format!("{major}.{minor}.{patch}"))
     }
 
-    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. The future `here` runs
+    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. The future `position` runs
     /// concurrently. It yields the stream's position at `goal`, which the RDB must match.
     ///
     /// # Errors
@@ -202,12 +207,12 @@ impl Scratch {
         client: &Client,
         base: Option<Base>,
         goal: Offset,
-        here: impl Future<Output = Result<Standpoint, HistoryError>> + Send,
+        position: impl Future<Output = Result<StreamPosition, HistoryError>> + Send,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<(Standpoint, Content), ScratchError> {
-        let (replid, here) = self.save_at(client, base, goal, here, progress).await?;
-        let content = self.finish(replid, &here, progress).await?;
-        Ok((here, content))
+    ) -> Result<(StreamPosition, RdbContent), ScratchError> {
+        let (replid, position) = self.save_at(client, base, goal, position, progress).await?;
+        let content = self.finish(replid, &position, progress).await?;
+        Ok((position, content))
     }
 
     /// The first half of [`Scratch::make`]: feeds the server and makes it save. Returns the replid under which it was fed, and its
@@ -217,9 +222,9 @@ impl Scratch {
         client: &Client,
         base: Option<Base>,
         goal: Offset,
-        here: impl Future<Output = Result<Standpoint, HistoryError>> + Send,
+        position: impl Future<Output = Result<StreamPosition, HistoryError>> + Send,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<(ReplId, Standpoint), ScratchError> {
+    ) -> Result<(ReplId, StreamPosition), ScratchError> {
         let env = self.env.clone();
         let Some(server) = &mut self.server else {
             return Err(ServerError::Closed.into());
@@ -227,15 +232,19 @@ impl Scratch {
         let password = Feed::new_password(&env);
         server.set_master_password(&password).await?;
         let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
-        let mut told = |at: Progress| {
+        let mut report_progress = |at: Progress| {
             progress(format!(
                 "the scratch server holds {} of {} bytes",
                 at.fed, at.goal
             ));
         };
-        let fed = async { feed.bring(server, &mut told).await.map_err(ScratchError::from) };
-        let walked = async { here.await.map_err(ScratchError::from) };
-        let (replid, here) = tokio::try_join!(fed, walked)?;
+        let fed = async {
+            feed.drive_to_goal(server, &mut report_progress)
+                .await
+                .map_err(ScratchError::from)
+        };
+        let walked = async { position.await.map_err(ScratchError::from) };
+        let (replid, position) = tokio::try_join!(fed, walked)?;
         progress("the scratch server writes its RDB".to_owned());
         // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
         server.save(SCRATCH_SAVE_DEADLINE).await?;
@@ -244,25 +253,28 @@ impl Scratch {
         if let Some(skipped) = after.unexpected_error_replies.filter(|n| *n > 0) {
             return Err(ScratchError::Skipped(skipped));
         }
-        Ok((replid, here))
+        Ok((replid, position))
     }
 
     /// The second half of [`Scratch::make`]: ends the server, and reads and checks its RDB.
     pub(crate) async fn finish(
         &mut self,
         replid: ReplId,
-        here: &Standpoint,
+        position: &StreamPosition,
         progress: &(dyn Fn(String) + Send + Sync),
-    ) -> Result<Content, ScratchError> {
+    ) -> Result<RdbContent, ScratchError> {
         // An error means that the server has already exited or is exiting, so ignore it.
         let _gone = self.child.kill().await;
         progress("reading the RDB".to_owned());
         let content = content::read(&self.env, self.rdb()).await?;
-        check(&content.summary, replid, here)?;
+        check(&content.summary, replid, position)?;
         Ok(content)
     }
 
-    async fn answers(&mut self, config: &ScratchConfig) -> Result<Server, ScratchError> {
+    async fn wait_for_connection(
+        &mut self,
+        config: &ScratchConfig,
+    ) -> Result<ServerConnection, ScratchError> {
         let env = self.env.clone();
         let until = env.now().plus(SCRATCH_START_DEADLINE);
         // Use the path through /proc, because a socket's path is limited to 107 bytes.
@@ -274,7 +286,7 @@ impl Scratch {
                 let program = config.server.clone();
                 return Err(ScratchError::Ended { program, log });
             }
-            match Server::connect(&env, &address).await {
+            match ServerConnection::connect(&env, &address).await {
                 Ok(server) => return Ok(server),
                 Err(e) if until.since(env.now()).is_zero() => return Err(e.into()),
                 Err(_) => env.sleep(SCRATCH_POLL_EVERY).await,
@@ -296,23 +308,23 @@ impl Drop for Scratch {
     }
 }
 
-/// Checks that the RDB matches `here`. It must have a checksum, which the reader has verified. It must name the offset and replid that the
+/// Checks that the RDB matches `position`. It must have a checksum, which the reader has verified. It must name the offset and replid that the
 /// server was fed, and the database that the stream has selected there (H19).
-fn check(rdb: &Summary, replid: ReplId, here: &Standpoint) -> Result<(), ScratchError> {
-    let wrong = |what: String| Err(ScratchError::Rdb(what));
+fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(), ScratchError> {
+    let wrong = |detail: String| Err(ScratchError::Rdb(detail));
     if !rdb.checksummed {
         return wrong("it has no checksum".to_owned());
     }
-    if rdb.repl_offset != Some(here.at) || rdb.repl_id != Some(replid) {
+    if rdb.repl_offset != Some(position.at) || rdb.repl_id != Some(replid) {
         let (at, id) = (rdb.repl_offset.map(Offset::get), rdb.repl_id);
         return wrong(format!(
             "it is of offset {at:?} of {id:?}, and {} of {replid} was fed",
-            here.at
+            position.at
         ));
     }
     // Both -1 and a missing field mean that no database is selected, as before the stream's first SELECT.
-    if rdb.stream_db.unwrap_or_default() != here.db {
-        let (db, want) = (rdb.stream_db, here.db.get());
+    if rdb.stream_db.unwrap_or_default() != position.db {
+        let (db, want) = (rdb.stream_db, position.db.get());
         return wrong(format!(
             "the stream has database {want} selected, and it says {db:?}"
         ));
@@ -321,7 +333,7 @@ fn check(rdb: &Summary, replid: ReplId, here: &Standpoint) -> Result<(), Scratch
 }
 
 fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
-    let mut command = Command::new(from_here(&config.server));
+    let mut command = Command::new(absolute_path(&config.server));
     command
         .current_dir(dir)
         .args(["--port", "0", "--unixsocket", SOCKET, "--unixsocketperm", "700"])
@@ -354,7 +366,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
             "1mb",
         ]);
     for module in &config.modules {
-        command.arg("--loadmodule").arg(from_here(module));
+        command.arg("--loadmodule").arg(absolute_path(module));
     }
     command
         .stdin(Stdio::null())
@@ -365,7 +377,7 @@ fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
 }
 
 /// Makes a path valid for a process in another directory. A bare name stays unchanged, because it is looked up on the PATH.
-fn from_here(path: &Path) -> PathBuf {
+fn absolute_path(path: &Path) -> PathBuf {
     if path.components().count() > 1 {
         std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
     } else {
@@ -399,13 +411,13 @@ fn remove(dir: &Path) {
 }
 
 /// Kills the scratch servers below `dir` whose replay is gone, and removes their directories.
-pub(crate) fn clear_litter(env: &Env, dir: &Path) {
+pub(crate) fn remove_orphans(env: &Env, dir: &Path) {
     let names = env.files().list(dir).unwrap_or_default();
     for name in names.iter().filter(|n| n.starts_with(PREFIX)) {
         let dir = dir.join(name);
         match env.files().lock_dir(&dir) {
             Ok(_lock) => {
-                for pid in working_in(env.files().as_ref(), &dir) {
+                for pid in processes_in(env.files().as_ref(), &dir) {
                     tracing::info!(pid, "ending a scratch server whose replay is gone");
                     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
                         // The process may have just exited.
@@ -421,7 +433,7 @@ pub(crate) fn clear_litter(env: &Env, dir: &Path) {
 }
 
 /// Returns the processes whose working directory is `dir`.
-fn working_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
+fn processes_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
     let Ok(dir) = std::fs::canonicalize(dir) else {
         return Vec::new();
     };
@@ -444,18 +456,18 @@ fn last_line(env: &Env, log: &Path) -> String {
 /// # Errors
 /// When the program can't be started or is not a server.
 pub(crate) async fn version_of(program: &Path) -> Result<String, String> {
-    let asked = Command::new(program)
+    let version_output = Command::new(program)
         .arg("--version")
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output()
         .await;
-    let output = asked.map_err(|e| format!("{} can't be started: {e}", program.display()))?;
+    let output = version_output.map_err(|e| format!("{} can't be started: {e}", program.display()))?;
     let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
     if text.contains("server v=") {
         Ok(text)
     } else {
-        let said: String = text.chars().take(200).collect();
-        Err(format!("{} --version says {said:?}", program.display()))
+        let excerpt: String = text.chars().take(200).collect();
+        Err(format!("{} --version says {excerpt:?}", program.display()))
     }
 }

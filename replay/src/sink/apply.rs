@@ -1,9 +1,9 @@
 //! Applies one transaction to the target and handles its outcome.
 
 use super::batch::{Batch, Outcome};
-use super::follow::{Follower, Over};
-use super::let_go::write;
-use super::position::{Place, Stage, Standing};
+use super::follow::{DisconnectReason, Follower};
+use super::let_go::write_position;
+use super::position::{Place, Stage, TargetState};
 use super::target::{Target, TargetError};
 use super::{SinkError, refused};
 use redoubt_env::planted;
@@ -16,35 +16,39 @@ impl Follower {
         &mut self,
         target: &mut Target,
         mut batch: Batch,
-        before: &Standing,
-        after: &Standing,
-    ) -> Result<(), Over> {
+        before: &TargetState,
+        after: &TargetState,
+    ) -> Result<(), DisconnectReason> {
         self.check_databases(&batch).await?;
-        (self.own.stage, self.own.place) = match after {
-            Standing::At(place) => (Stage::Following, place.clone()),
-            Standing::Loading(loading) => (Stage::Loading(*loading), Place::beginning()),
-            Standing::Empty => (Stage::Following, Place::beginning()),
+        (self.own_position.stage, self.own_position.place) = match after {
+            TargetState::At(place) => (Stage::Following, place.clone()),
+            TargetState::Loading(loading) => (Stage::Loading(*loading), Place::beginning()),
+            TargetState::Empty => (Stage::Following, Place::beginning()),
         };
-        let value = self.own.to_string();
+        let value = self.own_position.to_string();
         if planted::on("position_apart_from_the_data") {
             batch.finish_without_position();
         } else {
             batch.finish(&self.config.position_key, &value);
         }
-        let times = match &self.unknown {
-            Some((at, times)) if at == before => times + 1,
+        let attempts = match &self.uncertain_batch {
+            Some((at, attempts)) if at == before => attempts + 1,
             _ => 1,
         };
-        self.unknown = Some((before.clone(), times));
-        self.wrote = true;
+        self.uncertain_batch = Some((before.clone(), attempts));
+        self.may_have_written = true;
         let applied = target.apply(&batch, &self.config.position_key, &value).await;
-        match applied.map_err(|e| self.over(e))? {
+        match applied.map_err(|e| self.disconnect_reason(e))? {
             Outcome::Applied => {}
             // The next connection finds out which replay owns the target now.
-            Outcome::Moved => return Err(Over::Again("the position was written meanwhile".to_owned())),
-            Outcome::Later(why) => {
-                self.unknown = None;
-                return Err(Over::Again(why));
+            Outcome::PositionChanged => {
+                return Err(DisconnectReason::Retry(
+                    "the position was written meanwhile".to_owned(),
+                ));
+            }
+            Outcome::RetryLater(why) => {
+                self.uncertain_batch = None;
+                return Err(DisconnectReason::Retry(why));
             }
             Outcome::Failed(failure) => {
                 if failure.applied {
@@ -53,10 +57,10 @@ impl Follower {
                 return Err(SinkError::Failed(failure).into());
             }
         }
-        self.unknown = None;
+        self.uncertain_batch = None;
         self.progress
-            .applied(&self.own.place, batch.captured(), batch.commands());
-        let pause = self.pace.sent(batch.commands(), self.env.now());
+            .record_applied(&self.own_position.place, batch.captured(), batch.commands());
+        let pause = self.rate_limit.record_sent(batch.commands(), self.env.now());
         if !pause.is_zero() {
             self.env.sleep(pause).await;
         }
@@ -64,17 +68,17 @@ impl Follower {
     }
 
     /// Checks that the target has the databases that `batch` selects. It uses another connection, because the main one is in a transaction.
-    async fn check_databases(&mut self, batch: &Batch) -> Result<(), Over> {
-        let unknown: Vec<Db> = batch.selected().difference(&self.selectable).copied().collect();
-        if unknown.is_empty() {
+    async fn check_databases(&mut self, batch: &Batch) -> Result<(), DisconnectReason> {
+        let unchecked: Vec<Db> = batch.selected().difference(&self.known_dbs).copied().collect();
+        if unchecked.is_empty() {
             return Ok(());
         }
         let opened = Target::open(&self.env, &self.net, &self.config.into).await;
-        let mut target = opened.map_err(|e| self.over(e))?;
-        for db in unknown {
+        let mut target = opened.map_err(|e| self.disconnect_reason(e))?;
+        for db in unchecked {
             let selected = target.call(&[b"SELECT", db.to_string().as_bytes()]).await;
-            selected.map_err(|e| self.over(e.about(&format!("SELECT {db}"))))?;
-            self.selectable.insert(db);
+            selected.map_err(|e| self.disconnect_reason(e.with_command(&format!("SELECT {db}"))))?;
+            self.known_dbs.insert(db);
         }
         Ok(())
     }
@@ -82,7 +86,7 @@ impl Follower {
     /// Writes a mark to the target which says that it differs from the journal at `place`. No later run then continues with this target. If
     /// the write fails, the damage is only logged.
     async fn mark_broken(&self, place: &Place) {
-        let mut broken = self.own.clone();
+        let mut broken = self.own_position.clone();
         broken.stage = Stage::Broken;
         broken.place = place.clone();
         let key = &self.config.position_key;
@@ -92,7 +96,7 @@ impl Follower {
             let mut target = opened.map_err(failed)?;
             target.watch(key).await.map_err(failed)?;
             target.multi().await.map_err(failed)?;
-            write(&mut target, &self.config.into, key, &broken).await
+            write_position(&mut target, &self.config.into, key, &broken).await
         };
         if let Err(error) = marked.await {
             tracing::error!("that the target is broken could not be written to it: {error}");

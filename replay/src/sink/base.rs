@@ -53,7 +53,7 @@ pub(super) struct BaseEffects {
     rdb: RdbReader,
     ready: VecDeque<Effect>,
     /// The part of the base that the target holds.
-    given: Loading,
+    loaded: Loading,
 }
 
 impl BaseEffects {
@@ -64,7 +64,7 @@ impl BaseEffects {
             base: base.clone(),
             rdb: RdbReader::new(),
             ready: VecDeque::new(),
-            given: Loading::begun(base.name),
+            loaded: Loading::at_start(base.name),
         }
     }
 
@@ -75,14 +75,14 @@ impl BaseEffects {
     pub(super) fn push(&mut self, bytes: &[u8]) -> Result<(), BaseError> {
         let at = self.base.at();
         let (translator, ready) = (&self.translator, &mut self.ready);
-        let mut made = Ok(());
+        let mut result = Ok(());
         let fed = self.rdb.feed_items(bytes, |item| {
-            if made.is_ok() {
-                made = translator.item(&item, at, ready);
+            if result.is_ok() {
+                result = translator.add_item(&item, at, ready);
             }
         });
         fed.map_err(|error| BaseError::Rdb { at, error })?;
-        made
+        result
     }
 
     /// Returns the next effect without removing it.
@@ -93,14 +93,14 @@ impl BaseEffects {
     /// Removes and counts the next effect. The target has it, or is about to get it.
     pub(super) fn pop(&mut self) {
         if let Some(effect) = self.ready.pop_front() {
-            self.given.effects += 1;
-            self.given.chain = self.given.chain.extend(&effect.bytes);
+            self.loaded.effects += 1;
+            self.loaded.chain = self.loaded.chain.extend(&effect.bytes);
         }
     }
 
     /// Returns the count and chain of the effects removed so far.
-    pub(super) fn given(&self) -> Loading {
-        self.given
+    pub(super) fn loaded(&self) -> Loading {
+        self.loaded
     }
 
     /// Checks the base after its last byte. Returns the target's position once it has all effects.
@@ -113,20 +113,20 @@ impl BaseEffects {
         if u128::from_be_bytes(summary.digest.to_bytes()) != self.base.digest {
             return Err(BaseError::OtherContent(at));
         }
-        Ok(Place::of(&self.base))
+        Ok(Place::of_base(&self.base))
     }
 }
 
 impl Translator {
     /// Adds the commands that create `item` of the base at `at` on a server that lacks it.
-    fn item(&self, item: &Item<'_>, at: Offset, out: &mut VecDeque<Effect>) -> Result<(), BaseError> {
+    fn add_item(&self, item: &Item<'_>, at: Offset, out: &mut VecDeque<Effect>) -> Result<(), BaseError> {
         match item {
             Item::ModuleAux => return Err(BaseError::ModuleData(at)),
             Item::Function(_) if self.filter.skips(b"FUNCTION") => {}
             Item::Function(code) => {
                 out.push_back(effect(&[b"FUNCTION", b"LOAD", b"REPLACE", code], POSITION_DB));
             }
-            Item::Key(key) if !self.filter.has(key.db) || !self.filter.has_key(key.key) => {}
+            Item::Key(key) if !self.filter.has_db(key.db) || !self.filter.has_key(key.key) => {}
             Item::Key(key) if key.key == self.position_key.as_bytes() => {
                 return Err(BaseError::Translate(TranslateError::NamesThePosition {
                     command: "a key of the base".to_owned(),
@@ -134,7 +134,7 @@ impl Translator {
                     key: self.position_key.clone(),
                 }));
             }
-            Item::Key(key) if key.fields_may_expire() => self.hash(key, at, out)?,
+            Item::Key(key) if key.fields_may_expire() => self.add_hash(key, at, out)?,
             Item::Key(key) => {
                 let expires = key.expires_at_ms.unwrap_or(0).to_string();
                 let dump = key.dump();
@@ -146,14 +146,19 @@ impl Translator {
                     b"ABSTTL",
                     b"REPLACE",
                 ];
-                out.push_back(self.timed(&args, key.db, at)?);
+                out.push_back(self.effect_with_deferred_expiry(&args, key.db, at)?);
             }
         }
         Ok(())
     }
 
     /// Returns the effect for `args`, with its expiry times deferred.
-    fn timed(&self, args: &[&[u8]], db: Db, at: Offset) -> Result<Effect, TranslateError> {
+    fn effect_with_deferred_expiry(
+        &self,
+        args: &[&[u8]],
+        db: Db,
+        at: Offset,
+    ) -> Result<Effect, TranslateError> {
         let changed = deferred(args).map_err(|e| TranslateError::expiry(args[0], at, e))?;
         Ok(match changed {
             Some(args) => effect(&args.iter().map(AsRef::as_ref).collect::<Vec<_>>(), db),
@@ -162,7 +167,7 @@ impl Translator {
     }
 
     /// Adds the commands that create a hash field by field.
-    pub(super) fn hash(
+    pub(super) fn add_hash(
         &self,
         key: &KeyItem<'_>,
         at: Offset,
@@ -170,13 +175,13 @@ impl Translator {
     ) -> Result<(), BaseError> {
         let mut fields = Fields::default();
         let mut parts = Vec::new();
-        let shown = key.each_field(|name, value, expires_at_ms| {
-            if fields.are_enough() {
+        let parsed = key.each_field(|name, value, expires_at_ms| {
+            if fields.is_full() {
                 parts.push(std::mem::take(&mut fields));
             }
             fields.add(name, value, expires_at_ms);
         });
-        shown.map_err(|error| BaseError::Rdb { at, error })?;
+        parsed.map_err(|error| BaseError::Rdb { at, error })?;
         parts.push(fields);
         for Fields { pairs, times, .. } in parts {
             let mut args: Vec<&[u8]> = vec![b"HSET", key.key];
@@ -185,12 +190,16 @@ impl Translator {
             for (name, expires_at_ms) in times {
                 let time = expires_at_ms.to_string();
                 let args: [&[u8]; 6] = [b"HPEXPIREAT", key.key, time.as_bytes(), b"FIELDS", b"1", &name];
-                out.extend([self.timed(&args, key.db, at)?]);
+                out.extend([self.effect_with_deferred_expiry(&args, key.db, at)?]);
             }
         }
         if let Some(expires_at_ms) = key.expires_at_ms {
             let time = expires_at_ms.to_string();
-            out.extend([self.timed(&[b"PEXPIREAT", key.key, time.as_bytes()], key.db, at)?]);
+            out.extend([self.effect_with_deferred_expiry(
+                &[b"PEXPIREAT", key.key, time.as_bytes()],
+                key.db,
+                at,
+            )?]);
         }
         Ok(())
     }
@@ -207,7 +216,7 @@ struct Fields {
 }
 
 impl Fields {
-    fn are_enough(&self) -> bool {
+    fn is_full(&self) -> bool {
         self.pairs.len() >= 2 * FIELDS_AT_ONCE || self.bytes >= FIELD_BYTES_AT_ONCE
     }
 
@@ -262,7 +271,7 @@ mod tests {
     }
 
     /// Reads the RDB in pieces of `cut` bytes. Returns all commands, with their count and chain.
-    fn all(filter: Filter, cut: usize) -> (Vec<String>, Loading) {
+    fn all_commands(filter: Filter, cut: usize) -> (Vec<String>, Loading) {
         let (mut found, mut effects) = (Vec::new(), effects(filter, &base()));
         for piece in RDB.chunks(cut) {
             effects.push(piece).unwrap();
@@ -273,14 +282,14 @@ mod tests {
                 effects.pop();
             }
         }
-        let given = effects.given();
-        assert_eq!(effects.end(), Ok(Place::of(&base())));
-        (found, given)
+        let loaded = effects.loaded();
+        assert_eq!(effects.end(), Ok(Place::of_base(&base())));
+        (found, loaded)
     }
 
     #[test]
-    fn a_base_is_given_as_commands_with_all_times_deferred() {
-        let (found, given) = all(Filter::default(), RDB.len());
+    fn a_base_becomes_commands_with_deferred_expiry_times() {
+        let (found, loaded) = all_commands(Filter::default(), RDB.len());
         assert!(
             found[0].starts_with("3 RESTORE k 35000000000007 \\x00\\x01v\\x0c\\x00"),
             "{found:?}"
@@ -291,32 +300,32 @@ mod tests {
             ["3 HSET h a 1 b 2", "3 HPEXPIREAT h 35000000001000 FIELDS 1 a"]
         );
         assert!(found[3].starts_with("4 RESTORE other 0 "), "{found:?}");
-        assert_eq!((found.len(), given.effects), (4, 4));
+        assert_eq!((found.len(), loaded.effects), (4, 4));
         for cut in [1, 7, 40] {
             assert_eq!(
-                all(Filter::default(), cut),
-                (found.clone(), given),
+                all_commands(Filter::default(), cut),
+                (found.clone(), loaded),
                 "cut at {cut}"
             );
         }
     }
 
     #[test]
-    fn what_is_left_out_of_the_stream_is_left_out_of_a_base() {
+    fn the_filter_applies_to_a_base() {
         let only_db = Filter {
             dbs: [Db::new(4)].into(),
             ..Filter::default()
         };
-        assert_eq!(all(only_db, 9).0.len(), 1);
+        assert_eq!(all_commands(only_db, 9).0.len(), 1);
         let only_prefix = Filter {
             prefixes: [b"h".to_vec()].into(),
             ..Filter::default()
         };
-        assert_eq!(all(only_prefix, 9).0.len(), 2);
+        assert_eq!(all_commands(only_prefix, 9).0.len(), 2);
     }
 
     #[test]
-    fn a_base_that_is_cut_or_says_something_else_is_never_said_to_be_there() {
+    fn a_truncated_or_mismatching_base_is_rejected() {
         let mut cut = effects(Filter::default(), &base());
         cut.push(&RDB[..RDB.len() - 1]).unwrap();
         assert!(matches!(cut.end(), Err(BaseError::Rdb { .. })));

@@ -18,7 +18,7 @@ pub(super) const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The codes of temporary errors, which end by themselves or when another server takes over the address. A batch that is refused with one
 /// of them has not been applied. MISCONF (a full disk) and NOREPLICAS (too few replicas) are listed because the batch is not at fault: such
 /// a server accepts the same writes from its master, but not from clients.
-const PASSING: [&str; 8] = [
+const TEMPORARY_ERRORS: [&str; 8] = [
     "LOADING",
     "BUSY",
     "MASTERDOWN",
@@ -41,7 +41,7 @@ pub(super) struct Batch {
     selected: BTreeSet<Db>,
     end: Place,
     captured: WallTime,
-    groups: usize,
+    transactions: usize,
 }
 
 impl Batch {
@@ -54,13 +54,13 @@ impl Batch {
             selected: BTreeSet::new(),
             end: place,
             captured: WallTime::default(),
-            groups: 0,
+            transactions: 0,
         }
     }
 
     /// Whether the batch has no transaction.
     pub(super) fn is_empty(&self) -> bool {
-        self.groups == 0
+        self.transactions == 0
     }
 
     /// Returns the number of commands so far.
@@ -85,7 +85,7 @@ impl Batch {
     }
 
     /// Whether a transaction of `effects` fits, given a limit of `commands_max` commands.
-    pub(super) fn has_room_for(&self, effects: &[Effect], commands_max: usize) -> bool {
+    pub(super) fn has_space_for(&self, effects: &[Effect], commands_max: usize) -> bool {
         let bytes: usize = effects.iter().map(|e| e.bytes.len()).sum();
         self.is_empty()
             || (self.queued.len() + effects.len() <= commands_max
@@ -101,7 +101,7 @@ impl Batch {
         }
         self.end = end.clone();
         self.captured = captured;
-        self.groups += 1;
+        self.transactions += 1;
     }
 
     /// Ends the batch with the command that sets the position `key` to `value`.
@@ -138,16 +138,16 @@ pub(super) enum Outcome {
     /// The whole batch was applied.
     Applied,
     /// Another client has written the position key. The batch was not applied, unless that write came just after the batch's EXEC.
-    Moved,
+    PositionChanged,
     /// Nothing was applied, for a temporary reason.
-    Later(String),
+    RetryLater(String),
     /// A command failed.
     Failed(Failure),
 }
 
 /// A command that failed on the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{command} before {offset} failed: {error}. {}", what_is_left(*.applied))]
+#[error("{command} before {offset} failed: {error}. {}", consequence(*.applied))]
 pub struct Failure {
     /// The command's name.
     pub command: String,
@@ -163,12 +163,12 @@ const APPLIED: &str =
     "No effect fails on a server that is equal to the master, so this one is not: it must be emptied";
 const NOT_APPLIED: &str = "Nothing of its transaction was applied, and the position is where it was";
 
-fn what_is_left(applied: bool) -> &'static str {
+fn consequence(applied: bool) -> &'static str {
     if applied { APPLIED } else { NOT_APPLIED }
 }
 
 /// Interprets the replies to a batch: one for each queued command, and the reply to EXEC.
-pub(super) fn judge(batch: &Batch, queued: &[Value], exec: &Value) -> Outcome {
+pub(super) fn outcome_of(batch: &Batch, queued: &[Value], exec: &Value) -> Outcome {
     let failed = |n: usize, error: &str, applied| {
         let unknown = ("EXEC".to_owned(), batch.end.offset);
         let (command, offset) = batch.queued.get(n).unwrap_or(&unknown).clone();
@@ -180,7 +180,7 @@ pub(super) fn judge(batch: &Batch, queued: &[Value], exec: &Value) -> Outcome {
         })
     };
     match exec {
-        Value::Null => Outcome::Moved,
+        Value::Null => Outcome::PositionChanged,
         Value::Array(results) if results.len() == batch.queued.len() => {
             let error = results
                 .iter()
@@ -194,29 +194,33 @@ pub(super) fn judge(batch: &Batch, queued: &[Value], exec: &Value) -> Outcome {
                 .enumerate()
                 .find_map(|(n, r)| Some((n, r.as_error()?)));
             let (n, error) = refused.unwrap_or((usize::MAX, exec.as_error().unwrap_or_default()));
-            if passes(error) {
-                Outcome::Later(error.to_owned())
+            if is_temporary(error) {
+                Outcome::RetryLater(error.to_owned())
             } else {
                 failed(n, error, false)
             }
         }
         // The reply is unexpected, so the outcome is unknown. Assume the worst case.
-        other => failed(usize::MAX, &format!("its answer is {}", kind(other)), true),
+        other => failed(
+            usize::MAX,
+            &format!("its answer is {}", describe_value(other)),
+            true,
+        ),
     }
 }
 
 /// Whether an error is temporary. For EXECABORT, it looks at the reason that follows.
-pub(super) fn passes(error: &str) -> bool {
+pub(super) fn is_temporary(error: &str) -> bool {
     let reason = error.rsplit("because of: ").next().unwrap_or(error);
     let code = reason
         .trim_start_matches('-')
         .split(' ')
         .next()
         .unwrap_or_default();
-    PASSING.contains(&code)
+    TEMPORARY_ERRORS.contains(&code)
 }
 
-fn kind(value: &Value) -> String {
+fn describe_value(value: &Value) -> String {
     match value {
         Value::Array(results) => format!("an array of {}", results.len()),
         Value::Simple(text) => format!("+{}", text.escape_ascii()),
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_position_is_the_transactions_last_word_in_database_0() {
+    fn a_batch_ends_by_writing_the_position_in_database_0() {
         let sent = |batch: &Batch| -> Vec<String> {
             let words = |c: redoubt_resp::stream::Command<'_>| {
                 let words: Vec<_> = c.args.iter().map(|a| String::from_utf8_lossy(a)).collect();
@@ -292,40 +296,43 @@ mod tests {
         ];
         assert_eq!(sent(&batch), all);
         assert_eq!(batch.commands(), all.len());
-        let mut elsewhere = Batch::new(place(0));
-        elsewhere.push(&[effect("SET a 1", 2)], &place(10), WallTime::default());
-        elsewhere.finish("pos", "at 10");
+        let mut other_db_batch = Batch::new(place(0));
+        other_db_batch.push(&[effect("SET a 1", 2)], &place(10), WallTime::default());
+        other_db_batch.finish("pos", "at 10");
         assert_eq!(
-            sent(&elsewhere),
+            sent(&other_db_batch),
             ["SELECT 2", "SET a 1", "SELECT 0", "SET pos at 10"]
         );
     }
 
     #[test]
-    fn a_group_is_never_cut_and_a_batch_is_bounded() {
+    fn a_transaction_is_never_split_and_a_batch_is_bounded() {
         let many: Vec<Effect> = (0..BATCH_COMMANDS_MAX + 1).map(|_| effect("INCR a", 0)).collect();
         let mut batch = Batch::new(place(0));
         assert!(
-            batch.has_room_for(&many, BATCH_COMMANDS_MAX),
+            batch.has_space_for(&many, BATCH_COMMANDS_MAX),
             "a large group goes alone"
         );
         batch.push(&many[..1], &place(1), WallTime::default());
-        assert!(!batch.has_room_for(&many, BATCH_COMMANDS_MAX));
-        assert!(batch.has_room_for(&many[..BATCH_COMMANDS_MAX - 1], BATCH_COMMANDS_MAX));
+        assert!(!batch.has_space_for(&many, BATCH_COMMANDS_MAX));
+        assert!(batch.has_space_for(&many[..BATCH_COMMANDS_MAX - 1], BATCH_COMMANDS_MAX));
         let large = effect(&format!("SET a {}", "x".repeat(BATCH_BYTES_MAX)), 0);
-        assert!(!batch.has_room_for(&[large], BATCH_COMMANDS_MAX));
+        assert!(!batch.has_space_for(&[large], BATCH_COMMANDS_MAX));
     }
 
     #[test]
-    fn every_error_inside_of_exec_means_that_the_target_is_not_equal() {
+    fn any_error_inside_exec_means_that_the_target_differs() {
         let (batch, ok) = (batch(), vec![text("QUEUED"); 6]);
         let results = |n: usize, result: Value| {
             let mut all = vec![text("OK"); 6];
             all[n] = result;
             Value::Array(all)
         };
-        assert_eq!(judge(&batch, &ok, &results(0, text("OK"))), Outcome::Applied);
-        assert_eq!(judge(&batch, &ok, &results(2, Value::Null)), Outcome::Applied);
+        assert_eq!(outcome_of(&batch, &ok, &results(0, text("OK"))), Outcome::Applied);
+        assert_eq!(
+            outcome_of(&batch, &ok, &results(2, Value::Null)),
+            Outcome::Applied
+        );
         for why in ["WRONGTYPE no", "READONLY no", "OOM no", "BUSY no"] {
             let failure = Failure {
                 command: "SET".to_owned(),
@@ -334,40 +341,43 @@ mod tests {
                 applied: true,
             };
             assert_eq!(
-                judge(&batch, &ok, &results(2, error(why))),
+                outcome_of(&batch, &ok, &results(2, error(why))),
                 Outcome::Failed(failure)
             );
         }
         // A reply that belongs to another request.
         let short = Value::Array(vec![text("OK"); 5]);
-        assert!(matches!(judge(&batch, &ok, &short), Outcome::Failed(f) if f.applied));
-        assert!(matches!(judge(&batch, &ok, &text("OK")), Outcome::Failed(f) if f.applied));
+        assert!(matches!(outcome_of(&batch, &ok, &short), Outcome::Failed(f) if f.applied));
+        assert!(matches!(outcome_of(&batch, &ok, &text("OK")), Outcome::Failed(f) if f.applied));
     }
 
     #[test]
-    fn what_was_not_executed_is_tried_again_only_if_the_reason_passes() {
+    fn an_aborted_batch_is_retried_only_after_a_temporary_error() {
         let (batch, mut queued) = (batch(), vec![text("QUEUED"); 6]);
-        assert_eq!(judge(&batch, &queued, &Value::Null), Outcome::Moved);
+        assert_eq!(
+            outcome_of(&batch, &queued, &Value::Null),
+            Outcome::PositionChanged
+        );
         let abort = |why: &str| error(&format!("EXECABORT Transaction discarded because of: {why}"));
         let busy = "BUSY Redis is busy running a script";
         assert_eq!(
-            judge(&batch, &queued, &abort(busy)),
-            Outcome::Later(abort(busy).as_error().unwrap().to_owned())
+            outcome_of(&batch, &queued, &abort(busy)),
+            Outcome::RetryLater(abort(busy).as_error().unwrap().to_owned())
         );
         queued[1] = error("LOADING wait");
         let plain = error("EXECABORT Transaction discarded because of previous errors.");
         assert_eq!(
-            judge(&batch, &queued, &plain),
-            Outcome::Later("LOADING wait".to_owned())
+            outcome_of(&batch, &queued, &plain),
+            Outcome::RetryLater("LOADING wait".to_owned())
         );
         queued[1] = error("ERR unknown command 'SET'");
-        let failed = judge(&batch, &queued, &plain);
+        let failed = outcome_of(&batch, &queued, &plain);
         assert!(
             matches!(&failed, Outcome::Failed(f) if !f.applied && f.command == "SET" && f.offset == Offset::new(10)),
             "{failed:?}"
         );
         let oom = abort("OOM command not allowed when used memory > 'maxmemory'.");
         let ok = vec![text("QUEUED"); 6];
-        assert!(matches!(judge(&batch, &ok, &oom), Outcome::Failed(f) if !f.applied));
+        assert!(matches!(outcome_of(&batch, &ok, &oom), Outcome::Failed(f) if !f.applied));
     }
 }

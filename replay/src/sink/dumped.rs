@@ -24,7 +24,7 @@ pub(super) struct RestoredHash<'a> {
 
 impl<'a> RestoredHash<'a> {
     /// Returns the hash that `args` restores in `db`. Returns `None` for any other command or value, and for a relative expiry time.
-    pub(super) fn of(args: &[&'a [u8]], db: Db) -> Option<Self> {
+    pub(super) fn from_restore_args(args: &[&'a [u8]], db: Db) -> Option<Self> {
         let [name, key, time, dump, options @ ..] = args else {
             return None;
         };
@@ -48,7 +48,7 @@ impl<'a> RestoredHash<'a> {
     }
 
     /// Returns an RDB that holds only this hash.
-    pub(super) fn rdb(&self) -> Vec<u8> {
+    pub(super) fn single_key_rdb_file(&self) -> Vec<u8> {
         single_key_rdb(
             self.version.into(),
             self.db,

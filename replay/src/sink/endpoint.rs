@@ -11,7 +11,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 /// The default port.
-const PORT: u16 = 6379;
+const DEFAULT_PORT: u16 = 6379;
 
 /// A target: `redis://[[user]:password@]host[:port][/0]`, the same with `rediss://`, or `unix://[[user]:password@]/path/to/socket`.
 #[derive(Clone, PartialEq, Eq)]
@@ -52,13 +52,13 @@ impl FromStr for Endpoint {
             return Err(EndpointError::Scheme);
         }
         let is_unix = scheme == "unix";
-        let (login, place) = match rest.rsplit_once('@') {
+        let (login, location) = match rest.rsplit_once('@') {
             // A path begins with a slash and may contain any character, including @.
-            Some((login, place)) if !(is_unix && rest.starts_with('/')) => (Some(login), place),
+            Some((login, location)) if !(is_unix && rest.starts_with('/')) => (Some(login), location),
             _ => (None, rest),
         };
         let (user, password) = match login.map(|l| l.split_once(':').unwrap_or((l, ""))) {
-            Some((user, password)) => (Some(unescaped(user)?), Some(unescaped(password)?)),
+            Some((user, password)) => (Some(percent_decode(user)?), Some(percent_decode(password)?)),
             None => (None, None),
         };
         let endpoint = |address: String| Endpoint {
@@ -68,13 +68,13 @@ impl FromStr for Endpoint {
             password: password.filter(|p| !p.is_empty()),
         };
         if is_unix {
-            return if place.is_empty() {
+            return if location.is_empty() {
                 Err(EndpointError::NoHost)
             } else {
-                Ok(endpoint(format!("{UNIX}{place}")))
+                Ok(endpoint(format!("{UNIX}{location}")))
             };
         }
-        let (host, db) = place.split_once('/').unwrap_or((place, ""));
+        let (host, db) = location.split_once('/').unwrap_or((location, ""));
         if !matches!(db, "" | "0") {
             return Err(EndpointError::Database);
         }
@@ -83,7 +83,7 @@ impl FromStr for Endpoint {
             Some((host, port)) if !port.contains(']') => {
                 (host, port.parse().map_err(|_| EndpointError::Port)?)
             }
-            _ => (host, PORT),
+            _ => (host, DEFAULT_PORT),
         };
         if host.is_empty() {
             return Err(EndpointError::NoHost);
@@ -95,7 +95,7 @@ impl FromStr for Endpoint {
     }
 }
 
-fn unescaped(text: &str) -> Result<String, EndpointError> {
+fn percent_decode(text: &str) -> Result<String, EndpointError> {
     // The decoder would keep a malformed escape as literal text.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     match percent_decode_str(text).decode_utf8() {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_is_told_so() {
+    fn an_invalid_url_gets_a_specific_error() {
         for (text, error) in [
             ("h:1", EndpointError::Scheme),
             ("http://h", EndpointError::Scheme),

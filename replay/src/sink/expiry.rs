@@ -40,12 +40,12 @@ pub(crate) enum ExpiryError {
     Unreadable,
     /// The fields' times are inside a serialized value that `dumped` could not split up.
     #[error("it restores a hash whose fields expire, and that can't be read")]
-    InsideOfADump,
+    InsideDump,
 }
 
 /// Whether an expiry time belongs to a key or to a hash field.
 #[derive(Clone, Copy)]
-enum Of {
+enum ExpiryTarget {
     Key,
     Field,
 }
@@ -75,16 +75,16 @@ pub(super) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>
     upper.copy_from_slice(name);
     upper.make_ascii_uppercase();
     match &*upper {
-        b"PEXPIREAT" => replaced(args, 2, 1, Of::Key).map(Some),
-        b"EXPIREAT" => replaced(args, 2, 1000, Of::Key).map(Some),
-        b"HPEXPIREAT" => replaced(args, 2, 1, Of::Field).map(Some),
-        b"HEXPIREAT" => replaced(args, 2, 1000, Of::Field).map(Some),
-        b"SET" => option(args, 3, Of::Key, 0),
-        b"GETEX" => option(args, 2, Of::Key, 0),
-        b"MSETEX" => option(args, behind_pairs(args)?, Of::Key, 0),
-        b"HSETEX" => option(args, 2, Of::Field, 2),
-        b"HGETEX" => option(args, 2, Of::Field, 1),
-        b"RESTORE" | b"RESTORE-ASKING" => restore(args),
+        b"PEXPIREAT" => defer_argument(args, 2, 1, ExpiryTarget::Key).map(Some),
+        b"EXPIREAT" => defer_argument(args, 2, 1000, ExpiryTarget::Key).map(Some),
+        b"HPEXPIREAT" => defer_argument(args, 2, 1, ExpiryTarget::Field).map(Some),
+        b"HEXPIREAT" => defer_argument(args, 2, 1000, ExpiryTarget::Field).map(Some),
+        b"SET" => defer_option(args, 3, ExpiryTarget::Key, 0),
+        b"GETEX" => defer_option(args, 2, ExpiryTarget::Key, 0),
+        b"MSETEX" => defer_option(args, msetex_options_start(args)?, ExpiryTarget::Key, 0),
+        b"HSETEX" => defer_option(args, 2, ExpiryTarget::Field, 2),
+        b"HGETEX" => defer_option(args, 2, ExpiryTarget::Field, 1),
+        b"RESTORE" | b"RESTORE-ASKING" => defer_restore(args),
         b"EXPIRE" | b"PEXPIRE" | b"SETEX" | b"PSETEX" | b"HEXPIRE" | b"HPEXPIRE" => {
             Err(ExpiryError::Relative)
         }
@@ -97,12 +97,17 @@ pub(super) fn restored(ms: i64) -> Option<i64> {
     ms.checked_sub(DEFER_MS).filter(|ms| *ms >= 0)
 }
 
-fn replaced<'a>(args: &[&'a [u8]], at: usize, unit: i64, of: Of) -> Result<Vec<Cow<'a, [u8]>>, ExpiryError> {
+fn defer_argument<'a>(
+    args: &[&'a [u8]],
+    at: usize,
+    unit: i64,
+    target: ExpiryTarget,
+) -> Result<Vec<Cow<'a, [u8]>>, ExpiryError> {
     let time = args.get(at).and_then(|text| std::str::from_utf8(text).ok());
     let time: i64 = time.and_then(|t| t.parse().ok()).ok_or(ExpiryError::Unreadable)?;
-    let max = match of {
-        Of::Key => i64::MAX,
-        Of::Field => FIELD_MS_MAX,
+    let max = match target {
+        ExpiryTarget::Key => i64::MAX,
+        ExpiryTarget::Field => FIELD_MS_MAX,
     };
     // Cap the time. A time near the maximum means "never", with or without the shift.
     let later = time.saturating_add(DEFER_MS / unit).min(max / unit);
@@ -113,16 +118,16 @@ fn replaced<'a>(args: &[&'a [u8]], at: usize, unit: i64, of: Of) -> Result<Vec<C
 
 /// Defers the time option among `args` from index `at` on. The option may come before `FIELDS` or, on newer servers, after the fields. Each
 /// field has `args_per_field` arguments.
-fn option<'a>(
+fn defer_option<'a>(
     args: &[&'a [u8]],
     mut at: usize,
-    of: Of,
+    target: ExpiryTarget,
     args_per_field: usize,
 ) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
     while let Some(arg) = args.get(at) {
         let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
         if let Some((_, unit)) = ABSOLUTE.iter().find(|(name, _)| is(name)) {
-            return replaced(args, at + 1, *unit, of).map(Some);
+            return defer_argument(args, at + 1, *unit, target).map(Some);
         }
         if RELATIVE.iter().any(|name| is(name)) {
             return Err(ExpiryError::Relative);
@@ -144,7 +149,7 @@ fn option<'a>(
 }
 
 /// Returns the index at which the options of `MSETEX numkeys key value …` begin.
-fn behind_pairs(args: &[&[u8]]) -> Result<usize, ExpiryError> {
+fn msetex_options_start(args: &[&[u8]]) -> Result<usize, ExpiryError> {
     let keys = args
         .get(1)
         .and_then(|n| std::str::from_utf8(n).ok()?.parse::<u32>().ok());
@@ -152,19 +157,19 @@ fn behind_pairs(args: &[&[u8]]) -> Result<usize, ExpiryError> {
 }
 
 /// Defers the time of `RESTORE key ttl dump [options]`. A ttl of 0 means no expiry.
-fn restore<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+fn defer_restore<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
     let dump = args.get(3).ok_or(ExpiryError::Unreadable)?;
     let absolute = args[4..].iter().any(|a| a.eq_ignore_ascii_case(b"ABSTTL"));
     if args[2] != b"0" && !absolute {
         return Err(ExpiryError::Relative);
     }
     if dump.first().is_some_and(|kind| HASHES_WITH_TIMES.contains(kind)) {
-        return Err(ExpiryError::InsideOfADump);
+        return Err(ExpiryError::InsideDump);
     }
     if args[2] == b"0" {
         return Ok(None);
     }
-    replaced(args, 2, 1, Of::Key).map(Some)
+    defer_argument(args, 2, 1, ExpiryTarget::Key).map(Some)
 }
 
 #[cfg(test)]
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn of(command: &str) -> Result<Option<String>, ExpiryError> {
+    fn deferred_text(command: &str) -> Result<Option<String>, ExpiryError> {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
         let joined = |args: Vec<Cow<'_, [u8]>>| {
             let words: Vec<_> = args.iter().map(|a| String::from_utf8_lossy(a)).collect();
@@ -219,7 +224,7 @@ mod tests {
                 "HPEXPIREAT h 70368744177663 FIELDS 1 f",
             ),
         ] {
-            assert_eq!(of(effect), Ok(Some(deferred.to_owned())), "{effect}");
+            assert_eq!(deferred_text(effect), Ok(Some(deferred.to_owned())), "{effect}");
         }
         for effect in [
             "SET k v KEEPTTL",
@@ -230,7 +235,7 @@ mod tests {
             "HSET h PX 7",
             "NOTHING.TO-SEE-HERE k",
         ] {
-            assert_eq!(of(effect), Ok(None), "{effect}");
+            assert_eq!(deferred_text(effect), Ok(None), "{effect}");
         }
     }
 
@@ -245,7 +250,7 @@ mod tests {
             "MSETEX 1 k v EX 7",
             "hpexpire h 7 FIELDS 1 f",
         ] {
-            assert_eq!(of(effect), Err(ExpiryError::Relative), "{effect}");
+            assert_eq!(deferred_text(effect), Err(ExpiryError::Relative), "{effect}");
         }
         for effect in [
             "PEXPIREAT k",
@@ -254,28 +259,28 @@ mod tests {
             "MSETEX x",
             "RESTORE k 7",
         ] {
-            assert_eq!(of(effect), Err(ExpiryError::Unreadable), "{effect}");
+            assert_eq!(deferred_text(effect), Err(ExpiryError::Unreadable), "{effect}");
         }
-        assert_eq!(of("RESTORE h 0 \u{18}x"), Err(ExpiryError::InsideOfADump));
+        assert_eq!(deferred_text("RESTORE h 0 \u{18}x"), Err(ExpiryError::InsideDump));
     }
 
     proptest! {
         #[test]
-        fn what_was_deferred_is_restored_once(time in 0..DEFER_MS, field in any::<bool>()) {
+        fn a_deferred_time_is_restored_exactly_once(time in 0..DEFER_MS, field in any::<bool>()) {
             let command = if field { format!("HPEXPIREAT k {time}") } else { format!("PEXPIREAT k {time}") };
-            let changed = of(&command).unwrap().unwrap();
-            let there: i64 = changed.rsplit(' ').next().unwrap().parse().unwrap();
-            prop_assert_eq!(restored(there), Some(time));
+            let changed = deferred_text(&command).unwrap().unwrap();
+            let deferred_time: i64 = changed.rsplit(' ').next().unwrap().parse().unwrap();
+            prop_assert_eq!(restored(deferred_time), Some(time));
             prop_assert_eq!(restored(time), None);
         }
 
         #[test]
-        fn order_is_kept(a in 0..i64::MAX, b in 0..i64::MAX) {
-            let there = |t: i64| {
-                let text = of(&format!("PEXPIREAT k {t}")).unwrap().unwrap();
+        fn deferring_keeps_the_order_of_times(a in 0..i64::MAX, b in 0..i64::MAX) {
+            let deferred_time = |t: i64| {
+                let text = deferred_text(&format!("PEXPIREAT k {t}")).unwrap().unwrap();
                 text.rsplit(' ').next().unwrap().parse::<i64>().unwrap()
             };
-            if a <= b { prop_assert!(there(a) <= there(b)) } else { prop_assert!(there(a) >= there(b)) }
+            if a <= b { prop_assert!(deferred_time(a) <= deferred_time(b)) } else { prop_assert!(deferred_time(a) >= deferred_time(b)) }
         }
     }
 }

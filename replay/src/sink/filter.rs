@@ -23,7 +23,7 @@ pub struct Filter {
 
 impl Filter {
     /// Whether effects in `db` are applied.
-    pub(super) fn has(&self, db: Db) -> bool {
+    pub(super) fn has_db(&self, db: Db) -> bool {
         self.dbs.is_empty() || self.dbs.contains(&db)
     }
 
@@ -34,8 +34,8 @@ impl Filter {
 
     /// Whether the command of this name is excluded.
     pub(super) fn skips(&self, name: &[u8]) -> bool {
-        let published = |word: &str| name.eq_ignore_ascii_case(word.as_bytes());
-        if !self.publish && (published("PUBLISH") || published("SPUBLISH")) {
+        let is_command = |word: &str| name.eq_ignore_ascii_case(word.as_bytes());
+        if !self.publish && (is_command("PUBLISH") || is_command("SPUBLISH")) {
             return true;
         }
         !self.commands.is_empty() && self.commands.contains(&name.to_ascii_lowercase())
@@ -63,10 +63,10 @@ impl fmt::Display for Filter {
 
 /// Escapes a name so that it has no spaces or commas. Different names stay different.
 fn word(name: &[u8]) -> String {
-    let plain = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'%');
+    let is_safe = |byte: &u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'%');
     let mut word = String::with_capacity(name.len());
     for byte in name {
-        if plain(byte) {
+        if is_safe(byte) {
             word.push(char::from(*byte));
         } else {
             word.push_str(&format!("%{byte:02x}"));
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_tells_what_is_left_out() {
+    fn the_filters_text_lists_its_rules() {
         assert_eq!(Filter::default().to_string(), "none");
         let filter = Filter {
             dbs: [Db::new(2), Db::new(0)].into(),

@@ -1,11 +1,11 @@
 //! Applies the journal to a target continuously, and reconnects when a connection breaks.
 
 use super::batch::{BATCH_COMMANDS_MAX, Batch};
-use super::groups::Groups;
-use super::keys::Keys;
-use super::pace::Pace;
-use super::position::{Place, Position, Stage, Standing, Unfollowable, resume};
-use super::progress::{Progress, page, tell};
+use super::groups::TransactionSplitter;
+use super::keys::KeySpecs;
+use super::pace::CommandRate;
+use super::position::{Place, Position, Stage, TargetState, Unfollowable, resume};
+use super::progress::{Progress, page, report_periodically};
 use super::target::{Target, TargetError};
 use super::translate::{POSITION_DB, Translator};
 use super::{SinkConfig, SinkError, refused};
@@ -24,28 +24,28 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How many times the connection may break at the same batch. Some servers close the connection on a request that they reject
 /// (`client-query-buffer-limit`), and would do so for ever.
-const BROKEN_MAX: u32 = 20;
+const BATCH_ATTEMPTS_MAX: u32 = 20;
 
 /// Why a connection to the target ended.
-pub(super) enum Over {
+pub(super) enum DisconnectReason {
     /// A temporary failure, with a human-readable reason.
-    Again(String),
+    Retry(String),
     /// A permanent failure.
-    Final(SinkError),
+    Fatal(SinkError),
     /// The target has reached the tail, and no more was requested.
     Done(Offset),
 }
 
-impl From<SinkError> for Over {
+impl From<SinkError> for DisconnectReason {
     fn from(error: SinkError) -> Self {
-        Over::Final(error)
+        DisconnectReason::Fatal(error)
     }
 }
 
 /// The journal's tail, and the transactions read from it that are not applied yet.
 struct Source {
     tail: Tailer,
-    groups: Groups,
+    transactions: TransactionSplitter,
     /// Whether the stream has ended: the confirmed tail was reached with `--until-tail`.
     ended: bool,
 }
@@ -56,18 +56,18 @@ pub(super) struct Follower {
     pub(super) client: Client,
     pub(super) config: SinkConfig,
     /// The position that this process writes. Each batch updates its place and stage.
-    pub(super) own: Position,
+    pub(super) own_position: Position,
     pub(super) translator: Translator,
-    pub(super) pace: Pace,
+    pub(super) rate_limit: CommandRate,
     pub(super) progress: Progress,
     /// Whether this process may have written the position.
-    pub(super) wrote: bool,
+    pub(super) may_have_written: bool,
     /// The position last read from the target.
-    pub(super) found: Option<Position>,
+    pub(super) last_read_position: Option<Position>,
     /// Databases that the target is known to have.
-    pub(super) selectable: BTreeSet<Db>,
+    pub(super) known_dbs: BTreeSet<Db>,
     /// The start of a batch whose outcome is unknown, and the number of consecutive attempts at it.
-    pub(super) unknown: Option<(Standing, u32)>,
+    pub(super) uncertain_batch: Option<(TargetState, u32)>,
 }
 
 /// Applies the journal to the target for ever. If configured to stop at the tail, it returns the offset reached. The future may be dropped
@@ -105,9 +105,9 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
         }
     };
     // Report readiness now, because the replay waits without a limit for both the journal and the target.
-    env.tell_service_manager(ServiceState::Ready);
+    env.notify_service_manager(ServiceState::Ready);
     let journal = confirmed(&env, &client, &config.endpoints).await;
-    let own = Position {
+    let own_position = Position {
         cluster: journal.cluster,
         journal: config.journal.clone(),
         place: Place::beginning(),
@@ -116,39 +116,48 @@ async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Res
         writer: env.random_nonzero(),
     };
     let (name, target) = (config.name.clone(), config.into.address().to_owned());
-    let _telling = env.spawn(tell(env.clone(), client.clone(), progress.clone(), name, target));
+    let _reporting = env.spawn(report_periodically(
+        env.clone(),
+        client.clone(),
+        progress.clone(),
+        name,
+        target,
+    ));
     let translator = Translator {
         position_key: config.position_key.clone(),
         filter: config.filter.clone(),
         keys: Arc::default(),
     };
     let follower = Follower {
-        pace: Pace::new(config.commands_per_second_max, env.now()),
+        rate_limit: CommandRate::new(config.commands_per_second_max, env.now()),
         env,
         net,
         client,
         config,
-        own,
+        own_position,
         translator,
         progress,
-        wrote: false,
-        found: None,
-        selectable: BTreeSet::from([POSITION_DB]),
-        unknown: None,
+        may_have_written: false,
+        last_read_position: None,
+        known_dbs: BTreeSet::from([POSITION_DB]),
+        uncertain_batch: None,
     };
     follower.run().await
 }
 
 impl Follower {
     async fn run(mut self) -> Result<Offset, SinkError> {
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
-            let Err(over) = self.connection(&mut told).await;
-            match over {
-                Over::Done(at) => return Ok(at),
-                Over::Final(error) => return Err(error),
-                Over::Again(why) => {
-                    if let Some((at, times)) = self.unknown.as_ref().filter(|(_, times)| *times > BROKEN_MAX)
+            let Err(reason) = self.run_connection(&mut last_logged).await;
+            match reason {
+                DisconnectReason::Done(at) => return Ok(at),
+                DisconnectReason::Fatal(error) => return Err(error),
+                DisconnectReason::Retry(why) => {
+                    if let Some((at, times)) = self
+                        .uncertain_batch
+                        .as_ref()
+                        .filter(|(_, times)| *times > BATCH_ATTEMPTS_MAX)
                     {
                         return Err(SinkError::Stuck {
                             target: self.config.into.address().to_owned(),
@@ -158,9 +167,9 @@ impl Follower {
                         });
                     }
                     // Log once per reason, not once per attempt.
-                    if why != told {
+                    if why != last_logged {
                         tracing::warn!(target = self.config.into.address(), "trying again: {why}");
-                        told = why;
+                        last_logged = why;
                     }
                     self.env.sleep(RETRY_PAUSE).await;
                 }
@@ -168,68 +177,80 @@ impl Follower {
         }
     }
 
-    pub(super) fn over(&self, error: TargetError) -> Over {
+    pub(super) fn disconnect_reason(&self, error: TargetError) -> DisconnectReason {
         match error {
-            TargetError::Lost(why) | TargetError::Later(why) => Over::Again(why),
-            refusal @ TargetError::Refused { .. } => Over::Final(refused(&self.config.into, &refusal)),
+            TargetError::Lost(why) | TargetError::Temporary(why) => DisconnectReason::Retry(why),
+            refusal @ TargetError::Refused { .. } => {
+                DisconnectReason::Fatal(refused(&self.config.into, &refusal))
+            }
         }
     }
 
-    fn unfit(&self, why: Unfollowable) -> Over {
-        Over::Final(SinkError::Unfit {
+    fn unfit_error(&self, why: Unfollowable) -> DisconnectReason {
+        DisconnectReason::Fatal(SinkError::Unfit {
             target: self.config.into.address().to_owned(),
             why,
         })
     }
 
     /// Applies batches over one connection until it ends.
-    async fn connection(&mut self, told: &mut String) -> Result<std::convert::Infallible, Over> {
+    async fn run_connection(
+        &mut self,
+        last_logged: &mut String,
+    ) -> Result<std::convert::Infallible, DisconnectReason> {
         let opened = Target::open(&self.env, &self.net, &self.config.into).await;
-        let mut target = opened.map_err(|e| self.over(e))?;
+        let mut target = opened.map_err(|e| self.disconnect_reason(e))?;
         if !self.config.filter.prefixes.is_empty() {
             // Ask for the key specifications on each connection, because another server may have the address now.
-            let commands = target.call(&[b"COMMAND"]).await.map_err(|e| self.over(e))?;
-            self.translator.keys = Arc::new(Keys::of(&commands));
+            let commands = target
+                .call(&[b"COMMAND"])
+                .await
+                .map_err(|e| self.disconnect_reason(e))?;
+            self.translator.keys = Arc::new(KeySpecs::from_command_reply(&commands));
         }
-        let standing = self.standing(&mut target).await?;
-        if self.unknown.as_ref().is_some_and(|(at, _)| *at != standing) {
-            self.unknown = None;
+        let target_state = self.read_target_state(&mut target).await?;
+        if self
+            .uncertain_batch
+            .as_ref()
+            .is_some_and(|(at, _)| *at != target_state)
+        {
+            self.uncertain_batch = None;
         }
-        let mut place = match standing {
-            Standing::At(place) => {
-                target.multi().await.map_err(|e| self.over(e))?;
+        let mut place = match target_state {
+            TargetState::At(place) => {
+                target.multi().await.map_err(|e| self.disconnect_reason(e))?;
                 place
             }
-            nowhere => self.load(&mut target, nowhere).await?,
+            unloaded => self.load(&mut target, unloaded).await?,
         };
         tracing::info!(
             target = self.config.into.address(),
             offset = place.offset.get(),
             "following into it"
         );
-        told.clear();
-        self.progress.begins(&place);
+        last_logged.clear();
+        self.progress.record_start(&place);
         let mut source = Source {
             tail: self.client.tail(place.offset, !self.config.until_tail),
-            groups: Groups::new(place.clone()),
+            transactions: TransactionSplitter::new(place.clone()),
             ended: false,
         };
         loop {
-            let batch = self.collect(&mut source, &place).await?;
+            let batch = self.next_batch(&mut source, &place).await?;
             if batch.is_empty() {
-                return Err(Over::Done(place.offset));
+                return Err(DisconnectReason::Done(place.offset));
             }
-            let after = Standing::At(batch.end().clone());
-            self.commit(&mut target, batch, &Standing::At(place), &after)
+            let after = TargetState::At(batch.end().clone());
+            self.commit(&mut target, batch, &TargetState::At(place), &after)
                 .await?;
-            place = self.own.place.clone();
+            place = self.own_position.place.clone();
         }
     }
 
     /// Watches the position key, and returns how much of the journal the target holds.
-    async fn standing(&mut self, target: &mut Target) -> Result<Standing, Over> {
-        let state = target.state().await.map_err(|e| self.over(e))?;
-        if state.evicts && self.found.is_none() {
+    async fn read_target_state(&mut self, target: &mut Target) -> Result<TargetState, DisconnectReason> {
+        let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
+        if state.evicts && self.last_read_position.is_none() {
             tracing::warn!(
                 target = self.config.into.address(),
                 "it evicts keys when its memory is full, and would not be equal to the master then: maxmemory-policy \
@@ -237,62 +258,63 @@ impl Follower {
             );
         }
         if state.is_cluster {
-            return Err(self.unfit(Unfollowable::IsCluster));
+            return Err(self.unfit_error(Unfollowable::IsCluster));
         }
         if state.is_replica {
             // The server was a master before. It, or another server at its address, may become a master again.
-            return Err(if self.wrote {
-                Over::Again("it is a replica now".to_owned())
+            return Err(if self.may_have_written {
+                DisconnectReason::Retry("it is a replica now".to_owned())
             } else {
-                self.unfit(Unfollowable::IsReplica)
+                self.unfit_error(Unfollowable::IsReplica)
             });
         }
         let stored = target
             .watch(&self.config.position_key)
             .await
-            .map_err(|e| self.over(e))?;
+            .map_err(|e| self.disconnect_reason(e))?;
         let Some(stored) = stored else {
             // Count the keys again after the WATCH. From here on, any write of the position is noticed.
-            let state = target.state().await.map_err(|e| self.over(e))?;
+            let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
             let keys: u64 = state.keys.iter().map(|(_, keys)| keys).sum();
             if keys > 0 {
-                return Err(self.unfit(Unfollowable::HasKeys(keys)));
+                return Err(self.unfit_error(Unfollowable::HasKeys(keys)));
             }
-            let functions = target.functions().await.map_err(|e| self.over(e))?;
+            let functions = target.functions().await.map_err(|e| self.disconnect_reason(e))?;
             if functions > 0 {
-                return Err(self.unfit(Unfollowable::HasFunctions(functions)));
+                return Err(self.unfit_error(Unfollowable::HasFunctions(functions)));
             }
-            return Ok(Standing::Empty);
+            return Ok(TargetState::Empty);
         };
         let position = Position::parse(&stored)
-            .ok_or_else(|| self.unfit(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
-        let standing = resume(&position, &self.own).map_err(|why| self.unfit(why))?;
+            .ok_or_else(|| self.unfit_error(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
+        let target_state = resume(&position, &self.own_position).map_err(|why| self.unfit_error(why))?;
         // This process's last write may never have been executed. The target then still has the position that was read earlier.
-        let own = position.writer == self.own.writer || self.found.as_ref() == Some(&position);
-        if self.wrote && !own {
-            return Err(self.unfit(Unfollowable::Taken(standing.offset())));
+        let is_own_position = position.writer == self.own_position.writer
+            || self.last_read_position.as_ref() == Some(&position);
+        if self.may_have_written && !is_own_position {
+            return Err(self.unfit_error(Unfollowable::Taken(target_state.offset())));
         }
-        self.found = Some(position);
-        Ok(standing)
+        self.last_read_position = Some(position);
+        Ok(target_state)
     }
 
     /// Returns the next batch, with as many available transactions as fit. It is empty only when the tail has ended.
-    async fn collect(&self, source: &mut Source, place: &Place) -> Result<Batch, Over> {
-        let commands_max = self.pace.batch_max(BATCH_COMMANDS_MAX);
+    async fn next_batch(&self, source: &mut Source, place: &Place) -> Result<Batch, DisconnectReason> {
+        let commands_max = self.rate_limit.batch_max(BATCH_COMMANDS_MAX);
         let mut batch = Batch::new(place.clone());
         loop {
-            while let Some(group) = source.groups.next() {
-                let effects = match self.translator.group(group) {
+            while let Some(transaction) = source.transactions.next() {
+                let effects = match self.translator.translate_transaction(transaction) {
                     Ok(effects) => effects,
                     // Apply the earlier transactions first. The next call hits this error again.
                     Err(_) if !batch.is_empty() => return Ok(batch),
                     Err(error) => return Err(SinkError::from(error).into()),
                 };
-                if !batch.has_room_for(&effects, commands_max) {
+                if !batch.has_space_for(&effects, commands_max) {
                     return Ok(batch);
                 }
-                batch.push(&effects, &group.end, group.captured);
-                source.groups.pop();
+                batch.push(&effects, &transaction.end, transaction.captured);
+                source.transactions.pop();
             }
             if source.ended {
                 return Ok(batch);
@@ -307,18 +329,21 @@ impl Follower {
             };
             match event {
                 Ok(TailEvent::Entry(e)) => {
-                    let pushed = source.groups.push(e.start, &e.bytes, e.chain_end, e.captured);
+                    let pushed = source
+                        .transactions
+                        .push(e.start, &e.bytes, e.chain_end, e.captured);
                     pushed.map_err(SinkError::from)?;
                 }
-                Ok(TailEvent::Mark { tail, chain }) => {
-                    source.groups.mark(tail, chain).map_err(SinkError::from)?
-                }
+                Ok(TailEvent::Mark { tail, chain }) => source
+                    .transactions
+                    .check_mark(tail, chain)
+                    .map_err(SinkError::from)?,
                 Ok(TailEvent::Lineage(_)) => {}
                 Ok(TailEvent::End) => source.ended = true,
                 Err(_) if !batch.is_empty() => return Ok(batch),
                 // The journal was compacted after the target was found empty.
                 Err(TailError::BeforeBeginning { .. }) if place.offset == Offset::ZERO => {
-                    return Err(Over::Again("the journal has a base now".to_owned()));
+                    return Err(DisconnectReason::Retry("the journal has a base now".to_owned()));
                 }
                 Err(TailError::BeforeBeginning { beginning }) => {
                     let (target, at) = (self.config.into.address().to_owned(), place.offset);

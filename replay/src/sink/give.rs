@@ -9,7 +9,7 @@
 //!
 //! Only a few hundred keys, or one large value, are in memory at a time.
 
-use super::batch::passes;
+use super::batch::is_temporary;
 use super::endpoint::Endpoint;
 use super::filter::Filter;
 use super::target::{Target, TargetError};
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The marker key in database 0, which names the dataset that is being restored.
-const UNDER_WAY: &str = "redoubt:restoring";
+const MARKER_KEY: &str = "redoubt:restoring";
 /// The number of commands at which a pipeline is sent.
 const COMMANDS_AT_ONCE: usize = 500;
 /// The size at which a pipeline is sent.
@@ -37,7 +37,7 @@ const BYTES_AT_ONCE: usize = 1024 * 1024;
 /// The pause between two attempts to reach the server.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long one pipeline is retried. It is longer than a failover takes.
-const PATIENCE: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The most bytes of a key's name that a message shows.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -138,140 +138,140 @@ pub enum GiveError {
 }
 
 /// The command that a reply belongs to.
-enum Asked {
+enum CommandKind {
     Select(Db),
     Key(Vec<u8>),
     Function,
 }
 
-impl Asked {
-    fn shown(&self) -> String {
+impl CommandKind {
+    fn describe(&self) -> String {
         match self {
-            Asked::Select(db) => format!("database {db}"),
-            Asked::Key(name) => format!("the key \"{}\"", name.escape_ascii()),
-            Asked::Function => "a function library".to_owned(),
+            CommandKind::Select(db) => format!("database {db}"),
+            CommandKind::Key(name) => format!("the key \"{}\"", name.escape_ascii()),
+            CommandKind::Function => "a function library".to_owned(),
         }
     }
 }
 
 /// A pipeline of commands.
 #[derive(Default)]
-struct Parcel {
+struct CommandBatch {
     bytes: BytesMut,
-    asked: Vec<Asked>,
+    kinds: Vec<CommandKind>,
     /// The database that is selected after the last command.
     db: Option<Db>,
 }
 
-impl Parcel {
+impl CommandBatch {
     fn is_full(&self) -> bool {
-        self.asked.len() >= COMMANDS_AT_ONCE || self.bytes.len() >= BYTES_AT_ONCE
+        self.kinds.len() >= COMMANDS_AT_ONCE || self.bytes.len() >= BYTES_AT_ONCE
     }
 
-    fn push(&mut self, db: Db, args: &[&[u8]], asked: Asked) {
+    fn push(&mut self, db: Db, args: &[&[u8]], kind: CommandKind) {
         if self.db != Some(db) {
             encode_command(&[b"SELECT", db.to_string().as_bytes()], &mut self.bytes);
-            self.asked.push(Asked::Select(db));
+            self.kinds.push(CommandKind::Select(db));
             self.db = Some(db);
         }
         encode_command(args, &mut self.bytes);
-        self.asked.push(asked);
+        self.kinds.push(kind);
     }
 }
 
 /// Turns the items of a dataset into commands. It is pure.
-struct Packer<'a> {
+struct BatchBuilder<'a> {
     filter: &'a Filter,
     replace: bool,
     now: WallTime,
-    parcel: Parcel,
-    given: Given,
+    batch: CommandBatch,
+    counts: Given,
 }
 
-impl Packer<'_> {
-    fn pack(&mut self, item: &Item<'_>) {
+impl BatchBuilder<'_> {
+    fn add_item(&mut self, item: &Item<'_>) {
         match item {
-            Item::ModuleAux => self.given.lacks_module_data = true,
+            Item::ModuleAux => self.counts.lacks_module_data = true,
             // Libraries belong to no database and no key, so any filter excludes them.
             Item::Function(_) if !self.filter.dbs.is_empty() || !self.filter.prefixes.is_empty() => {}
             Item::Function(code) if self.replace => {
                 let args: [&[u8]; 4] = [b"FUNCTION", b"LOAD", b"REPLACE", code];
-                self.parcel.push(POSITION_DB, &args, Asked::Function);
+                self.batch.push(POSITION_DB, &args, CommandKind::Function);
             }
             Item::Function(code) => {
                 let args: [&[u8]; 3] = [b"FUNCTION", b"LOAD", code];
-                self.parcel.push(POSITION_DB, &args, Asked::Function);
+                self.batch.push(POSITION_DB, &args, CommandKind::Function);
             }
-            Item::Key(key) if !self.filter.has(key.db) || !self.filter.has_key(key.key) => {}
-            Item::Key(key) if key.db == POSITION_DB && key.key == UNDER_WAY.as_bytes() => {}
-            Item::Key(key) => self.key(key),
+            Item::Key(key) if !self.filter.has_db(key.db) || !self.filter.has_key(key.key) => {}
+            Item::Key(key) if key.db == POSITION_DB && key.key == MARKER_KEY.as_bytes() => {}
+            Item::Key(key) => self.add_key(key),
         }
     }
 
-    fn key(&mut self, key: &KeyItem<'_>) {
+    fn add_key(&mut self, key: &KeyItem<'_>) {
         let expires_at_ms = key.expires_at_ms.unwrap_or(0);
         // Skip an expired key. With REPLACE, restoring it would delete the current key of that name.
         if key.expires_at_ms.is_some() && u64::try_from(expires_at_ms).unwrap_or(0) <= self.now.ms() {
-            self.given.over += 1;
+            self.counts.over += 1;
             return;
         }
         let (time, dump) = (expires_at_ms.to_string(), key.dump());
         let args: [&[u8]; 6] = [b"RESTORE", key.key, time.as_bytes(), &dump, b"ABSTTL", b"REPLACE"];
         let args = if self.replace { &args[..] } else { &args[..5] };
         let name = key.key[..key.key.len().min(NAME_BYTES_MAX)].to_vec();
-        self.parcel.push(key.db, args, Asked::Key(name));
+        self.batch.push(key.db, args, CommandKind::Key(name));
     }
 }
 
-/// Restores the RDB at `rdb`, which `summary` describes, into the server. `what` names the dataset.
+/// Restores the RDB at `rdb`, which `summary` describes, into the server. `name` names the dataset.
 ///
 /// # Errors
 /// When the server is not a valid target, refuses a key or stays unavailable, or the RDB can't be read. Another call continues the restore.
-pub(crate) fn give<'a>(
+pub(crate) fn restore_live<'a>(
     env: &'a Env,
     net: Arc<dyn Net>,
     to: &'a Recipient,
     rdb: (&'a Path, &'a Summary),
-    what: &'a str,
+    name: &'a str,
     progress: &'a (dyn Fn(String) + Send + Sync),
 ) -> BoxFuture<'a, Result<Given, GiveError>> {
     // The future is boxed so that only this crate compiles it.
-    Box::pin(give_unboxed(env, net, to, rdb, what, progress))
+    Box::pin(restore_live_unboxed(env, net, to, rdb, name, progress))
 }
 
-async fn give_unboxed(
+async fn restore_live_unboxed(
     env: &Env,
     net: Arc<dyn Net>,
     to: &Recipient,
     (rdb, summary): (&Path, &Summary),
-    what: &str,
+    name: &str,
     progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<Given, GiveError> {
-    let mut giver = Giver {
+    let mut restore = LiveRestore {
         env: env.clone(),
         net,
         to,
         conn: None,
     };
-    giver.begin(summary, what).await?;
-    let mut packer = Packer {
+    restore.begin(summary, name).await?;
+    let mut builder = BatchBuilder {
         filter: &to.filter,
         replace: to.existing == Existing::Replace,
         now: env.wall(),
-        parcel: Parcel::default(),
-        given: Given::default(),
+        batch: CommandBatch::default(),
+        counts: Given::default(),
     };
     let file = env.files().open(rdb, Mode::Read)?;
     let (mut reader, mut buf, mut at) = (RdbReader::new(), vec![0; RDB_READ_BYTES], 0);
     loop {
         let read = file.read_at(&mut buf, at)?;
         at += read as u64;
-        reader.feed_items(&buf[..read], |item| packer.pack(&item))?;
-        if packer.parcel.is_full() || read == 0 {
-            giver
-                .send(std::mem::take(&mut packer.parcel), &mut packer.given)
+        reader.feed_items(&buf[..read], |item| builder.add_item(&item))?;
+        if builder.batch.is_full() || read == 0 {
+            restore
+                .send(std::mem::take(&mut builder.batch), &mut builder.counts)
                 .await?;
-            let Given { keys, kept, .. } = packer.given;
+            let Given { keys, kept, .. } = builder.counts;
             progress(format!("restored {keys} keys, kept {kept}, of {}", summary.keys));
         }
         if read == 0 {
@@ -279,11 +279,11 @@ async fn give_unboxed(
         }
     }
     reader.finish()?;
-    giver.call(&[b"DEL", UNDER_WAY.as_bytes()]).await?;
-    Ok(packer.given)
+    restore.call(&[b"DEL", MARKER_KEY.as_bytes()]).await?;
+    Ok(builder.counts)
 }
 
-struct Giver<'a> {
+struct LiveRestore<'a> {
     env: Env,
     net: Arc<dyn Net>,
     to: &'a Recipient,
@@ -291,7 +291,7 @@ struct Giver<'a> {
     conn: Option<Target>,
 }
 
-impl Giver<'_> {
+impl LiveRestore<'_> {
     fn target(&self) -> String {
         self.to.into.address().to_owned()
     }
@@ -304,7 +304,7 @@ impl Giver<'_> {
     }
 
     /// Checks that the server may get the dataset, and writes the marker key.
-    async fn begin(&mut self, summary: &Summary, what: &str) -> Result<(), GiveError> {
+    async fn begin(&mut self, summary: &Summary, name: &str) -> Result<(), GiveError> {
         let failed = |e: TargetError| GiveError::Unfit {
             target: self.to.into.address().to_owned(),
             why: e.to_string(),
@@ -319,14 +319,14 @@ impl Giver<'_> {
         if state.is_replica {
             return Err(self.unfit("it is a replica: name its master, or the proxy".to_owned()));
         }
-        let under_way = UNDER_WAY.as_bytes();
-        let found = conn.call(&[b"GET", under_way]).await.map_err(failed)?;
+        let marker_key = MARKER_KEY.as_bytes();
+        let found = conn.call(&[b"GET", marker_key]).await.map_err(failed)?;
         let found = found
             .as_bytes()
             .map(|found| String::from_utf8_lossy(found).into_owned());
         let keys: u64 = state.keys.iter().map(|(_, keys)| keys).sum();
         match (self.to.existing, found) {
-            (Existing::Refuse, Some(found)) if found != what => {
+            (Existing::Refuse, Some(found)) if found != name => {
                 let target = self.target();
                 return Err(GiveError::Unfinished { target, found });
             }
@@ -336,7 +336,11 @@ impl Giver<'_> {
             }
             _ => {}
         }
-        if !conn.reads(UNDER_WAY, summary.version).await.map_err(failed)? {
+        if !conn
+            .reads_rdb_version(MARKER_KEY, summary.version)
+            .await
+            .map_err(failed)?
+        {
             return Err(self.unfit(format!(
                 "it is {} and can't read what {} wrote (RDB version {}): name one like the cluster's servers by --redis-server",
                 state.server,
@@ -344,12 +348,12 @@ impl Giver<'_> {
                 summary.version
             )));
         }
-        for db in summary.keys_by_db.keys().filter(|db| self.to.filter.has(**db)) {
+        for db in summary.keys_by_db.keys().filter(|db| self.to.filter.has_db(**db)) {
             let selected = conn.call(&[b"SELECT", db.to_string().as_bytes()]).await;
-            selected.map_err(|e| failed(e.about(&format!("SELECT {db}"))))?;
+            selected.map_err(|e| failed(e.with_command(&format!("SELECT {db}"))))?;
         }
         conn.call(&[b"SELECT", b"0"]).await.map_err(failed)?;
-        conn.call(&[b"SET", under_way, what.as_bytes()])
+        conn.call(&[b"SET", marker_key, name.as_bytes()])
             .await
             .map_err(failed)?;
         self.conn = Some(conn);
@@ -357,18 +361,18 @@ impl Giver<'_> {
     }
 
     /// Sends a pipeline, and retries until all its commands are answered. A retry may find the keys that the earlier attempt restored.
-    async fn send(&mut self, parcel: Parcel, given: &mut Given) -> Result<(), GiveError> {
-        if parcel.asked.is_empty() {
+    async fn send(&mut self, batch: CommandBatch, counts: &mut Given) -> Result<(), GiveError> {
+        if batch.kinds.is_empty() {
             return Ok(());
         }
-        let (begun, mut again) = (self.env.now(), false);
+        let (started_at, mut is_retry) = (self.env.now(), false);
         loop {
-            let why = match self.answers(&parcel).await {
-                Ok(answers) => match self.count(&parcel, &answers, again, given)? {
+            let why = match self.send_once(&batch).await {
+                Ok(replies) => match self.count(&batch, &replies, is_retry, counts)? {
                     None => return Ok(()),
                     Some(why) => why,
                 },
-                Err(TargetError::Lost(why) | TargetError::Later(why)) => why,
+                Err(TargetError::Lost(why) | TargetError::Temporary(why)) => why,
                 Err(TargetError::Refused { command, error }) => {
                     return Err(GiveError::Refused {
                         target: self.target(),
@@ -377,8 +381,8 @@ impl Giver<'_> {
                     });
                 }
             };
-            (self.conn, again) = (None, true);
-            if self.env.now().since(begun) > PATIENCE {
+            (self.conn, is_retry) = (None, true);
+            if self.env.now().since(started_at) > RETRY_TIMEOUT {
                 let target = self.target();
                 return Err(GiveError::Lost { target, why });
             }
@@ -386,11 +390,11 @@ impl Giver<'_> {
         }
     }
 
-    async fn answers(&mut self, parcel: &Parcel) -> Result<Vec<Value>, TargetError> {
+    async fn send_once(&mut self, batch: &CommandBatch) -> Result<Vec<Value>, TargetError> {
         let mut conn = self.open().await?;
-        let answers = conn.pipeline(&parcel.bytes, parcel.asked.len()).await?;
+        let replies = conn.pipeline(&batch.bytes, batch.kinds.len()).await?;
         self.conn = Some(conn);
-        Ok(answers)
+        Ok(replies)
     }
 
     async fn open(&mut self) -> Result<Target, TargetError> {
@@ -400,48 +404,51 @@ impl Giver<'_> {
         }
     }
 
-    /// Adds a pipeline's results to `given`, or returns the reason why it must be sent again.
+    /// Adds a pipeline's results to `counts`, or returns the reason why it must be sent again.
     fn count(
         &self,
-        parcel: &Parcel,
-        answers: &[Value],
-        again: bool,
-        given: &mut Given,
+        batch: &CommandBatch,
+        replies: &[Value],
+        is_retry: bool,
+        counts: &mut Given,
     ) -> Result<Option<String>, GiveError> {
-        let mut now = *given;
-        for (asked, answer) in parcel.asked.iter().zip(answers) {
-            let error = answer.as_error();
+        let mut counted = *counts;
+        for (kind, reply) in batch.kinds.iter().zip(replies) {
+            let error = reply.as_error();
             // An existing library is reported only in the error's text, with no code.
-            let is_there = error.is_some_and(|e| e.starts_with("BUSYKEY") || e.contains("already exists"));
-            match (asked, error) {
-                (_, Some(error)) if passes(error) => return Ok(Some(error.to_owned())),
-                (Asked::Key(_) | Asked::Function, Some(_)) if is_there && !again => now.kept += 1,
-                (_, Some(error)) if !is_there => {
+            let already_exists =
+                error.is_some_and(|e| e.starts_with("BUSYKEY") || e.contains("already exists"));
+            match (kind, error) {
+                (_, Some(error)) if is_temporary(error) => return Ok(Some(error.to_owned())),
+                (CommandKind::Key(_) | CommandKind::Function, Some(_)) if already_exists && !is_retry => {
+                    counted.kept += 1
+                }
+                (_, Some(error)) if !already_exists => {
                     return Err(GiveError::Refused {
                         target: self.target(),
-                        what: asked.shown(),
+                        what: kind.describe(),
                         error: error.to_owned(),
                     });
                 }
-                (Asked::Select(_), _) => {}
-                (Asked::Key(_), _) => now.keys += 1,
-                (Asked::Function, _) => now.functions += 1,
+                (CommandKind::Select(_), _) => {}
+                (CommandKind::Key(_), _) => counted.keys += 1,
+                (CommandKind::Function, _) => counted.functions += 1,
             }
         }
-        *given = now;
+        *counts = counted;
         Ok(None)
     }
 
     /// Sends one command in database 0, and retries it like a pipeline.
     async fn call(&mut self, args: &[&[u8]]) -> Result<(), GiveError> {
-        let mut parcel = Parcel::default();
-        parcel.push(POSITION_DB, args, Asked::Select(POSITION_DB));
-        self.send(parcel, &mut Given::default()).await
+        let mut batch = CommandBatch::default();
+        batch.push(POSITION_DB, args, CommandKind::Select(POSITION_DB));
+        self.send(batch, &mut Given::default()).await
     }
 }
 
-/// Returns the dataset's name, by which [`give`] recognizes an earlier run.
-pub(crate) fn named(cluster: impl std::fmt::Display, at: Offset, filter: &Filter) -> String {
+/// Returns the dataset's name, by which [`restore_live`] recognizes an earlier run.
+pub(crate) fn dataset_name(cluster: impl std::fmt::Display, at: Offset, filter: &Filter) -> String {
     format!("cluster={cluster} offset={at} filter={filter}")
 }
 
@@ -456,15 +463,15 @@ mod tests {
         \xfe\x04\0\x05other\x01v\xff\0\0\0\0\0\0\0\0";
 
     fn packed(filter: &Filter, replace: bool) -> (Vec<String>, Given) {
-        let mut packer = Packer {
+        let mut builder = BatchBuilder {
             filter,
             replace,
             now: WallTime::from_ms(500),
-            parcel: Parcel::default(),
-            given: Given::default(),
+            batch: CommandBatch::default(),
+            counts: Given::default(),
         };
         RdbReader::new()
-            .feed_items(RDB, |item| packer.pack(&item))
+            .feed_items(RDB, |item| builder.add_item(&item))
             .unwrap();
         let words = |command: Result<redoubt_resp::stream::Command<'_>, _>| {
             let mut args = command.unwrap().args;
@@ -474,12 +481,15 @@ mod tests {
             }
             String::from_utf8(args.join(&b' ')).unwrap()
         };
-        (commands(&packer.parcel.bytes).map(words).collect(), packer.given)
+        (
+            commands(&builder.batch.bytes).map(words).collect(),
+            builder.counts,
+        )
     }
 
     #[test]
-    fn what_is_over_is_not_given_and_nothing_is_replaced_unasked() {
-        let (kept, given) = packed(&Filter::default(), false);
+    fn expired_keys_are_skipped_and_keys_are_replaced_only_on_request() {
+        let (kept, counts) = packed(&Filter::default(), false);
         assert_eq!(
             kept,
             [
@@ -489,7 +499,7 @@ mod tests {
                 "RESTORE other 0 ABSTTL"
             ]
         );
-        assert_eq!(given.over, 1);
+        assert_eq!(counts.over, 1);
         let only = Filter {
             prefixes: [b"oth".to_vec()].into(),
             ..Filter::default()

@@ -6,16 +6,16 @@
 
 use super::position::Place;
 use bytes::{Bytes, BytesMut};
-use redoubt_resp::stream::{GroupEnd, StreamError, StreamScanner};
+use redoubt_resp::stream::{StreamError, StreamScanner, TransactionEnd};
 use redoubt_types::{Chain, Db, Offset, WallTime};
 use std::collections::VecDeque;
 
 /// The largest transaction, which must fit in memory. This is the default `client-query-buffer-limit` of a stock server.
-pub(super) const GROUP_BYTES_MAX: usize = 1 << 30;
+pub(super) const TRANSACTION_BYTES_MAX: usize = 1 << 30;
 
 /// Why the journal's bytes can't continue the target's position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum GroupsError {
+pub enum TransactionError {
     /// The journal's history differs from the history that was applied.
     #[error(
         "the target's position is of another history: the chain before {at} is {journal} in the journal, and {known} here"
@@ -45,13 +45,13 @@ pub enum GroupsError {
         error: StreamError,
     },
     /// A transaction is too large to be applied at once.
-    #[error("the group at {0} has more than {GROUP_BYTES_MAX} bytes")]
+    #[error("the group at {0} has more than {TRANSACTION_BYTES_MAX} bytes")]
     TooLarge(Offset),
 }
 
 /// One transaction: a single command, or one MULTI … EXEC.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Group {
+pub(super) struct Transaction {
     pub(super) bytes: Bytes,
     /// The database that is selected before the transaction.
     pub(super) db: Db,
@@ -63,7 +63,7 @@ pub(super) struct Group {
 
 /// Collects a tail's bytes and queues the whole transactions.
 #[derive(Debug)]
-pub(super) struct Groups {
+pub(super) struct TransactionSplitter {
     scanner: StreamScanner,
     /// The end of the last whole transaction.
     end: Place,
@@ -71,13 +71,13 @@ pub(super) struct Groups {
     unfinished: BytesMut,
     /// The chain at the end of `unfinished`.
     chain: Chain,
-    ready: VecDeque<Group>,
+    ready: VecDeque<Transaction>,
 }
 
-impl Groups {
+impl TransactionSplitter {
     /// Starts at `place`.
     pub(super) fn new(place: Place) -> Self {
-        Groups {
+        TransactionSplitter {
             scanner: StreamScanner::with_db(place.db),
             unfinished: BytesMut::new(),
             chain: place.chain,
@@ -97,40 +97,40 @@ impl Groups {
         bytes: &Bytes,
         chain_end: Chain,
         captured: WallTime,
-    ) -> Result<(), GroupsError> {
+    ) -> Result<(), TransactionError> {
         let at = self.end.offset.advance(self.unfinished.len() as u64);
         if start != at {
-            return Err(GroupsError::Gap { start, at });
+            return Err(TransactionError::Gap { start, at });
         }
         let known = self.chain.extend(bytes);
         if known != chain_end {
             let at = start.advance(bytes.len() as u64);
-            return Err(GroupsError::OtherHistory {
+            return Err(TransactionError::OtherHistory {
                 at,
                 journal: chain_end,
                 known,
             });
         }
-        let mut ends: Vec<GroupEnd> = Vec::new();
+        let mut ends: Vec<TransactionEnd> = Vec::new();
         let scanned = self.scanner.scan(bytes, |end| ends.push(end));
         let mut from = 0;
-        for GroupEnd { end, db } in ends {
-            let group = if self.unfinished.is_empty() {
+        for TransactionEnd { end, db } in ends {
+            let transaction = if self.unfinished.is_empty() {
                 bytes.slice(from..end)
             } else {
                 let mut whole = std::mem::take(&mut self.unfinished);
                 whole.extend_from_slice(&bytes[from..end]);
                 whole.freeze()
             };
-            let behind = Place {
-                offset: self.end.offset.advance(group.len() as u64),
+            let end_place = Place {
+                offset: self.end.offset.advance(transaction.len() as u64),
                 chain: self.chain.extend(&bytes[from..end]),
                 db,
             };
-            let before = std::mem::replace(&mut self.end, behind);
+            let before = std::mem::replace(&mut self.end, end_place);
             self.chain = self.end.chain;
-            self.ready.push_back(Group {
-                bytes: group,
+            self.ready.push_back(Transaction {
+                bytes: transaction,
                 db: before.db,
                 end: self.end.clone(),
                 captured,
@@ -139,12 +139,12 @@ impl Groups {
         }
         self.chain = known;
         self.unfinished.extend_from_slice(&bytes[from..]);
-        scanned.map_err(|error| GroupsError::Stream {
+        scanned.map_err(|error| TransactionError::Stream {
             at: self.end.offset,
             error,
         })?;
-        if self.unfinished.len() > GROUP_BYTES_MAX {
-            return Err(GroupsError::TooLarge(self.end.offset));
+        if self.unfinished.len() > TRANSACTION_BYTES_MAX {
+            return Err(TransactionError::TooLarge(self.end.offset));
         }
         Ok(())
     }
@@ -152,10 +152,10 @@ impl Groups {
     /// Checks a mark, which says that the journal has `chain` at `tail`.
     ///
     /// # Errors
-    /// [`GroupsError::OtherHistory`] when the chains differ.
-    pub(super) fn mark(&self, tail: Offset, chain: Chain) -> Result<(), GroupsError> {
+    /// [`TransactionError::OtherHistory`] when the chains differ.
+    pub(super) fn check_mark(&self, tail: Offset, chain: Chain) -> Result<(), TransactionError> {
         if self.unfinished.is_empty() && tail == self.end.offset && chain != self.end.chain {
-            return Err(GroupsError::OtherHistory {
+            return Err(TransactionError::OtherHistory {
                 at: tail,
                 journal: chain,
                 known: self.end.chain,
@@ -165,7 +165,7 @@ impl Groups {
     }
 
     /// Returns the next transaction without removing it.
-    pub(super) fn next(&self) -> Option<&Group> {
+    pub(super) fn next(&self) -> Option<&Transaction> {
         self.ready.front()
     }
 
@@ -190,58 +190,58 @@ mod tests {
         out.freeze()
     }
 
-    fn all(groups: &mut Groups) -> Vec<Group> {
+    fn drain_all(splitter: &mut TransactionSplitter) -> Vec<Transaction> {
         std::iter::from_fn(|| {
-            let group = groups.next().cloned();
-            groups.pop();
-            group
+            let transaction = splitter.next().cloned();
+            splitter.pop();
+            transaction
         })
         .collect()
     }
 
     #[test]
-    fn another_history_is_found_out_by_its_chain() {
+    fn the_chain_reveals_a_different_history() {
         let bytes = stream(&["SELECT 0", "SET k v"]);
-        let mut groups = Groups::new(Place {
+        let mut splitter = TransactionSplitter::new(Place {
             chain: Chain::from_u64(1),
             ..Place::beginning()
         });
-        let pushed = groups.push(
+        let pushed = splitter.push(
             Offset::ZERO,
             &bytes,
             Chain::EMPTY.extend(&bytes),
             WallTime::default(),
         );
-        assert!(matches!(pushed, Err(GroupsError::OtherHistory { .. })));
-        assert_eq!(groups.next(), None);
-        assert!(groups.mark(Offset::ZERO, Chain::EMPTY).is_err());
-        let mut groups = Groups::new(Place::beginning());
-        assert!(groups.mark(Offset::ZERO, Chain::EMPTY).is_ok());
-        let pushed = groups.push(Offset::new(1), &bytes, Chain::EMPTY, WallTime::default());
-        assert!(matches!(pushed, Err(GroupsError::Gap { .. })));
+        assert!(matches!(pushed, Err(TransactionError::OtherHistory { .. })));
+        assert_eq!(splitter.next(), None);
+        assert!(splitter.check_mark(Offset::ZERO, Chain::EMPTY).is_err());
+        let mut splitter = TransactionSplitter::new(Place::beginning());
+        assert!(splitter.check_mark(Offset::ZERO, Chain::EMPTY).is_ok());
+        let pushed = splitter.push(Offset::new(1), &bytes, Chain::EMPTY, WallTime::default());
+        assert!(matches!(pushed, Err(TransactionError::Gap { .. })));
     }
 
     proptest! {
         #[test]
-        fn groups_do_not_depend_on_the_cuts(cuts in prop::collection::vec(1usize..40, 0..30)) {
+        fn transactions_do_not_depend_on_entry_boundaries(cuts in prop::collection::vec(1usize..40, 0..30)) {
             let bytes = stream(&["SELECT 3", "SET k v", "MULTI", "SELECT 2", "INCR n", "EXEC", "PING", "DEL k"]);
-            let mut whole = Groups::new(Place::beginning());
+            let mut whole = TransactionSplitter::new(Place::beginning());
             whole.push(Offset::ZERO, &bytes, Chain::EMPTY.extend(&bytes), WallTime::default()).unwrap();
-            let expected = all(&mut whole);
+            let expected = drain_all(&mut whole);
             prop_assert_eq!(expected.len(), 5);
             prop_assert_eq!(expected.iter().map(|g| g.db.get()).collect::<Vec<_>>(), vec![0, 3, 3, 2, 2]);
-            let mut groups = Groups::new(Place::beginning());
+            let mut splitter = TransactionSplitter::new(Place::beginning());
             let (mut at, mut cuts) = (0, cuts.into_iter());
             while at < bytes.len() {
                 let end = (at + cuts.next().unwrap_or(bytes.len())).min(bytes.len());
                 let piece = bytes.slice(at..end);
                 let chain = Chain::EMPTY.extend(&bytes[..end]);
-                groups.push(Offset::new(at as u64), &piece, chain, WallTime::default()).unwrap();
+                splitter.push(Offset::new(at as u64), &piece, chain, WallTime::default()).unwrap();
                 at = end;
             }
-            let found = all(&mut groups);
-            for group in &found {
-                prop_assert_eq!(group.end.chain, Chain::EMPTY.extend(&bytes[..group.end.offset.get() as usize]));
+            let found = drain_all(&mut splitter);
+            for transaction in &found {
+                prop_assert_eq!(transaction.end.chain, Chain::EMPTY.extend(&bytes[..transaction.end.offset.get() as usize]));
             }
             prop_assert_eq!(found, expected);
         }

@@ -18,15 +18,15 @@ pub(super) struct Key<'a> {
 
 /// Where keys begin among the arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Begin {
+enum BeginSearch {
     At(usize),
     /// After this keyword. The search starts at this index, and runs backwards from the end if the index is negative.
-    Behind(String, i64),
+    AfterKeyword(String, i64),
 }
 
 /// How to find the keys once their beginning is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Find {
+enum FindKeys {
     /// The keys run up to index `last`, which counts from the first key, or from the end of the arguments if it is negative. If `limit` is
     /// above 1, only the first 1/`limit` of the remaining arguments are considered.
     Range { last: i64, step: usize, limit: i64 },
@@ -39,25 +39,25 @@ enum Find {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
-    begin: Begin,
-    find: Find,
+struct KeySpec {
+    begin: BeginSearch,
+    find: FindKeys,
     is_written: bool,
 }
 
 /// The key specifications of the target's commands.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Keys {
+pub(super) struct KeySpecs {
     /// The specifications by lower-case command name, with a subcommand after `|`. `None` means that the keys can't be determined from the
     /// arguments.
-    commands: BTreeMap<String, Option<Vec<Place>>>,
+    commands: BTreeMap<String, Option<Vec<KeySpec>>>,
 }
 
-impl Keys {
+impl KeySpecs {
     /// Parses the reply to `COMMAND`.
-    pub(super) fn of(answer: &Value) -> Self {
-        let mut keys = Keys::default();
-        answer
+    pub(super) fn from_command_reply(reply: &Value) -> Self {
+        let mut keys = KeySpecs::default();
+        reply
             .as_array()
             .unwrap_or_default()
             .iter()
@@ -77,26 +77,30 @@ impl Keys {
         };
         let specifications = array(8);
         // Servers before 7.0 have no key specifications, even for commands with keys.
-        let is_told = fields.len() > 8 && (!specifications.is_empty() || !has_flag(array(2), "movablekeys"));
-        let places = specifications.iter().filter(|spec| !is_no_key(spec)).map(place);
-        let places = is_told.then(|| places.collect()).flatten();
-        self.commands.insert(name.to_ascii_lowercase(), places);
+        let has_specifications =
+            fields.len() > 8 && (!specifications.is_empty() || !has_flag(array(2), "movablekeys"));
+        let specs = specifications
+            .iter()
+            .filter(|spec| !is_not_a_key(spec))
+            .map(parse_key_spec);
+        let specs = has_specifications.then(|| specs.collect()).flatten();
+        self.commands.insert(name.to_ascii_lowercase(), specs);
     }
 
     /// Returns the keys of the command `args`, or `None` if they are unknown.
-    pub(super) fn named<'a>(&self, args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
+    pub(super) fn keys_of<'a>(&self, args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
         let name = std::str::from_utf8(args.first()?).ok()?.to_ascii_lowercase();
         if name == "sort" {
-            return sorted(args);
+            return sort_keys(args);
         }
         let subcommand = || {
             let name = format!("{name}|{}", std::str::from_utf8(args.get(1)?).ok()?);
             self.commands.get(&name.to_ascii_lowercase())
         };
-        let places = self.commands.get(&name).or_else(subcommand)?.as_ref()?;
+        let specs = self.commands.get(&name).or_else(subcommand)?.as_ref()?;
         let mut keys = Vec::new();
-        for place in places {
-            place.find(args, &mut keys)?;
+        for spec in specs {
+            spec.find(args, &mut keys)?;
         }
         Some(keys)
     }
@@ -113,12 +117,12 @@ fn flags(specification: &Value) -> &[Value] {
 }
 
 /// Whether the specification describes an argument that is not a key, such as a channel.
-fn is_no_key(specification: &Value) -> bool {
+fn is_not_a_key(specification: &Value) -> bool {
     has_flag(flags(specification), "not_key")
 }
 
 /// Parses a key specification. Returns `None` if it does not locate all its keys.
-fn place(specification: &Value) -> Option<Place> {
+fn parse_key_spec(specification: &Value) -> Option<KeySpec> {
     let part = |name: &str| {
         let part = specification.field(name)?;
         Some((part.field("type")?.as_str()?, part.field("spec")?))
@@ -130,20 +134,20 @@ fn place(specification: &Value) -> Option<Place> {
         return None;
     }
     let begin = match part("begin_search")? {
-        ("index", spec) => Begin::At(index(spec, "index")?),
+        ("index", spec) => BeginSearch::At(index(spec, "index")?),
         ("keyword", spec) => {
             let word = spec.field("keyword")?.as_str()?;
-            Begin::Behind(word.to_owned(), number(spec, "startfrom")?)
+            BeginSearch::AfterKeyword(word.to_owned(), number(spec, "startfrom")?)
         }
         _ => return None,
     };
     let find = match part("find_keys")? {
-        ("range", spec) => Find::Range {
+        ("range", spec) => FindKeys::Range {
             last: number(spec, "lastkey")?,
             step: index(spec, "keystep")?,
             limit: number(spec, "limit")?,
         },
-        ("keynum", spec) => Find::Counted {
+        ("keynum", spec) => FindKeys::Counted {
             number: index(spec, "keynumidx")?,
             first: index(spec, "firstkey")?,
             step: index(spec, "keystep")?,
@@ -151,20 +155,20 @@ fn place(specification: &Value) -> Option<Place> {
         _ => return None,
     };
     let is_written = !has_flag(flags, "RO");
-    Some(Place {
+    Some(KeySpec {
         begin,
         find,
         is_written,
     })
 }
 
-impl Place {
+impl KeySpec {
     /// Adds the keys that this specification locates. Returns `None` if the arguments are malformed.
     fn find<'a>(&self, args: &[&'a [u8]], out: &mut Vec<Key<'a>>) -> Option<()> {
         let count = i64::try_from(args.len()).ok()?;
         let begin = match &self.begin {
-            Begin::At(begin) => *begin,
-            Begin::Behind(word, from) => {
+            BeginSearch::At(begin) => *begin,
+            BeginSearch::AfterKeyword(word, from) => {
                 let is_word = |at: &usize| args[*at].eq_ignore_ascii_case(word.as_bytes());
                 let found = match usize::try_from(*from) {
                     Ok(from) => (from..args.len()).find(is_word),
@@ -179,7 +183,7 @@ impl Place {
             }
         };
         let (first, last, step) = match self.find {
-            Find::Range { last, step, limit } => {
+            FindKeys::Range { last, step, limit } => {
                 let first = i64::try_from(begin).ok()?;
                 let last = match (last, limit) {
                     (0.., _) => first + last,
@@ -188,7 +192,7 @@ impl Place {
                 };
                 (begin, last, step)
             }
-            Find::Counted { number, first, step } => {
+            FindKeys::Counted { number, first, step } => {
                 let keys = std::str::from_utf8(args.get(begin + number)?).ok()?;
                 let keys: i64 = keys.parse().ok()?;
                 let first = begin + first;
@@ -207,7 +211,7 @@ impl Place {
 }
 
 /// Returns the keys of `SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]`.
-fn sorted<'a>(args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
+fn sort_keys<'a>(args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
     let key = |name: &'a [u8], is_written| Key { name, is_written };
     let mut keys = vec![key(args.get(1)?, false)];
     let (mut at, mut destination) = (2, None);

@@ -19,11 +19,11 @@ use redoubt_types::{Db, Offset};
 use std::sync::Arc;
 
 /// The number of keys, or fields of one hash, that one scan step requests.
-const AT_ONCE: &[u8] = b"500";
+const SCAN_COUNT: &[u8] = b"500";
 
 /// The result of detaching a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LetGo {
+pub struct DetachReport {
     /// The target has applied the stream up to this offset.
     pub at: Offset,
     /// The number of keys whose real expiry time was set.
@@ -36,12 +36,12 @@ pub struct LetGo {
 ///
 /// # Errors
 /// When the target has no valid position, is broken or still loading a base, or a command fails. The call is safe to repeat.
-pub async fn let_go(
+pub async fn detach(
     env: &Env,
     net: Arc<dyn Net>,
     endpoint: &Endpoint,
     key: &str,
-) -> Result<LetGo, SinkError> {
+) -> Result<DetachReport, SinkError> {
     let failed = |e: TargetError| refused(endpoint, &e);
     let unfit = |why| SinkError::Unfit {
         target: endpoint.address().to_owned(),
@@ -52,37 +52,39 @@ pub async fn let_go(
     let stored = stored.ok_or_else(|| unfit(Unfollowable::NoPosition))?;
     let mut position =
         Position::parse(&stored).ok_or_else(|| unfit(Unfollowable::NotAPosition(key.to_owned())))?;
-    let mut done = LetGo {
+    let mut report = DetachReport {
         at: position.place.offset,
         keys: 0,
         fields: 0,
     };
     match position.stage {
-        Stage::LetGo => return Ok(done),
-        Stage::Broken => return Err(unfit(Unfollowable::Broken(done.at))),
+        Stage::Detached => return Ok(report),
+        Stage::Broken => return Err(unfit(Unfollowable::Broken(report.at))),
         Stage::Loading(loading) => return Err(unfit(Unfollowable::Loading(loading.base.at))),
-        Stage::Following | Stage::LettingGo => {}
+        Stage::Following | Stage::Detaching => {}
     }
     position.writer = env.random_nonzero();
-    position.stage = Stage::LettingGo;
+    position.stage = Stage::Detaching;
     target.multi().await.map_err(failed)?;
-    write(&mut target, endpoint, key, &position).await?;
+    write_position(&mut target, endpoint, key, &position).await?;
     // The old connection has already begun its next transaction, and the following commands must run outside one.
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     let dbs = target.state().await.map_err(failed)?.keys;
     for (db, _) in dbs {
-        database(&mut target, db, &mut done).await.map_err(failed)?;
+        restore_db_expiries(&mut target, db, &mut report)
+            .await
+            .map_err(failed)?;
     }
     let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
     target.watch(key).await.map_err(failed)?;
     target.multi().await.map_err(failed)?;
-    position.stage = Stage::LetGo;
-    write(&mut target, endpoint, key, &position).await?;
-    Ok(done)
+    position.stage = Stage::Detached;
+    write_position(&mut target, endpoint, key, &position).await?;
+    Ok(report)
 }
 
 /// Writes only the position. The connection must already have sent WATCH and MULTI.
-pub(super) async fn write(
+pub(super) async fn write_position(
     target: &mut Target,
     endpoint: &Endpoint,
     key: &str,
@@ -94,8 +96,8 @@ pub(super) async fn write(
     match target.apply(&batch, key, &value).await {
         Ok(Outcome::Applied) => Ok(()),
         Ok(Outcome::Failed(failure)) => Err(SinkError::Failed(failure)),
-        Ok(Outcome::Later(why)) => Err(refused(endpoint, &TargetError::Later(why))),
-        Ok(Outcome::Moved) => Err(SinkError::Unfit {
+        Ok(Outcome::RetryLater(why)) => Err(refused(endpoint, &TargetError::Temporary(why))),
+        Ok(Outcome::PositionChanged) => Err(SinkError::Unfit {
             target: endpoint.address().to_owned(),
             why: Unfollowable::Taken(position.place.offset),
         }),
@@ -104,28 +106,32 @@ pub(super) async fn write(
 }
 
 /// Returns the next cursor and the elements of a reply to SCAN or HSCAN.
-fn scanned(answer: &Value) -> Option<(Vec<u8>, Vec<&[u8]>)> {
-    let [cursor, items] = answer.as_array()? else {
+fn parse_scan_reply(reply: &Value) -> Option<(Vec<u8>, Vec<&[u8]>)> {
+    let [cursor, items] = reply.as_array()? else {
         return None;
     };
     let items = items.as_array()?.iter().filter_map(Value::as_bytes);
     Some((cursor.as_bytes()?.to_vec(), items.collect()))
 }
 
-fn odd(command: &str) -> TargetError {
+fn unreadable_reply(command: &str) -> TargetError {
     TargetError::Refused {
         command: command.to_owned(),
         error: "what can't be read".to_owned(),
     }
 }
 
-async fn database(target: &mut Target, db: Db, done: &mut LetGo) -> Result<(), TargetError> {
+async fn restore_db_expiries(
+    target: &mut Target,
+    db: Db,
+    report: &mut DetachReport,
+) -> Result<(), TargetError> {
     target.call(&[b"SELECT", db.to_string().as_bytes()]).await?;
     let mut cursor = b"0".to_vec();
     loop {
-        let answer = target.call(&[b"SCAN", &cursor, b"COUNT", AT_ONCE]).await?;
-        let (next, keys) = scanned(&answer).ok_or_else(|| odd("SCAN"))?;
-        let ask: Vec<Vec<&[u8]>> = keys
+        let reply = target.call(&[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]).await?;
+        let (next, keys) = parse_scan_reply(&reply).ok_or_else(|| unreadable_reply("SCAN"))?;
+        let request: Vec<Vec<&[u8]>> = keys
             .iter()
             .flat_map(|key| {
                 [
@@ -134,17 +140,19 @@ async fn database(target: &mut Target, db: Db, done: &mut LetGo) -> Result<(), T
                 ]
             })
             .collect();
-        let answers = target.ask(&ask).await?;
-        for (key, told) in keys.iter().zip(answers.chunks_exact(2)) {
-            if told[1].as_str() == Some("hash") {
-                fields(target, key, done).await?;
+        let replies = target.call_many(&request).await?;
+        for (key, key_replies) in keys.iter().zip(replies.chunks_exact(2)) {
+            if key_replies[1].as_str() == Some("hash") {
+                fields(target, key, report).await?;
             }
-            let time = told[0].as_int().ok_or_else(|| odd("PEXPIRETIME"))?;
+            let time = key_replies[0]
+                .as_int()
+                .ok_or_else(|| unreadable_reply("PEXPIRETIME"))?;
             if let Some(time) = restored(time) {
                 target
                     .call(&[b"PEXPIREAT", key, time.to_string().as_bytes()])
                     .await?;
-                done.keys += 1;
+                report.keys += 1;
             }
         }
         cursor = next;
@@ -155,19 +163,21 @@ async fn database(target: &mut Target, db: Db, done: &mut LetGo) -> Result<(), T
 }
 
 /// Sets the real expiry times of one hash's fields.
-async fn fields(target: &mut Target, key: &[u8], done: &mut LetGo) -> Result<(), TargetError> {
+async fn fields(target: &mut Target, key: &[u8], report: &mut DetachReport) -> Result<(), TargetError> {
     let mut cursor = b"0".to_vec();
     loop {
-        let answer = target.call(&[b"HSCAN", key, &cursor, b"COUNT", AT_ONCE]).await?;
-        let (next, pairs) = scanned(&answer).ok_or_else(|| odd("HSCAN"))?;
+        let reply = target
+            .call(&[b"HSCAN", key, &cursor, b"COUNT", SCAN_COUNT])
+            .await?;
+        let (next, pairs) = parse_scan_reply(&reply).ok_or_else(|| unreadable_reply("HSCAN"))?;
         let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
         if !names.is_empty() {
             let count = names.len().to_string();
-            let mut ask: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
-            ask.extend(&names);
-            let answers = target.ask(&[ask]).await?;
+            let mut request: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+            request.extend(&names);
+            let replies = target.call_many(&[request]).await?;
             // Stop if there are no times: either the server lacks the command and has no field expiry, or the hash has expired meanwhile.
-            let Some(times) = answers.first().and_then(Value::as_array) else {
+            let Some(times) = replies.first().and_then(Value::as_array) else {
                 return Ok(());
             };
             for (name, time) in names.iter().zip(times) {
@@ -176,7 +186,7 @@ async fn fields(target: &mut Target, key: &[u8], done: &mut LetGo) -> Result<(),
                     target
                         .call(&[b"HPEXPIREAT", key, time.as_bytes(), b"FIELDS", b"1", name])
                         .await?;
-                    done.fields += 1;
+                    report.fields += 1;
                 }
             }
         }

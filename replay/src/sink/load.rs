@@ -8,8 +8,8 @@
 use super::SinkError;
 use super::base::BaseEffects;
 use super::batch::{BATCH_COMMANDS_MAX, Batch};
-use super::follow::{Follower, Over};
-use super::position::{Loading, Place, Standing};
+use super::follow::{DisconnectReason, Follower};
+use super::position::{Loading, Place, TargetState};
 use super::target::Target;
 use super::translate::{POSITION_DB, effect};
 use crate::config::BASE_CHUNK_DEADLINE;
@@ -20,16 +20,16 @@ use redoubt_types::limits::RPC_DEADLINE;
 use std::slice;
 
 /// A base that is being downloaded and turned into effects.
-struct Source {
+struct BaseSource {
     reader: BaseReader,
     effects: BaseEffects,
 }
 
-impl Source {
+impl BaseSource {
     /// Reads until an effect is available. Returns `false` once the whole base is read and its checksum has matched.
-    async fn fill(&mut self) -> Result<bool, Over> {
+    async fn fill(&mut self) -> Result<bool, DisconnectReason> {
         while self.effects.next().is_none() {
-            match self.reader.next().await.map_err(unread)? {
+            match self.reader.next().await.map_err(base_read_error)? {
                 Some(bytes) => self.effects.push(&bytes).map_err(SinkError::from)?,
                 None => return Ok(false),
             }
@@ -38,45 +38,51 @@ impl Source {
     }
 
     /// Skips the effects that the target already has. Returns `false` if they are not a part of this base.
-    async fn pass(&mut self, had: Loading) -> Result<bool, Over> {
-        while self.effects.given().effects < had.effects {
+    async fn skip_loaded(&mut self, loaded: Loading) -> Result<bool, DisconnectReason> {
+        while self.effects.loaded().effects < loaded.effects {
             if !self.fill().await? {
                 return Ok(false);
             }
             self.effects.pop();
         }
-        Ok(self.effects.given() == had)
+        Ok(self.effects.loaded() == loaded)
     }
 }
 
-fn unread(error: ClientError) -> Over {
-    Over::Again(format!("the journal's base can't be read: {error}"))
+fn base_read_error(error: ClientError) -> DisconnectReason {
+    DisconnectReason::Retry(format!("the journal's base can't be read: {error}"))
 }
 
 impl Follower {
     /// Brings an empty or partly loaded target to the first position from which it can follow the stream. The connection is in a
     /// transaction afterwards.
-    pub(super) async fn load(&mut self, target: &mut Target, found: Standing) -> Result<Place, Over> {
-        let mut had = match found {
-            Standing::Loading(loading) => Some(loading),
+    pub(super) async fn load(
+        &mut self,
+        target: &mut Target,
+        found: TargetState,
+    ) -> Result<Place, DisconnectReason> {
+        let mut loaded = match found {
+            TargetState::Loading(loading) => Some(loading),
             _ => None,
         };
-        let Some(base) = self.base(had).await? else {
-            target.multi().await.map_err(|e| self.over(e))?;
+        let Some(base) = self.choose_base(loaded).await? else {
+            target.multi().await.map_err(|e| self.disconnect_reason(e))?;
             return Ok(Place::beginning());
         };
-        let reads = target.reads(&self.config.position_key, base.rdb_version).await;
-        if !reads.map_err(|e| self.over(e))? {
-            let state = target.state().await.map_err(|e| self.over(e))?;
-            return Err(self.unreadable(&base, state.server));
+        let reads = target
+            .reads_rdb_version(&self.config.position_key, base.rdb_version)
+            .await;
+        if !reads.map_err(|e| self.disconnect_reason(e))? {
+            let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
+            return Err(self.unreadable_base_error(&base, state.server));
         }
-        target.multi().await.map_err(|e| self.over(e))?;
-        had = had.filter(|had| had.base == base.name);
+        target.multi().await.map_err(|e| self.disconnect_reason(e))?;
+        loaded = loaded.filter(|loaded| loaded.base == base.name);
         let mut source = self.source(&base);
-        if let Some(loading) = had
-            && !source.pass(loading).await?
+        if let Some(loading) = loaded
+            && !source.skip_loaded(loading).await?
         {
-            had = None;
+            loaded = None;
             source = self.source(&base);
         }
         tracing::info!(
@@ -84,28 +90,28 @@ impl Follower {
             at = base.at().get(),
             keys = base.keys,
             bytes = base.bytes,
-            effects_before = had.map_or(0, |had| had.effects),
+            effects_before = loaded.map_or(0, |loaded| loaded.effects),
             "giving it the journal's base"
         );
-        let (end, mut before) = (Place::of(&base), found);
+        let (end, mut before) = (Place::of_base(&base), found);
         let mut batch = Batch::new(end.clone());
-        if had.is_none() && before != Standing::Empty {
-            let emptied = [
+        if loaded.is_none() && before != TargetState::Empty {
+            let flush_commands = [
                 effect(&[b"FLUSHALL"], POSITION_DB),
                 effect(&[b"FUNCTION", b"FLUSH"], POSITION_DB),
             ];
-            batch.push(&emptied, &end, base.captured);
+            batch.push(&flush_commands, &end, base.captured);
         }
         while source.fill().await? {
             let Some(effect) = source.effects.next() else {
                 break;
             };
             let effect = slice::from_ref(effect);
-            if !batch.has_room_for(effect, self.pace.batch_max(BATCH_COMMANDS_MAX)) {
+            if !batch.has_space_for(effect, self.rate_limit.batch_max(BATCH_COMMANDS_MAX)) {
                 let after = if planted::on("a_part_of_a_base_looks_whole") {
-                    Standing::At(end.clone())
+                    TargetState::At(end.clone())
                 } else {
-                    Standing::Loading(source.effects.given())
+                    TargetState::Loading(source.effects.loaded())
                 };
                 let full = std::mem::replace(&mut batch, Batch::new(end.clone()));
                 self.commit(target, full, &before, &after).await?;
@@ -117,13 +123,13 @@ impl Follower {
         }
         // This check must pass before the position names the base's offset.
         let place = source.effects.end().map_err(SinkError::from)?;
-        self.commit(target, batch, &before, &Standing::At(place.clone()))
+        self.commit(target, batch, &before, &TargetState::At(place.clone()))
             .await?;
         Ok(place)
     }
 
-    fn source(&self, base: &Base) -> Source {
-        Source {
+    fn source(&self, base: &Base) -> BaseSource {
+        BaseSource {
             reader: self.client.read_base(base, 0, BASE_CHUNK_DEADLINE),
             effects: BaseEffects::new(self.translator.clone(), base),
         }
@@ -131,28 +137,32 @@ impl Follower {
 
     /// Chooses the base to load. It prefers the base that the target has partly loaded, if the stream after that base still exists.
     /// Otherwise it returns the journal's current base, or `None` if there is none yet.
-    async fn base(&self, had: Option<Loading>) -> Result<Option<Base>, Over> {
-        if let Some(had) = had {
-            let (bases, beginning) = self.client.bases().await.map_err(unread)?;
-            let same = bases.into_iter().find(|base| base.name == had.base);
+    async fn choose_base(&self, loaded: Option<Loading>) -> Result<Option<Base>, DisconnectReason> {
+        if let Some(loaded) = loaded {
+            let (bases, beginning) = self.client.bases().await.map_err(base_read_error)?;
+            let same = bases.into_iter().find(|base| base.name == loaded.base);
             if let Some(base) = same.filter(|base| base.at() >= beginning) {
                 return Ok(Some(base));
             }
         }
-        let journal = self.client.describe(RPC_DEADLINE).await.map_err(unread)?;
-        if journal.base.is_none() && had.is_some() {
-            return Err(Over::Again(
+        let journal = self
+            .client
+            .describe(RPC_DEADLINE)
+            .await
+            .map_err(base_read_error)?;
+        if journal.base.is_none() && loaded.is_some() {
+            return Err(DisconnectReason::Retry(
                 "the node that answered knows of no base yet".to_owned(),
             ));
         }
         Ok(journal.base)
     }
 
-    fn unreadable(&self, base: &Base, own: String) -> Over {
+    fn unreadable_base_error(&self, base: &Base, target_version: String) -> DisconnectReason {
         let target = self.config.into.address().to_owned();
-        Over::Final(SinkError::UnreadableBase {
+        DisconnectReason::Fatal(SinkError::UnreadableBase {
             target,
-            own,
+            own: target_version,
             at: base.at(),
             server: base.server.clone(),
             rdb_version: base.rdb_version,

@@ -14,9 +14,9 @@
 //! - `batch` builds the batches and interprets the replies.
 //! - `target` is the connection, and `position` records how far the target is.
 //!
-//! `pace`, `progress`, `endpoint` and `let_go` are off that path. An empty target starts from a base, which `base` turns into commands and
-//! `load` sends. `give` is separate: it restores a past dataset into a server that is in use. All modules are pure except `target`,
-//! `progress`, `apply`, `load`, `let_go`, `give` and [`follow`].
+//! `pace`, `progress`, `endpoint` and `detach` are off that path. An empty target starts from a base, which `base` turns into commands and
+//! `load` sends. `restore_live` is separate: it restores a past dataset into a server that is in use. All modules are pure except `target`,
+//! `progress`, `apply`, `load`, `detach`, `restore_live` and [`follow`].
 
 mod apply;
 mod base;
@@ -45,9 +45,9 @@ pub use endpoint::{Endpoint, EndpointError};
 pub use filter::Filter;
 pub use follow::follow;
 pub use give::{Existing, GiveError, Given, Recipient};
-pub(crate) use give::{give, named};
-pub use groups::GroupsError;
-pub use let_go::{LetGo, let_go};
+pub(crate) use give::{dataset_name, restore_live};
+pub use groups::TransactionError;
+pub use let_go::{DetachReport, detach};
 pub use position::Unfollowable;
 pub use translate::TranslateError;
 
@@ -77,7 +77,7 @@ pub struct SinkConfig {
     /// This replay's name in `redoubt status`.
     pub name: String,
     /// Where the metrics are served.
-    pub metrics: Option<redoubt_metrics::Place>,
+    pub metrics: Option<redoubt_metrics::MetricsPort>,
 }
 
 /// Why client mode has stopped. Temporary failures are retried, and never appear here.
@@ -107,7 +107,7 @@ pub enum SinkError {
     Translate(#[from] TranslateError),
     /// The journal's bytes don't continue the applied stream.
     #[error(transparent)]
-    Groups(#[from] GroupsError),
+    Groups(#[from] TransactionError),
     /// The journal can't be read from the target's position on.
     #[error("the journal can't be read behind {at}: {error}")]
     Tail {

@@ -16,14 +16,14 @@ pub(super) enum Narrowed<'a> {
     /// Nothing.
     Nothing,
     /// This replacement command.
-    Instead(Vec<Cow<'a, [u8]>>),
+    Replacement(Vec<Cow<'a, [u8]>>),
 }
 
 /// The error when an included key's new value depends on an excluded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Depends;
+pub(super) struct DependsOnExcludedKey;
 
-/// Reduces the command `args`, which names `keys`, to the keys that `has` includes. It relies on the command having succeeded on the
+/// Reduces the command `args`, which names `keys`, to the keys that `is_included` includes. It relies on the command having succeeded on the
 /// master, as every effect in the stream has.
 ///
 /// # Errors
@@ -31,53 +31,57 @@ pub(super) struct Depends;
 pub(super) fn narrowed<'a>(
     args: &[&'a [u8]],
     keys: &[Key<'a>],
-    has: impl Fn(&[u8]) -> bool,
-) -> Result<Narrowed<'a>, Depends> {
-    let within = keys.iter().filter(|key| has(key.name)).count();
-    if within == keys.len() {
+    is_included: impl Fn(&[u8]) -> bool,
+) -> Result<Narrowed<'a>, DependsOnExcludedKey> {
+    let included_count = keys.iter().filter(|key| is_included(key.name)).count();
+    if included_count == keys.len() {
         return Ok(Narrowed::Whole);
     }
-    if within == 0 {
+    if included_count == 0 {
         return Ok(Narrowed::Nothing);
     }
     let name = args[0].to_ascii_uppercase();
-    let (first, first_is_in) = (args[1], has(args[1]));
-    let instead: Vec<&[u8]> = match &*name {
+    let (first, first_is_included) = (args[1], is_included(args[1]));
+    let replacement: Vec<&[u8]> = match &*name {
         b"DEL" | b"UNLINK" => {
-            let kept = args[1..].iter().copied().filter(|key| has(key));
+            let kept = args[1..].iter().copied().filter(|key| is_included(key));
             std::iter::once(args[0]).chain(kept).collect()
         }
         b"MSET" | b"MSETNX" => {
-            let kept = args[1..].chunks(2).filter(|pair| has(pair[0]));
+            let kept = args[1..].chunks(2).filter(|pair| is_included(pair[0]));
             std::iter::once(args[0]).chain(kept.flatten().copied()).collect()
         }
         b"MSETEX" => {
-            let (pairs, options) = args[2..].split_at_checked(2 * keys.len()).ok_or(Depends)?;
+            let (pairs, options) = args[2..]
+                .split_at_checked(2 * keys.len())
+                .ok_or(DependsOnExcludedKey)?;
             let kept = pairs
                 .chunks(2)
-                .filter(|pair| has(pair[0]))
+                .filter(|pair| is_included(pair[0]))
                 .flatten()
                 .chain(options);
-            let count = Cow::Owned(within.to_string().into_bytes());
+            let count = Cow::Owned(included_count.to_string().into_bytes());
             let kept = kept.map(|arg| Cow::Borrowed(*arg));
-            return Ok(Narrowed::Instead(
+            return Ok(Narrowed::Replacement(
                 [Cow::Borrowed(args[0]), count].into_iter().chain(kept).collect(),
             ));
         }
         // Removing data from an included key does not depend on the excluded key. Adding a member that the command names does not either.
-        b"RENAME" | b"RENAMENX" if first_is_in => vec![b"DEL", first],
-        b"RPOPLPUSH" | b"BRPOPLPUSH" if first_is_in => vec![b"RPOP", first],
-        b"LMOVE" | b"BLMOVE" if first_is_in => {
+        b"RENAME" | b"RENAMENX" if first_is_included => vec![b"DEL", first],
+        b"RPOPLPUSH" | b"BRPOPLPUSH" if first_is_included => vec![b"RPOP", first],
+        b"LMOVE" | b"BLMOVE" if first_is_included => {
             let from_left = args.get(3).is_some_and(|end| end.eq_ignore_ascii_case(b"LEFT"));
             vec![if from_left { b"LPOP" } else { b"RPOP" }, first]
         }
-        b"SMOVE" if first_is_in => [&[&b"SREM"[..], first], &args[3..]].concat(),
+        b"SMOVE" if first_is_included => [&[&b"SREM"[..], first], &args[3..]].concat(),
         b"SMOVE" => [&[&b"SADD"[..]], &args[2..]].concat(),
-        _ if keys.iter().any(|key| key.is_written && has(key.name)) => return Err(Depends),
+        _ if keys.iter().any(|key| key.is_written && is_included(key.name)) => {
+            return Err(DependsOnExcludedKey);
+        }
         _ => return Ok(Narrowed::Nothing),
     };
-    Ok(Narrowed::Instead(
-        instead.into_iter().map(Cow::Borrowed).collect(),
+    Ok(Narrowed::Replacement(
+        replacement.into_iter().map(Cow::Borrowed).collect(),
     ))
 }
 
@@ -87,19 +91,19 @@ mod tests {
     use super::*;
 
     /// Narrows `command` to the keys that begin with `in`.
-    fn of(command: &str) -> Result<String, Depends> {
+    fn narrow_text(command: &str) -> Result<String, DependsOnExcludedKey> {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let keys = keys().named(&args).unwrap();
+        let keys = keys().keys_of(&args).unwrap();
         let narrowed = narrowed(&args, &keys, |key| key.starts_with(b"in"))?;
         Ok(match narrowed {
             Narrowed::Whole => command.to_owned(),
             Narrowed::Nothing => String::new(),
-            Narrowed::Instead(args) => String::from_utf8(args.join(&b' ')).unwrap(),
+            Narrowed::Replacement(args) => String::from_utf8(args.join(&b' ')).unwrap(),
         })
     }
 
     #[test]
-    fn what_happens_to_keys_that_are_in_is_all_that_is_left() {
+    fn a_command_keeps_only_its_effect_on_included_keys() {
         for (command, expected) in [
             ("SET in1 v", "SET in1 v"),
             ("SET out in1", ""),
@@ -119,12 +123,12 @@ mod tests {
             ("SORT in1 BY in_* STORE in2", "SORT in1 BY in_* STORE in2"),
             ("SORT in1 BY w_* STORE out", ""),
         ] {
-            assert_eq!(of(command).as_deref(), Ok(expected), "{command}");
+            assert_eq!(narrow_text(command).as_deref(), Ok(expected), "{command}");
         }
     }
 
     #[test]
-    fn what_depends_on_a_key_that_is_not_there_is_never_applied() {
+    fn a_write_that_depends_on_an_excluded_key_is_refused() {
         for command in [
             "RENAME out in1",
             "COPY out in1 REPLACE",
@@ -135,7 +139,7 @@ mod tests {
             "SORT in1 BY w_* STORE in2",
             "SORT in1 GET i*x STORE in2",
         ] {
-            assert_eq!(of(command), Err(Depends), "{command}");
+            assert_eq!(narrow_text(command), Err(DependsOnExcludedKey), "{command}");
         }
     }
 }

@@ -7,7 +7,7 @@
 //! A master's other privileges can't be replaced by rewriting commands; docs/client-mode.md lists them. This module is pure.
 
 /// Returns `args` in a form that an ordinary client may send, or `None` if no change is needed.
-pub(super) fn plainly<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+pub(super) fn as_client_command<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let is = |at: usize, name: &str| {
         args.get(at)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
@@ -47,8 +47,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_that_only_a_master_may_give_is_left_out() {
-        for (effect, said) in [
+    fn limit_is_removed_from_an_exact_stream_trim() {
+        for (effect, expected) in [
             (
                 "XADD s MAXLEN = 100 LIMIT 50 1-1 f v",
                 Some("XADD s MAXLEN = 100 1-1 f v"),
@@ -74,8 +74,8 @@ mod tests {
             ("RPUSH s MAXLEN = 100 LIMIT 50", None),
         ] {
             let args: Vec<&[u8]> = effect.split(' ').map(str::as_bytes).collect();
-            let found = plainly(&args).map(|args| String::from_utf8(args.join(&b' ')).unwrap());
-            assert_eq!(found.as_deref(), said, "{effect}");
+            let found = as_client_command(&args).map(|args| String::from_utf8(args.join(&b' ')).unwrap());
+            assert_eq!(found.as_deref(), expected, "{effect}");
         }
     }
 }

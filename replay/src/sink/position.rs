@@ -8,7 +8,7 @@ use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, JournalName, Offset};
 use std::fmt;
 
 /// The first word of the value, which names the format and its version.
-const HEAD: &str = "redoubt-position-1";
+const FORMAT_TAG: &str = "redoubt-position-1";
 
 /// The target's stage, which decides what may be done to it next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,9 +18,9 @@ pub(crate) enum Stage {
     /// The target follows the journal. Its expiry times are deferred.
     Following,
     /// The target is being detached. Its real expiry times are being set.
-    LettingGo,
+    Detaching,
     /// The target is detached. Its expiry times are real.
-    LetGo,
+    Detached,
     /// An effect failed on the target, so it differs from the journal.
     Broken,
 }
@@ -30,8 +30,8 @@ const LOADING: &str = "loading:";
 /// The texts for all other stages.
 const STAGES: [(Stage, &str); 4] = [
     (Stage::Following, "following"),
-    (Stage::LettingGo, "letting-go"),
-    (Stage::LetGo, "let-go"),
+    (Stage::Detaching, "letting-go"),
+    (Stage::Detached, "let-go"),
     (Stage::Broken, "broken"),
 ];
 
@@ -76,7 +76,7 @@ pub(crate) struct Loading {
 
 impl Loading {
     /// Returns the state before the first effect of `base`.
-    pub(crate) fn begun(base: BaseName) -> Self {
+    pub(crate) fn at_start(base: BaseName) -> Self {
         Loading {
             base,
             effects: 0,
@@ -107,7 +107,7 @@ impl Place {
     }
 
     /// Returns the place of `base`.
-    pub(crate) fn of(base: &Base) -> Self {
+    pub(crate) fn of_base(base: &Base) -> Self {
         Place {
             offset: base.at(),
             chain: base.chain,
@@ -118,7 +118,7 @@ impl Place {
 
 /// How much of the journal a target holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum TargetState {
     /// Nothing.
     Empty,
     /// A part of a base.
@@ -127,13 +127,13 @@ pub(crate) enum Standing {
     At(Place),
 }
 
-impl Standing {
+impl TargetState {
     /// Returns the target's offset. While it loads a base, this is the base's offset.
     pub(crate) fn offset(&self) -> Offset {
         match self {
-            Standing::Empty => Offset::ZERO,
-            Standing::Loading(loading) => loading.base.at,
-            Standing::At(place) => place.offset,
+            TargetState::Empty => Offset::ZERO,
+            TargetState::Loading(loading) => loading.base.at,
+            TargetState::At(place) => place.offset,
         }
     }
 }
@@ -168,7 +168,7 @@ impl fmt::Display for Position {
         } = self;
         write!(
             f,
-            "{HEAD} cluster={cluster} journal={journal} offset={offset} chain={chain} db={db} stage={stage} \
+            "{FORMAT_TAG} cluster={cluster} journal={journal} offset={offset} chain={chain} db={db} stage={stage} \
              filter={filter} writer={writer:016x}"
         )
     }
@@ -178,7 +178,7 @@ impl Position {
     /// Parses the text that [`Position`] prints. Returns `None` for any other value.
     pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(value).ok()?.split(' ');
-        if words.next() != Some(HEAD) {
+        if words.next() != Some(FORMAT_TAG) {
             return None;
         }
         let mut field = |name: &str| words.next()?.strip_prefix(name)?.strip_prefix('=');
@@ -256,17 +256,17 @@ pub enum Unfollowable {
 ///
 /// # Errors
 /// When the journal or the filter differs, or the target is detached, being detached or broken.
-pub(crate) fn resume(stored: &Position, own: &Position) -> Result<Standing, Unfollowable> {
+pub(crate) fn resume(stored: &Position, own: &Position) -> Result<TargetState, Unfollowable> {
     let journal = |p: &Position| format!("journal {} of cluster {}", p.journal, p.cluster);
     if journal(stored) != journal(own) {
         return Err(Unfollowable::OtherJournal(journal(stored), journal(own)));
     }
     let at = stored.place.offset;
-    let standing = match stored.stage {
-        Stage::Following => Standing::At(stored.place.clone()),
-        Stage::Loading(loading) => Standing::Loading(loading),
-        Stage::LettingGo => return Err(Unfollowable::LettingGo(at)),
-        Stage::LetGo => return Err(Unfollowable::LetGo(at)),
+    let state = match stored.stage {
+        Stage::Following => TargetState::At(stored.place.clone()),
+        Stage::Loading(loading) => TargetState::Loading(loading),
+        Stage::Detaching => return Err(Unfollowable::LettingGo(at)),
+        Stage::Detached => return Err(Unfollowable::LetGo(at)),
         Stage::Broken => return Err(Unfollowable::Broken(at)),
     };
     if stored.filter != own.filter {
@@ -275,7 +275,7 @@ pub(crate) fn resume(stored: &Position, own: &Position) -> Result<Standing, Unfo
             own.filter.clone(),
         ));
     }
-    Ok(standing)
+    Ok(state)
 }
 
 #[cfg(test)]
@@ -308,9 +308,9 @@ mod tests {
     }
 
     #[test]
-    fn only_ones_own_position_is_gone_on_from() {
+    fn a_replay_resumes_only_with_the_same_journal_and_filter() {
         let (own, stored) = (position(0), position(90));
-        assert_eq!(resume(&stored, &own), Ok(Standing::At(stored.place.clone())));
+        assert_eq!(resume(&stored, &own), Ok(TargetState::At(stored.place.clone())));
         let other = |change: fn(&mut Position)| {
             let mut stored = position(90);
             change(&mut stored);
@@ -325,21 +325,21 @@ mod tests {
             Err(Unfollowable::OtherFilter(..))
         ));
         let at = Offset::new(90);
-        assert_eq!(other(|p| p.stage = Stage::LetGo), Err(Unfollowable::LetGo(at)));
+        assert_eq!(other(|p| p.stage = Stage::Detached), Err(Unfollowable::LetGo(at)));
         assert_eq!(
-            other(|p| p.stage = Stage::LettingGo),
+            other(|p| p.stage = Stage::Detaching),
             Err(Unfollowable::LettingGo(at))
         );
         assert_eq!(other(|p| p.stage = Stage::Broken), Err(Unfollowable::Broken(at)));
         assert_eq!(
             other(|p| p.stage = Stage::Loading(LOADED)),
-            Ok(Standing::Loading(LOADED)),
+            Ok(TargetState::Loading(LOADED)),
             "a part of a base is no place to follow from"
         );
     }
 
     #[test]
-    fn what_is_no_position_is_not_read_as_one() {
+    fn other_values_are_not_parsed_as_a_position() {
         let text = position(5).to_string();
         for wrong in [
             "",

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// How often progress is reported.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
 
 /// The progress so far.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,12 +43,12 @@ impl Progress {
     }
 
     /// Records that the target was found at `place`.
-    pub(super) fn begins(&self, place: &Place) {
+    pub(super) fn record_start(&self, place: &Place) {
         self.lock().offset = Some(place.offset);
     }
 
     /// Records that `commands` more commands have brought the target to `place`.
-    pub(super) fn applied(&self, place: &Place, captured: WallTime, commands: usize) {
+    pub(super) fn record_applied(&self, place: &Place, captured: WallTime, commands: usize) {
         let mut applied = self.lock();
         applied.offset = Some(place.offset);
         applied.captured = captured;
@@ -80,20 +80,26 @@ async fn mark_online(env: Env, client: Client, progress: Progress) {
     let mut catch_up = CatchUp::default();
     while !progress.lock().has_caught_up {
         env.sleep(CATCH_UP_POLL_EVERY).await;
-        let Some(held) = progress.lock().offset else {
+        let Some(applied_offset) = progress.lock().offset else {
             continue;
         };
-        let has_caught_up = catch_up.check(&client, held, RPC_DEADLINE).await;
+        let has_caught_up = catch_up.check(&client, applied_offset, RPC_DEADLINE).await;
         progress.lock().has_caught_up = has_caught_up;
     }
 }
 
 /// Reports the progress periodically, for ever.
-pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: String, target: String) {
+pub(super) async fn report_periodically(
+    env: Env,
+    client: Client,
+    progress: Progress,
+    name: String,
+    target: String,
+) {
     let _marking = env.spawn(mark_online(env.clone(), client.clone(), progress.clone()));
-    let mut told = Applied::default();
+    let mut previous = Applied::default();
     loop {
-        env.sleep(TELL_EVERY).await;
+        env.sleep(REPORT_EVERY).await;
         let applied = *progress.lock();
         let Some(offset) = applied.offset else { continue };
         let Ok(journal) = client.describe(RPC_DEADLINE).await else {
@@ -104,8 +110,8 @@ pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: Str
         // The lag in seconds is unknown until a transaction has been applied.
         let known = bytes_behind > 0 && applied.captured != WallTime::default();
         let seconds_behind = known.then(|| env.wall().ms().saturating_sub(applied.captured.ms()) / 1000);
-        if told.offset != applied.offset || bytes_behind > 0 {
-            let per_second = (applied.commands - told.commands) / TELL_EVERY.as_secs();
+        if previous.offset != applied.offset || bytes_behind > 0 {
+            let per_second = (applied.commands - previous.commands) / REPORT_EVERY.as_secs();
             tracing::info!(
                 %offset,
                 %tail,
@@ -115,7 +121,7 @@ pub(super) async fn tell(env: Env, client: Client, progress: Progress, name: Str
                 "applied"
             );
         }
-        told = applied;
+        previous = applied;
         let report = ReplicaReport {
             address: target.clone(),
             acked: offset,

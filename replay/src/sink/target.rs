@@ -4,7 +4,7 @@
 //! a batch without its position. Each MULTI follows a WATCH of the position's key and a GET that checks its value. These three commands are
 //! pipelined after the previous EXEC, so they cost no round trip.
 
-use super::batch::{Batch, Outcome, judge, passes};
+use super::batch::{Batch, Outcome, is_temporary, outcome_of};
 use super::endpoint::Endpoint;
 use crate::keyspace::keys_by_db;
 use bytes::BytesMut;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The deadline for connecting, and for the replies to small requests.
-const ASK_DEADLINE: Duration = Duration::from_secs(20);
+const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
 /// The deadline for one batch. A large FLUSHALL takes a while. A batch that is executed after the deadline does no harm: every batch
 /// follows a WATCH of the position, so only one batch can succeed from each position.
 const APPLY_DEADLINE: Duration = Duration::from_secs(120);
@@ -29,7 +29,7 @@ const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
 /// The size of one read.
 const READ_BYTES: usize = 64 * 1024;
 /// The connection's name in the server's CLIENT LIST.
-const NAME: &[u8] = b"redoubt-replay";
+const CLIENT_NAME: &[u8] = b"redoubt-replay";
 
 /// What went wrong with the target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +39,7 @@ pub(super) enum TargetError {
     Lost(String),
     /// The server refuses for a temporary reason.
     #[error("{0}")]
-    Later(String),
+    Temporary(String),
     /// The server refuses, and would refuse a retry too.
     #[error("it answered {command} with: {error}")]
     Refused {
@@ -52,7 +52,7 @@ pub(super) enum TargetError {
 
 impl TargetError {
     /// Returns the error with `command` as the name of the refused command.
-    pub(super) fn about(self, command: &str) -> Self {
+    pub(super) fn with_command(self, command: &str) -> Self {
         match self {
             TargetError::Refused { error, .. } => TargetError::Refused {
                 command: command.to_owned(),
@@ -65,7 +65,7 @@ impl TargetError {
 
 /// The state that the server reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct State {
+pub(super) struct ServerState {
     /// Its product and version, such as `redis 7.4.1`.
     pub(super) server: String,
     /// The number of keys in each database.
@@ -89,7 +89,9 @@ impl Target {
         net: &Arc<dyn Net>,
         endpoint: &Endpoint,
     ) -> Result<Self, TargetError> {
-        let connecting = env.timeout(ASK_DEADLINE, net.connect(endpoint.address())).await;
+        let connecting = env
+            .timeout(REQUEST_DEADLINE, net.connect(endpoint.address()))
+            .await;
         let lost = |e: &dyn std::fmt::Display| TargetError::Lost(format!("it can't be reached: {e}"));
         let conn = connecting.map_err(|e| lost(&e))?.map_err(|e| lost(&e))?;
         let mut target = Target {
@@ -100,16 +102,18 @@ impl Target {
             target.call(&auth).await?;
         }
         // The name only helps administrators, and some servers refuse the command. So ignore an error reply.
-        target.ask(&[vec![b"CLIENT", b"SETNAME", NAME]]).await?;
+        target
+            .call_many(&[vec![b"CLIENT", b"SETNAME", CLIENT_NAME]])
+            .await?;
         Ok(target)
     }
 
     /// Reads the state that decides whether the server is a valid target.
-    pub(super) async fn state(&mut self) -> Result<State, TargetError> {
-        let answer = self.call(&[b"INFO"]).await?;
-        let info = parse_info(answer.as_bytes().unwrap_or_default());
+    pub(super) async fn state(&mut self) -> Result<ServerState, TargetError> {
+        let reply = self.call(&[b"INFO"]).await?;
+        let info = parse_info(reply.as_bytes().unwrap_or_default());
         let version = |name: &str| Some(format!("{name} {}", info.get(&format!("{name}_version"))?));
-        Ok(State {
+        Ok(ServerState {
             server: version("valkey").or_else(|| version("redis")).unwrap_or_default(),
             keys: keys_by_db(info).collect(),
             is_replica: info.get("role") == Some("slave"),
@@ -123,8 +127,8 @@ impl Target {
 
     /// Returns the number of function libraries, or 0 if the server has no functions.
     pub(super) async fn functions(&mut self) -> Result<usize, TargetError> {
-        let answers = self.ask(&[vec![b"FUNCTION", b"LIST"]]).await?;
-        let libraries = answers.first().and_then(Value::as_array);
+        let replies = self.call_many(&[vec![b"FUNCTION", b"LIST"]]).await?;
+        let libraries = replies.first().and_then(Value::as_array);
         Ok(libraries.map_or(0, <[Value]>::len))
     }
 
@@ -137,11 +141,15 @@ impl Target {
 
     /// Whether the server can read serialized values of this RDB version (H24). The probe restores an empty dump under `key`. The server
     /// complains about the missing value only if it accepts the version. Nothing is written in either case.
-    pub(super) async fn reads(&mut self, key: &str, rdb_version: u32) -> Result<bool, TargetError> {
+    pub(super) async fn reads_rdb_version(
+        &mut self,
+        key: &str,
+        rdb_version: u32,
+    ) -> Result<bool, TargetError> {
         let dump = empty_dump(rdb_version);
         let probe: Vec<&[u8]> = vec![b"RESTORE", key.as_bytes(), b"0", &dump, b"REPLACE"];
-        let answers = self.ask(&[probe]).await?;
-        match answers.first().and_then(Value::as_error) {
+        let replies = self.call_many(&[probe]).await?;
+        match replies.first().and_then(Value::as_error) {
             Some(error) if error.contains("Bad data format") => Ok(true),
             Some(error) if error.contains("DUMP payload version") => Ok(false),
             other => Err(refused("RESTORE", other.unwrap_or("what can't be read"))),
@@ -167,8 +175,8 @@ impl Target {
     }
 
     async fn execute(&mut self, batch: &Batch, key: &str, value: &str) -> Result<Outcome, TargetError> {
-        let mut behind = BytesMut::new();
-        encode_command(&[b"EXEC"], &mut behind);
+        let mut trailer = BytesMut::new();
+        encode_command(&[b"EXEC"], &mut trailer);
         let next: [&[&[u8]]; 3] = [
             &[b"WATCH", key.as_bytes()],
             &[b"GET", key.as_bytes()],
@@ -176,33 +184,37 @@ impl Target {
         ];
         if planted::on("position_apart_from_the_data") {
             self.send(batch.bytes()).await?;
-            self.send(&behind).await?;
+            self.send(&trailer).await?;
             for _ in 0..=batch.commands() {
-                self.answer().await?;
+                self.read_reply().await?;
             }
             self.env.sleep(Duration::from_millis(5)).await;
-            behind.clear();
-            encode_command(&[b"SET", key.as_bytes(), value.as_bytes()], &mut behind);
-            next.iter().for_each(|c| encode_command(c, &mut behind));
-            self.send(&behind).await?;
+            trailer.clear();
+            encode_command(&[b"SET", key.as_bytes(), value.as_bytes()], &mut trailer);
+            next.iter().for_each(|c| encode_command(c, &mut trailer));
+            self.send(&trailer).await?;
             for _ in 0..4 {
-                self.answer().await?;
+                self.read_reply().await?;
             }
             return Ok(Outcome::Applied);
         }
         next.iter()
-            .for_each(|command| encode_command(command, &mut behind));
+            .for_each(|command| encode_command(command, &mut trailer));
         self.send(batch.bytes()).await?;
-        self.send(&behind).await?;
+        self.send(&trailer).await?;
         let mut queued = Vec::with_capacity(batch.commands());
         for _ in 0..batch.commands() {
-            queued.push(self.answer().await?);
+            queued.push(self.read_reply().await?);
         }
-        let outcome = judge(batch, &queued, &self.answer().await?);
+        let outcome = outcome_of(batch, &queued, &self.read_reply().await?);
         if outcome != Outcome::Applied {
             return Ok(outcome);
         }
-        let (_watch, get, multi) = (self.answer().await?, self.answer().await?, self.answer().await?);
+        let (_watch, get, multi) = (
+            self.read_reply().await?,
+            self.read_reply().await?,
+            self.read_reply().await?,
+        );
         if let Some(error) = multi.as_error() {
             return Err(refused("MULTI", error));
         }
@@ -211,55 +223,55 @@ impl Target {
         Ok(if unchanged {
             Outcome::Applied
         } else {
-            Outcome::Moved
+            Outcome::PositionChanged
         })
     }
 
     /// Sends one command and returns its reply. An error reply becomes an `Err`.
     pub(super) async fn call(&mut self, args: &[&[u8]]) -> Result<Value, TargetError> {
-        let answers = self.ask(&[args.to_vec()]).await?;
-        let answer = answers.into_iter().next().unwrap_or(Value::Null);
-        match answer.as_error() {
+        let replies = self.call_many(&[args.to_vec()]).await?;
+        let reply = replies.into_iter().next().unwrap_or(Value::Null);
+        match reply.as_error() {
             Some(error) => Err(refused(&String::from_utf8_lossy(args[0]), error)),
-            None => Ok(answer),
+            None => Ok(reply),
         }
     }
 
     /// Sends several commands and returns all their replies, including error replies.
-    pub(super) async fn ask(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, TargetError> {
+    pub(super) async fn call_many(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, TargetError> {
         let mut output = BytesMut::new();
         commands.iter().for_each(|args| encode_command(args, &mut output));
-        self.exchange(&output, commands.len(), ASK_DEADLINE).await
+        self.exchange(&output, commands.len(), REQUEST_DEADLINE).await
     }
 
     /// Sends encoded commands and returns all their replies, including error replies.
     pub(super) async fn pipeline(
         &mut self,
         commands: &[u8],
-        answers: usize,
+        reply_count: usize,
     ) -> Result<Vec<Value>, TargetError> {
         // A large value needs more time on a slow connection.
         let deadline = APPLY_DEADLINE + Duration::from_secs(commands.len() as u64 / BYTES_PER_SECOND_MIN);
-        self.exchange(commands, answers, deadline).await
+        self.exchange(commands, reply_count, deadline).await
     }
 
     async fn exchange(
         &mut self,
         commands: &[u8],
-        answers: usize,
+        replies: usize,
         deadline: Duration,
     ) -> Result<Vec<Value>, TargetError> {
         let env = self.env.clone();
-        let asked = async {
+        let exchange = async {
             self.send(commands).await?;
-            let mut all = Vec::with_capacity(answers);
-            for _ in 0..answers {
-                all.push(self.answer().await?);
+            let mut all = Vec::with_capacity(replies);
+            for _ in 0..replies {
+                all.push(self.read_reply().await?);
             }
             Ok(all)
         };
-        let answered = env.timeout(deadline, asked).await;
-        answered.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?
+        let result = env.timeout(deadline, exchange).await;
+        result.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?
     }
 
     async fn send(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
@@ -267,7 +279,7 @@ impl Target {
         sent.map_err(|e| TargetError::Lost(format!("the connection failed: {e}")))
     }
 
-    async fn answer(&mut self) -> Result<Value, TargetError> {
+    async fn read_reply(&mut self) -> Result<Value, TargetError> {
         self.conn.reply().await.map_err(|error| match error {
             Error::Io(e) => TargetError::Lost(format!("the connection failed: {e}")),
             Error::Closed => TargetError::Lost(error.to_string()),
@@ -277,8 +289,8 @@ impl Target {
 }
 
 fn refused(command: &str, error: &str) -> TargetError {
-    if passes(error) {
-        TargetError::Later(error.to_owned())
+    if is_temporary(error) {
+        TargetError::Temporary(error.to_owned())
     } else {
         TargetError::Refused {
             command: command.to_owned(),

@@ -12,10 +12,10 @@ use super::base::BaseError;
 use super::dumped::RestoredHash;
 use super::expiry::{ExpiryError, deferred};
 use super::filter::Filter;
-use super::groups::Group;
-use super::keys::Keys;
+use super::groups::Transaction;
+use super::keys::KeySpecs;
 use super::narrow::{Narrowed, narrowed};
-use super::obeyed::plainly;
+use super::obeyed::as_client_command;
 use bytes::{Bytes, BytesMut};
 use redoubt_rdb::{Item, RdbReader};
 use redoubt_resp::stream::{Command, commands, encode_command};
@@ -108,7 +108,7 @@ impl TranslateError {
     /// Creates the error for a `command` whose expiry times can't be deferred. Its transaction ends at `at`.
     pub(super) fn expiry(command: &[u8], at: Offset, why: ExpiryError) -> Self {
         TranslateError::Expiry {
-            command: shown(command),
+            command: display_name(command),
             at,
             why: why.to_string(),
         }
@@ -121,32 +121,35 @@ pub(super) struct Translator {
     pub(super) position_key: String,
     pub(super) filter: Filter,
     /// The target's key specifications. They are requested only if the filter has key prefixes.
-    pub(super) keys: Arc<Keys>,
+    pub(super) keys: Arc<KeySpecs>,
 }
 
 /// Returns a command's name for messages, escaped and shortened. Messages never show a key or a value.
-fn shown(name: &[u8]) -> String {
+fn display_name(name: &[u8]) -> String {
     let cut = &name[..name.len().min(NAME_BYTES_MAX)];
     cut.escape_ascii().to_string().to_ascii_uppercase()
 }
 
 impl Translator {
-    /// Returns the commands that apply `group` to the target, in order.
+    /// Returns the commands that apply `transaction` to the target, in order.
     ///
     /// # Errors
     /// When a command can't be translated. No part of this transaction or any later one may then be applied.
-    pub(super) fn group(&self, group: &Group) -> Result<Vec<Effect>, TranslateError> {
+    pub(super) fn translate_transaction(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<Vec<Effect>, TranslateError> {
         let mut effects = Vec::new();
-        let mut db = group.db;
-        for command in commands(&group.bytes) {
-            let at = group.end.offset;
+        let mut db = transaction.db;
+        for command in commands(&transaction.bytes) {
+            let at = transaction.end.offset;
             // The splitter has already checked these commands, so an error here is a bug. Return it anyway.
             let command = command.map_err(|_| TranslateError::Unreadable {
                 command: "a command".to_owned(),
                 at,
             })?;
             if command.is("SELECT") {
-                db = db_of(&command, 1, at)?;
+                db = parse_db(&command, 1, at)?;
                 continue;
             }
             if ["MULTI", "EXEC", "PING", "REPLCONF"]
@@ -158,28 +161,28 @@ impl Translator {
             if self.filter.skips(command.name()) {
                 continue;
             }
-            self.command(&command, db, at, &mut effects)?;
+            self.translate_command(&command, db, at, &mut effects)?;
         }
         Ok(effects)
     }
 
-    fn command(
+    fn translate_command(
         &self,
         command: &Command<'_>,
         db: Db,
         at: Offset,
         out: &mut Vec<Effect>,
     ) -> Result<(), TranslateError> {
-        let across = || TranslateError::AcrossTheFilter {
-            command: shown(command.name()),
+        let across_filter_error = || TranslateError::AcrossTheFilter {
+            command: display_name(command.name()),
             at,
         };
         if command.is("SWAPDB") {
-            let (one, other) = (db_of(command, 1, at)?, db_of(command, 2, at)?);
-            match (self.filter.has(one), self.filter.has(other)) {
-                (true, true) => self.swap(command, db, one, other, out),
+            let (first, other) = (parse_db(command, 1, at)?, parse_db(command, 2, at)?);
+            match (self.filter.has_db(first), self.filter.has_db(other)) {
+                (true, true) => self.swap(command, db, first, other, out),
                 (false, false) => {}
-                _ => return Err(across()),
+                _ => return Err(across_filter_error()),
             }
             return Ok(());
         }
@@ -191,36 +194,37 @@ impl Translator {
             return Ok(());
         }
         // Function libraries belong to no database, so the database filter does not apply to them.
-        let here = command.is("FUNCTION") || command.is("FLUSHALL") || self.filter.has(db);
-        let there = other_db(command, at)?.map_or(here, |to| self.filter.has(to));
-        if !here && !there {
+        let source_included = command.is("FUNCTION") || command.is("FLUSHALL") || self.filter.has_db(db);
+        let destination_included =
+            destination_db(command, at)?.map_or(source_included, |to| self.filter.has_db(to));
+        if !source_included && !destination_included {
             return Ok(());
         }
         let narrowed = self.narrowed(command, at)?;
         let args: Cow<'_, [&[u8]]> = match &narrowed {
             Narrowed::Whole => Cow::Borrowed(&command.args),
-            Narrowed::Instead(args) => Cow::Owned(args.iter().map(AsRef::as_ref).collect()),
+            Narrowed::Replacement(args) => Cow::Owned(args.iter().map(AsRef::as_ref).collect()),
             Narrowed::Nothing => return Ok(()),
         };
-        if here != there {
-            return Err(across());
+        if source_included != destination_included {
+            return Err(across_filter_error());
         }
         if args[1..].contains(&self.position_key.as_bytes()) {
             return Err(TranslateError::NamesThePosition {
-                command: shown(command.name()),
+                command: display_name(command.name()),
                 at,
                 key: self.position_key.clone(),
             });
         }
-        if let Some(hash) = RestoredHash::of(&args, db) {
-            return self.taken_apart(&hash, at, out);
+        if let Some(hash) = RestoredHash::from_restore_args(&args, db) {
+            return self.split_hash(&hash, at, out);
         }
         let changed = deferred(&args).map_err(|e| TranslateError::expiry(command.name(), at, e))?;
-        out.push(match (changed, plainly(&args)) {
+        out.push(match (changed, as_client_command(&args)) {
             (Some(args), _) => effect(&args.iter().map(AsRef::as_ref).collect::<Vec<_>>(), db),
             (None, Some(args)) => effect(&args, db),
             (None, None) if narrowed == Narrowed::Whole => Effect {
-                name: shown(command.name()),
+                name: display_name(command.name()),
                 db,
                 bytes: Bytes::copy_from_slice(command.raw),
             },
@@ -231,7 +235,7 @@ impl Translator {
 
     /// Adds the commands that create a restored hash field by field. The fields' expiry times can't be deferred inside the serialized
     /// value.
-    fn taken_apart(
+    fn split_hash(
         &self,
         hash: &RestoredHash<'_>,
         at: Offset,
@@ -243,13 +247,13 @@ impl Translator {
         };
         // The master accepted the RESTORE, so the key was either absent or replaced.
         out.push(effect(&[b"DEL", hash.key], hash.db));
-        let (mut reader, mut made) = (RdbReader::new(), Err(BaseError::Translate(unreadable())));
-        let read = reader.feed_items(&hash.rdb(), |item| {
+        let (mut reader, mut result) = (RdbReader::new(), Err(BaseError::Translate(unreadable())));
+        let read = reader.feed_items(&hash.single_key_rdb_file(), |item| {
             if let Item::Key(key) = item {
-                made = self.hash(&key, at, &mut *out);
+                result = self.add_hash(&key, at, &mut *out);
             }
         });
-        match (read, made) {
+        match (read, result) {
             (Ok(()), Ok(())) => Ok(()),
             (Ok(()), Err(BaseError::Translate(error))) => Err(error),
             _ => Err(unreadable()),
@@ -261,19 +265,19 @@ impl Translator {
         if self.filter.prefixes.is_empty() {
             return Ok(Narrowed::Whole);
         }
-        let name = || shown(command.name());
-        let keys = self.keys.named(&command.args);
+        let name = || display_name(command.name());
+        let keys = self.keys.keys_of(&command.args);
         let keys = keys.ok_or_else(|| TranslateError::UnknownKeys { command: name(), at })?;
         let narrowed = narrowed(&command.args, &keys, |key| self.filter.has_key(key));
         narrowed.map_err(|_| TranslateError::DependsOnWhatIsOut { command: name(), at })
     }
 
-    fn swap(&self, command: &Command<'_>, db: Db, one: Db, other: Db, out: &mut Vec<Effect>) {
+    fn swap(&self, command: &Command<'_>, db: Db, first: Db, other: Db, out: &mut Vec<Effect>) {
         out.push(effect(&command.args, db));
-        let carried_to = match (one, other) {
+        let carried_to = match (first, other) {
             (POSITION_DB, POSITION_DB) => None,
             (POSITION_DB, other) => Some(other),
-            (one, POSITION_DB) => Some(one),
+            (first, POSITION_DB) => Some(first),
             _ => None,
         };
         if let Some(to) = carried_to {
@@ -287,25 +291,25 @@ pub(super) fn effect(args: &[&[u8]], db: Db) -> Effect {
     let mut out = BytesMut::new();
     encode_command(args, &mut out);
     Effect {
-        name: shown(args.first().copied().unwrap_or_default()),
+        name: display_name(args.first().copied().unwrap_or_default()),
         db,
         bytes: out.freeze(),
     }
 }
 
-fn db_of(command: &Command<'_>, index: usize, at: Offset) -> Result<Db, TranslateError> {
+fn parse_db(command: &Command<'_>, index: usize, at: Offset) -> Result<Db, TranslateError> {
     let text = command.args.get(index).and_then(|a| std::str::from_utf8(a).ok());
     text.and_then(|t| t.parse().ok().map(Db::new))
         .ok_or_else(|| TranslateError::Unreadable {
-            command: shown(command.name()),
+            command: display_name(command.name()),
             at,
         })
 }
 
 /// Returns the destination database of `MOVE key db` or `COPY source destination … DB db …`.
-fn other_db(command: &Command<'_>, at: Offset) -> Result<Option<Db>, TranslateError> {
+fn destination_db(command: &Command<'_>, at: Offset) -> Result<Option<Db>, TranslateError> {
     if command.is("MOVE") {
-        return db_of(command, 2, at).map(Some);
+        return parse_db(command, 2, at).map(Some);
     }
     if command.is("COPY") {
         let option = command
@@ -313,14 +317,14 @@ fn other_db(command: &Command<'_>, at: Offset) -> Result<Option<Db>, TranslateEr
             .iter()
             .skip(3)
             .position(|a| a.eq_ignore_ascii_case(b"DB"));
-        return option.map(|n| db_of(command, n + 4, at)).transpose();
+        return option.map(|n| parse_db(command, n + 4, at)).transpose();
     }
     Ok(None)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::groups::{Group, Groups};
+    use super::super::groups::{Transaction, TransactionSplitter};
     use super::super::position::Place;
     use super::*;
     use redoubt_types::{Chain, WallTime};
@@ -328,15 +332,15 @@ mod tests {
     const KEY: &str = "redoubt:position";
 
     /// Translates `stream`, and returns each effect as `db command`.
-    fn of(filter: Filter, stream: &[&str]) -> Result<Vec<String>, TranslateError> {
+    fn translate_stream(filter: Filter, stream: &[&str]) -> Result<Vec<String>, TranslateError> {
         let mut bytes = BytesMut::new();
         for command in stream {
             let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
             encode_command(&args, &mut bytes);
         }
         let bytes = bytes.freeze();
-        let mut groups = Groups::new(Place::beginning());
-        groups
+        let mut splitter = TransactionSplitter::new(Place::beginning());
+        splitter
             .push(
                 Offset::ZERO,
                 &bytes,
@@ -350,8 +354,8 @@ mod tests {
             keys: Arc::new(super::super::keys::tests::keys()),
         };
         let mut all = Vec::new();
-        while let Some(group) = groups.next() {
-            for effect in translator.group(group)? {
+        while let Some(transaction) = splitter.next() {
+            for effect in translator.translate_transaction(transaction)? {
                 let command = commands(&effect.bytes).next().unwrap().unwrap();
                 let words: Vec<_> = command
                     .args
@@ -360,7 +364,7 @@ mod tests {
                     .collect();
                 all.push(format!("{} {}", effect.db, words.join(" ")));
             }
-            groups.pop();
+            splitter.pop();
         }
         Ok(all)
     }
@@ -373,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn the_streams_own_selects_are_followed_and_what_is_no_effect_is_left_out() {
+    fn select_is_tracked_and_commands_without_effect_are_dropped() {
         let stream = [
             "PING",
             "SELECT 2",
@@ -382,22 +386,28 @@ mod tests {
             "PUBLISH c m",
             "SPUBLISH c m",
         ];
-        assert_eq!(of(Filter::default(), &stream).unwrap(), ["2 SET k v"]);
+        assert_eq!(
+            translate_stream(Filter::default(), &stream).unwrap(),
+            ["2 SET k v"]
+        );
         let stream = [
             "SET a 1", "MULTI", "INCR a", "SELECT 3", "INCR b", "EXEC", "INCR c",
         ];
         let all = ["0 SET a 1", "0 INCR a", "3 INCR b", "3 INCR c"];
-        assert_eq!(of(Filter::default(), &stream).unwrap(), all);
+        assert_eq!(translate_stream(Filter::default(), &stream).unwrap(), all);
         let publish = Filter {
             publish: true,
             ..Filter::default()
         };
-        assert_eq!(of(publish, &["PUBLISH c m"]).unwrap(), ["0 PUBLISH c m"]);
+        assert_eq!(
+            translate_stream(publish, &["PUBLISH c m"]).unwrap(),
+            ["0 PUBLISH c m"]
+        );
     }
 
     #[test]
     fn a_copy_of_the_position_that_swapdb_carries_away_is_removed() {
-        let all = of(
+        let all = translate_stream(
             Filter::default(),
             &["SWAPDB 0 3", "SWAPDB 4 0", "SWAPDB 1 2", "SWAPDB 0 0"],
         )
@@ -414,14 +424,14 @@ mod tests {
     }
 
     #[test]
-    fn a_users_key_of_the_positions_name_is_never_touched() {
+    fn a_command_that_names_the_position_key_is_refused() {
         for command in [
             "SET redoubt:position 1",
             "RENAME a redoubt:position",
             "DEL a redoubt:position",
             "MOVE redoubt:position 1",
         ] {
-            let refused = of(Filter::default(), &["SET a 1", command]);
+            let refused = translate_stream(Filter::default(), &["SET a 1", command]);
             assert!(
                 matches!(refused, Err(TranslateError::NamesThePosition { .. })),
                 "{command}: {refused:?}"
@@ -430,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_that_are_left_out_stay_out() {
+    fn the_filter_excludes_databases() {
         let stream = [
             "SET a 1",
             "SELECT 1",
@@ -441,7 +451,7 @@ mod tests {
             "FUNCTION FLUSH",
             "SWAPDB 0 2",
         ];
-        let all = of(only(&[1, 3]), &stream).unwrap();
+        let all = translate_stream(only(&[1, 3]), &stream).unwrap();
         let expected = [
             "1 SET b 1",
             "1 COPY b c",
@@ -451,20 +461,20 @@ mod tests {
         ];
         assert_eq!(all, expected);
         for command in ["MOVE a 1", "COPY a b DB 3", "SWAPDB 0 1", "copy a b replace db 1"] {
-            let refused = of(only(&[1, 3]), &[command]);
+            let refused = translate_stream(only(&[1, 3]), &[command]);
             assert!(
                 matches!(refused, Err(TranslateError::AcrossTheFilter { .. })),
                 "{command}: {refused:?}"
             );
         }
         assert_eq!(
-            of(only(&[1, 3]), &["SELECT 1", "MOVE a 3"]).unwrap(),
+            translate_stream(only(&[1, 3]), &["SELECT 1", "MOVE a 3"]).unwrap(),
             ["1 MOVE a 3"]
         );
     }
 
     #[test]
-    fn keys_that_are_left_out_stay_out() {
+    fn the_filter_excludes_keys() {
         let filter = Filter {
             dbs: [Db::new(0)].into(),
             prefixes: [b"in".to_vec()].into(),
@@ -478,7 +488,7 @@ mod tests {
             "FLUSHALL",
             "SWAPDB 0 0",
         ];
-        let all = of(filter.clone(), &stream).unwrap();
+        let all = translate_stream(filter.clone(), &stream).unwrap();
         let expected = [
             "0 SET in1 v PXAT 35000000000007",
             "0 DEL in1",
@@ -486,12 +496,12 @@ mod tests {
             "0 SWAPDB 0 0",
         ];
         assert_eq!(all, expected);
-        let refused = of(filter.clone(), &["RENAME out in1"]);
+        let refused = translate_stream(filter.clone(), &["RENAME out in1"]);
         assert!(
             matches!(refused, Err(TranslateError::DependsOnWhatIsOut { .. })),
             "{refused:?}"
         );
-        let refused = of(filter, &["NEW.COMMAND in1"]);
+        let refused = translate_stream(filter, &["NEW.COMMAND in1"]);
         assert!(
             matches!(refused, Err(TranslateError::UnknownKeys { .. })),
             "{refused:?}"
@@ -502,10 +512,10 @@ mod tests {
     fn h20_a_restored_hash_whose_fields_expire_is_given_field_by_field() {
         // The format of Redis 7.4: the earliest expiry time, then for each field its distance from that time plus one, or 0 for no expiry.
         let dump = b"\x18\xe8\x03\0\0\0\0\0\0\x02\x01\x01a\x011\0\x01b\x012\x0c\0checksum";
-        let group = |args: &[&[u8]]| {
+        let transaction = |args: &[&[u8]]| {
             let mut bytes = BytesMut::new();
             encode_command(args, &mut bytes);
-            Group {
+            Transaction {
                 bytes: bytes.freeze(),
                 db: Db::new(300),
                 end: Place::beginning(),
@@ -518,7 +528,7 @@ mod tests {
             keys: Arc::default(),
         };
         let restore: [&[u8]; 6] = [b"RESTORE", b"h", b"7", dump, b"ABSTTL", b"REPLACE"];
-        let effects = translator.group(&group(&restore)).unwrap();
+        let effects = translator.translate_transaction(&transaction(&restore)).unwrap();
         let words = |effect: &Effect| {
             let command = commands(&effect.bytes).next().unwrap().unwrap();
             String::from_utf8(command.args.join(&b' ')).unwrap()
@@ -533,13 +543,13 @@ mod tests {
             ]
         );
         assert!(effects.iter().all(|effect| effect.db == Db::new(300)));
-        let refused = translator.group(&group(&restore[..4]));
+        let refused = translator.translate_transaction(&transaction(&restore[..4]));
         assert!(
             matches!(refused, Err(TranslateError::Expiry { .. })),
             "{refused:?}"
         );
         let cut: [&[u8]; 4] = [b"RESTORE", b"h", b"0", &dump[..16]];
-        let refused = translator.group(&group(&cut));
+        let refused = translator.translate_transaction(&transaction(&cut));
         assert!(
             matches!(refused, Err(TranslateError::Unreadable { .. })),
             "{refused:?}"
@@ -547,11 +557,14 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_are_left_out_stay_out() {
+    fn the_filter_excludes_commands() {
         let filter = Filter {
             commands: [b"flushall".to_vec()].into(),
             ..Filter::default()
         };
-        assert_eq!(of(filter, &["FlushAll", "DEL a"]).unwrap(), ["0 DEL a"]);
+        assert_eq!(
+            translate_stream(filter, &["FlushAll", "DEL a"]).unwrap(),
+            ["0 DEL a"]
+        );
     }
 }

@@ -10,23 +10,23 @@ use redoubt_env::{Env, planted};
 
 /// Asks until a quorum confirms the position. It may wait for ever, so the caller must set its own deadline.
 pub(crate) async fn confirmed(env: &Env, client: &Client, endpoints: &[String]) -> Description {
-    let mut told = String::new();
+    let mut logged_error = String::new();
     loop {
         match describe(client, endpoints).await {
             Ok(description) => return description,
             Err(e) => {
                 // Log once per reason, not once per attempt.
                 let text = e.to_string();
-                if text != told {
-                    let gone = match e {
+                if text != logged_error {
+                    let gone_reason = match e {
                         ClientError::Refused { reason, .. } => client.why_gone(reason),
                         _ => None,
                     };
-                    match gone {
+                    match gone_reason {
                         Some(why) => tracing::error!("{why}. The servers are not fed, and keep their data"),
                         None => tracing::warn!("no quorum-confirmed tail yet: {text}"),
                     }
-                    told = text;
+                    logged_error = text;
                 }
             }
         }

@@ -8,30 +8,30 @@ use redoubt_types::{Base, Chain, Db, Offset, Txid, WallTime};
 
 /// The state of the stream at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Standpoint {
+pub(crate) struct StreamPosition {
     pub(crate) at: Offset,
     pub(crate) chain: Chain,
-    pub(crate) groups: u64,
+    pub(crate) transactions: u64,
     pub(crate) db: Db,
     /// The latest capture time of any earlier entry.
     pub(crate) captured: WallTime,
 }
 
-impl Standpoint {
+impl StreamPosition {
     /// Returns the position of `base`, or the journal's start if there is no base.
-    pub(crate) fn of(base: Option<&Base>) -> Self {
+    pub(crate) fn at_base(base: Option<&Base>) -> Self {
         match base {
-            None => Standpoint {
+            None => StreamPosition {
                 at: Offset::ZERO,
                 chain: Chain::EMPTY,
-                groups: 0,
+                transactions: 0,
                 db: Db::default(),
                 captured: WallTime::from_ms(0),
             },
-            Some(base) => Standpoint {
+            Some(base) => StreamPosition {
                 at: base.at(),
                 chain: base.chain,
-                groups: base.groups,
+                transactions: base.groups,
                 db: base.db,
                 captured: base.captured,
             },
@@ -84,19 +84,19 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Whether a transaction is at or before this moment. It ends at `end`, has the txid `groups`, and was captured at `captured`.
-    fn reaches(self, end: Offset, groups: u64, captured: WallTime) -> bool {
+    /// Whether a transaction is at or before this moment. It ends at `end`, has the txid `transactions`, and was captured at `captured`.
+    fn includes(self, end: Offset, transactions: u64, captured: WallTime) -> bool {
         match self {
             Moment::Tail => true,
             Moment::Offset(at) => end <= at,
-            Moment::Txid(txid) => groups <= txid.get(),
+            Moment::Txid(txid) => transactions <= txid.get(),
             Moment::Time(time) => captured <= time,
         }
     }
 
     /// Whether this moment is at or after `from`, so that a search can start there.
-    pub(crate) fn is_behind(self, from: &Standpoint) -> bool {
-        self.reaches(from.at, from.groups, from.captured)
+    pub(crate) fn is_at_or_after(self, from: &StreamPosition) -> bool {
+        self.includes(from.at, from.transactions, from.captured)
     }
 }
 
@@ -104,13 +104,13 @@ impl Moment {
 ///
 /// # Errors
 /// When the stream can't be read or does not continue `from`, or no transaction ends at `goal`.
-pub(crate) async fn walk(
+pub(crate) async fn position_at(
     env: &Env,
     client: &Client,
-    from: Standpoint,
+    from: StreamPosition,
     goal: Offset,
-) -> Result<Standpoint, HistoryError> {
-    let found = find(env, client, from, Moment::Offset(goal), goal).await?;
+) -> Result<StreamPosition, HistoryError> {
+    let found = find_position(env, client, from, Moment::Offset(goal), goal).await?;
     if found.at == goal {
         Ok(found)
     } else {
@@ -123,18 +123,18 @@ pub(crate) async fn walk(
 ///
 /// # Errors
 /// When the stream can't be read or does not continue `from`.
-pub(crate) async fn find(
+pub(crate) async fn find_position(
     env: &Env,
     client: &Client,
-    from: Standpoint,
+    from: StreamPosition,
     moment: Moment,
     tail: Offset,
-) -> Result<Standpoint, HistoryError> {
+) -> Result<StreamPosition, HistoryError> {
     if from.at >= tail {
         return Ok(from);
     }
-    // `here` is the position after the last whole transaction. `chain` and `at` also cover the bytes of an unfinished transaction.
-    let (mut here, mut chain, mut at) = (from, from.chain, from.at);
+    // `position` is the position after the last whole transaction. `chain` and `at` also cover the bytes of an unfinished transaction.
+    let (mut position, mut chain, mut at) = (from, from.chain, from.at);
     let mut scanner = StreamScanner::with_db(from.db);
     let mut tailer = client.tail(from.at, true);
     loop {
@@ -143,26 +143,26 @@ pub(crate) async fn find(
             TailEvent::Lineage(_) | TailEvent::Mark { .. } => continue,
             TailEvent::End => return Err(HistoryError::Short(tail)),
         };
-        let captured = here.captured.max(entry.captured);
-        let (mut groups, mut passed, mut from) = (here.groups, false, 0);
-        scanner.scan(&entry.bytes, |group| {
-            let end = entry.start.advance(group.end as u64);
-            groups += 1;
-            passed |= end > tail || !moment.reaches(end, groups, captured);
-            if !passed {
-                chain = chain.extend(&entry.bytes[from..group.end]);
-                from = group.end;
-                here = Standpoint {
+        let captured = position.captured.max(entry.captured);
+        let (mut transactions, mut is_past_moment, mut from) = (position.transactions, false, 0);
+        scanner.scan(&entry.bytes, |transaction| {
+            let end = entry.start.advance(transaction.end as u64);
+            transactions += 1;
+            is_past_moment |= end > tail || !moment.includes(end, transactions, captured);
+            if !is_past_moment {
+                chain = chain.extend(&entry.bytes[from..transaction.end]);
+                from = transaction.end;
+                position = StreamPosition {
                     at: end,
                     chain,
-                    groups,
-                    db: group.db,
+                    transactions,
+                    db: transaction.db,
                     captured,
                 };
             }
         })?;
-        if passed {
-            return Ok(here);
+        if is_past_moment {
+            return Ok(position);
         }
         chain = chain.extend(&entry.bytes[from..]);
         at = at.advance(entry.bytes.len() as u64);
@@ -174,8 +174,8 @@ pub(crate) async fn find(
                 expected: chain,
             });
         }
-        if here.at >= tail {
-            return Ok(here);
+        if position.at >= tail {
+            return Ok(position);
         }
     }
 }

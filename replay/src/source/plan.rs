@@ -14,13 +14,13 @@ use redoubt_types::{Lineage, LineageStep, Offset, ReplId};
 
 /// What to do with a link after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum LinkAction {
     /// Continue with the next event.
-    GoOn,
+    Continue,
     /// All bytes of the link's replid are sent, and the replid has a successor. Close the link.
     Ended(LineageStep),
     /// The link has reached its limit. Keep it open and send nothing more.
-    Rest,
+    Idle,
 }
 
 /// A contradiction between the journal and the link. The link must close and send nothing more.
@@ -58,7 +58,7 @@ pub(crate) enum PlanError {
 #[derive(Clone, Debug)]
 pub(crate) struct LinkPlan {
     /// The lineage at the reply to PSYNC. Its last replid is the link's.
-    answered: Lineage,
+    psync_lineage: Lineage,
     /// The replid's successor, once it is known. No byte at or after its `from` may be sent.
     successor: Option<LineageStep>,
     /// No byte at or after this offset may be sent, whatever the journal holds.
@@ -68,11 +68,11 @@ pub(crate) struct LinkPlan {
 }
 
 impl LinkPlan {
-    /// Creates the plan for a link under the newest replid of `answered`. The replica already has all bytes before `from`. With a `limit`,
+    /// Creates the plan for a link under the newest replid of `psync_lineage`. The replica already has all bytes before `from`. With a `limit`,
     /// the link sends up to that offset and then idles.
-    pub(crate) fn new(answered: Lineage, from: Offset, limit: Option<Offset>) -> Self {
+    pub(crate) fn new(psync_lineage: Lineage, from: Offset, limit: Option<Offset>) -> Self {
         LinkPlan {
-            answered,
+            psync_lineage,
             successor: None,
             limit,
             position: from,
@@ -81,7 +81,7 @@ impl LinkPlan {
 
     /// Returns the link's replid.
     pub(crate) fn replid(&self) -> ReplId {
-        self.answered.last().replid
+        self.psync_lineage.last().replid
     }
 
     /// Returns the end of the bytes that were handed to the link for sending.
@@ -94,12 +94,16 @@ impl LinkPlan {
     ///
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
-    pub(crate) fn learn(&mut self, lineage: &Lineage) -> Result<Verdict, PlanError> {
-        let mine = self.replid();
-        let successor = lineage.steps().skip_while(|s| s.replid != mine).nth(1).copied();
+    pub(crate) fn learn_lineage(&mut self, lineage: &Lineage) -> Result<LinkAction, PlanError> {
+        let link_replid = self.replid();
+        let successor = lineage
+            .steps()
+            .skip_while(|s| s.replid != link_replid)
+            .nth(1)
+            .copied();
         match successor {
-            Some(step) => self.step(&step),
-            None => self.verdict(),
+            Some(step) => self.learn_step(&step),
+            None => self.next_action(),
         }
     }
 
@@ -107,22 +111,22 @@ impl LinkPlan {
     ///
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
-    pub(crate) fn step(&mut self, step: &LineageStep) -> Result<Verdict, PlanError> {
-        if !planted::on("h15_link_outlives_replid") && !self.knows(&step.replid) {
+    pub(crate) fn learn_step(&mut self, step: &LineageStep) -> Result<LinkAction, PlanError> {
+        if !planted::on("h15_link_outlives_replid") && !self.knows_replid(&step.replid) {
             // The nearest successor ends the replid. Steps never go backwards, so a later step changes nothing.
             let nearer = self.successor.is_none_or(|s| step.from < s.from);
             if nearer {
                 self.successor = Some(*step);
             }
         }
-        self.verdict()
+        self.next_action()
     }
 
     /// Returns the part of an entry that may be sent, which can be empty.
     ///
     /// # Errors
     /// When the entry does not begin at the link's position, or has an unknown replid. No part of it may then be sent.
-    pub(crate) fn entry(
+    pub(crate) fn sendable_part(
         &mut self,
         start: Offset,
         mut bytes: Bytes,
@@ -134,14 +138,14 @@ impl LinkPlan {
                 position: self.position,
             });
         }
-        let room = self.end().map(|end| end.since(start).unwrap_or(0));
-        if let Some(room) = room
-            && room < bytes.len() as u64
+        let bytes_allowed = self.end().map(|end| end.since(start).unwrap_or(0));
+        if let Some(bytes_allowed) = bytes_allowed
+            && bytes_allowed < bytes.len() as u64
         {
-            bytes.truncate(room as usize);
+            bytes.truncate(bytes_allowed as usize);
         }
         // Check after the truncation. Bytes past the end are not for this link, so their replid may be unknown.
-        if !bytes.is_empty() && !self.knows(&replid) && !planted::on("h15_link_outlives_replid") {
+        if !bytes.is_empty() && !self.knows_replid(&replid) && !planted::on("h15_link_outlives_replid") {
             return Err(PlanError::UnknownReplid { start, replid });
         }
         self.position = self.position.advance(bytes.len() as u64);
@@ -152,7 +156,7 @@ impl LinkPlan {
     ///
     /// # Errors
     /// [`PlanError::LateStep`] when the link has already sent bytes past the end of its replid.
-    pub(crate) fn verdict(&self) -> Result<Verdict, PlanError> {
+    pub(crate) fn next_action(&self) -> Result<LinkAction, PlanError> {
         if let Some(step) = self.successor {
             if self.position > step.from {
                 let LineageStep { replid, from, .. } = step;
@@ -163,12 +167,12 @@ impl LinkPlan {
                 });
             }
             if self.position == step.from {
-                return Ok(Verdict::Ended(step));
+                return Ok(LinkAction::Ended(step));
             }
         }
         match self.limit {
-            Some(limit) if self.position >= limit => Ok(Verdict::Rest),
-            _ => Ok(Verdict::GoOn),
+            Some(limit) if self.position >= limit => Ok(LinkAction::Idle),
+            _ => Ok(LinkAction::Continue),
         }
     }
 
@@ -181,7 +185,7 @@ impl LinkPlan {
         }
     }
 
-    fn knows(&self, replid: &ReplId) -> bool {
-        self.answered.steps().any(|s| s.replid == *replid)
+    fn knows_replid(&self, replid: &ReplId) -> bool {
+        self.psync_lineage.steps().any(|s| s.replid == *replid)
     }
 }

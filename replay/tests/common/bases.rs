@@ -22,25 +22,25 @@ pub enum Fault {
 }
 
 #[derive(Default)]
-struct State {
+struct StoredBases {
     current: Option<Base>,
     rdbs: BTreeMap<BaseName, Vec<u8>>,
     /// The nodes that received each base.
-    put: BTreeMap<BaseName, BTreeSet<String>>,
+    holders: BTreeMap<BaseName, BTreeSet<String>>,
     commits: Vec<(Base, Option<BaseName>)>,
     offers: Vec<v1::OfferFoldRequest>,
-    yours: bool,
+    may_compact: bool,
     fault: Option<Fault>,
-    given: u64,
+    downloads: u64,
 }
 
 /// The stored bases, and a record of the calls about them.
 #[derive(Clone, Default)]
-pub struct Bases(Arc<Mutex<State>>);
+pub struct Bases(Arc<Mutex<StoredBases>>);
 
 type Result<T> = std::result::Result<T, Status>;
 
-fn refused(reason: v1::Reason, message: &str) -> v1::Refusal {
+fn new_refusal(reason: v1::Reason, message: &str) -> v1::Refusal {
     v1::Refusal {
         reason: reason.into(),
         message: message.to_owned(),
@@ -49,7 +49,7 @@ fn refused(reason: v1::Reason, message: &str) -> v1::Refusal {
 }
 
 impl Bases {
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    fn state(&self) -> std::sync::MutexGuard<'_, StoredBases> {
         self.0.lock().unwrap()
     }
 
@@ -72,7 +72,7 @@ impl Bases {
 
     /// Returns the number of nodes that received the base.
     pub fn nodes_with(&self, name: BaseName) -> usize {
-        self.state().put.get(&name).map_or(0, BTreeSet::len)
+        self.state().holders.get(&name).map_or(0, BTreeSet::len)
     }
 
     /// Returns the RDB of a base.
@@ -86,13 +86,13 @@ impl Bases {
     }
 
     /// Returns the number of downloads that have begun.
-    pub fn given(&self) -> u64 {
-        self.state().given
+    pub fn downloads(&self) -> u64 {
+        self.state().downloads
     }
 
     /// Sets whether the journal lets a replay compact when the replay offers to.
-    pub fn set_turn(&self, yours: bool) {
-        self.state().yours = yours;
+    pub fn set_may_compact(&self, may_compact: bool) {
+        self.state().may_compact = may_compact;
     }
 
     /// Returns the replays' offers to compact.
@@ -104,10 +104,10 @@ impl Bases {
         let mut s = self.state();
         // The permission lasts for one compaction.
         if matches!(request.state(), v1::FoldState::Done | v1::FoldState::Failed) {
-            s.yours = false;
+            s.may_compact = false;
         }
         s.offers.push(request);
-        let outcome = Some(v1::offer_fold_response::Outcome::Yours(s.yours));
+        let outcome = Some(v1::offer_fold_response::Outcome::Yours(s.may_compact));
         Ok(Response::new(v1::OfferFoldResponse { outcome }))
     }
 
@@ -117,7 +117,7 @@ impl Bases {
         let previous = request.previous.as_ref().map(redoubt_proto::base_name_from);
         let refusal = if s.current.as_ref().map(|b| b.name) != previous {
             Some("it was made from another")
-        } else if s.put.get(&base.name).is_none_or(BTreeSet::is_empty) {
+        } else if s.holders.get(&base.name).is_none_or(BTreeSet::is_empty) {
             Some("no majority holds it")
         } else {
             None
@@ -127,7 +127,7 @@ impl Bases {
             s.commits.push((base, previous));
         }
         Ok(Response::new(v1::CommitBaseResponse {
-            refused: refusal.map(|why| refused(v1::Reason::BadBase, why)),
+            refused: refusal.map(|why| new_refusal(v1::Reason::BadBase, why)),
         }))
     }
 
@@ -135,12 +135,12 @@ impl Bases {
         use v1::get_base_response::Event;
         let (out, events) = mpsc::channel(1);
         let mut s = self.state();
-        s.given += 1;
+        s.downloads += 1;
         let name = redoubt_proto::base_name_from(request.name.as_ref().unwrap());
         let (rdb, bases) = (s.rdbs.get(&name).cloned(), self.clone());
         tokio::spawn(async move {
             let event = |event| Ok(v1::GetBaseResponse { event: Some(event) });
-            let gone = || Event::Refused(refused(v1::Reason::NoBase, "it is not here"));
+            let gone = || Event::Refused(new_refusal(v1::Reason::NoBase, "it is not here"));
             let Some(rdb) = rdb else {
                 return out.send(event(gone())).await.ok();
             };
@@ -179,7 +179,7 @@ impl Bases {
         let (out, events) = mpsc::channel(4);
         let (bases, node) = (self.clone(), node.to_owned());
         tokio::spawn(async move {
-            let answer = |outcome| {
+            let response = |outcome| {
                 Ok(v1::PutBaseResponse {
                     outcome: Some(outcome),
                 })
@@ -190,7 +190,7 @@ impl Bases {
                 match parts.message().await.ok()??.part? {
                     Part::Start(start) => {
                         base = Some(redoubt_proto::base_from(start.base.as_ref()?).unwrap());
-                        out.send(answer(Outcome::Stored(0))).await.ok()?;
+                        out.send(response(Outcome::Stored(0))).await.ok()?;
                     }
                     Part::Chunk(chunk) => {
                         assert_eq!(
@@ -206,12 +206,12 @@ impl Bases {
                     let outcome = if found == base.name.checksum {
                         let mut s = bases.state();
                         s.rdbs.insert(base.name, bytes);
-                        s.put.entry(base.name).or_default().insert(node);
+                        s.holders.entry(base.name).or_default().insert(node);
                         Outcome::Held(true)
                     } else {
-                        Outcome::Refused(refused(v1::Reason::BadBase, "its checksum is another"))
+                        Outcome::Refused(new_refusal(v1::Reason::BadBase, "its checksum is another"))
                     };
-                    return out.send(answer(outcome)).await.ok();
+                    return out.send(response(outcome)).await.ok();
                 }
             }
         });
@@ -221,7 +221,7 @@ impl Bases {
 
 /// Returns the manifest for `rdb` at the journal's tail, as a compaction would make it. `rdb` must hold the journal's data.
 pub fn base_at_tail(journal: &FakeJournal, rdb: &[u8]) -> Base {
-    let (replid, at, chain, groups, db) = journal.place();
+    let (replid, at, chain, groups, db) = journal.tail_position();
     Base {
         name: BaseName {
             at: Offset::new(at),

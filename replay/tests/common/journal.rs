@@ -32,21 +32,21 @@ struct Entry {
     replid: ReplId,
     epoch: u64,
     first_txid: u64,
-    groups: u32,
+    transactions: u32,
     db: u32,
 }
 
-struct State {
+struct JournalState {
     bytes: Vec<u8>,
     entries: Vec<Entry>,
     /// The chain of the whole stream.
     chain: Chain,
     lineage: Lineage,
-    groups: u64,
+    transactions: u64,
     scanner: StreamScanner,
     confirmed: bool,
     /// The number of entries that the nodes show, if they lag as after a restart without a quorum.
-    shown: Option<usize>,
+    visible_entries: Option<usize>,
     reports: Vec<v1::ReplicaReport>,
     /// For each report, the replicas whose data differs from the journal.
     differing: Vec<Vec<String>>,
@@ -55,9 +55,9 @@ struct State {
     server: Option<String>,
 }
 
-impl State {
+impl JournalState {
     fn tail(&self) -> u64 {
-        self.shown.map_or(self.bytes.len() as u64, |entries| {
+        self.visible_entries.map_or(self.bytes.len() as u64, |entries| {
             self.entries[..entries].last().map_or(0, |e| e.end)
         })
     }
@@ -65,15 +65,15 @@ impl State {
     fn position(&self) -> v1::Position {
         let tail = self.tail();
         let chain = self
-            .shown
-            .map_or(self.chain, |shown| self.entries[shown].chain)
+            .visible_entries
+            .map_or(self.chain, |visible_entries| self.entries[visible_entries].chain)
             .get();
         v1::Position {
             tail,
             tail_chain: chain,
             pending_end: tail,
             pending_chain: chain,
-            groups: self.groups,
+            groups: self.transactions,
             db: self.scanner.db().get(),
         }
     }
@@ -82,7 +82,7 @@ impl State {
 /// The journal that all nodes serve.
 #[derive(Clone)]
 pub struct FakeJournal {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<JournalState>>,
     pub bases: Bases,
     changed: watch::Sender<u64>,
 }
@@ -98,15 +98,15 @@ impl FakeJournal {
 
     /// Creates an empty journal whose first replid repeats `digit`.
     pub fn new(digit: char) -> Self {
-        let state = State {
+        let state = JournalState {
             bytes: Vec::new(),
             entries: Vec::new(),
             chain: Chain::EMPTY,
             lineage: Lineage::new(replid(digit)),
-            groups: 0,
+            transactions: 0,
             scanner: StreamScanner::default(),
             confirmed: true,
-            shown: None,
+            visible_entries: None,
             reports: Vec::new(),
             differing: Vec::new(),
             upstreams: Vec::new(),
@@ -120,7 +120,7 @@ impl FakeJournal {
         }
     }
 
-    fn change<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+    fn change<T>(&self, f: impl FnOnce(&mut JournalState) -> T) -> T {
         let result = f(&mut self.state.lock().unwrap());
         self.changed.send_modify(|n| *n += 1);
         result
@@ -135,8 +135,8 @@ impl FakeJournal {
         }
         self.change(|s| {
             let (start, db) = (s.bytes.len() as u64, s.scanner.db().get());
-            let mut groups = 0;
-            s.scanner.scan(&payload, |_| groups += 1).unwrap();
+            let mut transactions = 0;
+            s.scanner.scan(&payload, |_| transactions += 1).unwrap();
             assert!(s.scanner.at_boundary(), "the test appended half a group");
             s.bytes.extend_from_slice(&payload);
             let last = *s.lineage.last();
@@ -146,12 +146,12 @@ impl FakeJournal {
                 end: s.bytes.len() as u64,
                 replid: last.replid,
                 epoch: last.epoch.map_or(1, Epoch::get),
-                first_txid: s.groups + 1,
-                groups,
+                first_txid: s.transactions + 1,
+                transactions,
                 db,
             });
             s.chain = s.chain.extend(&payload);
-            s.groups += u64::from(groups);
+            s.transactions += u64::from(transactions);
             s.bytes.len() as u64
         })
     }
@@ -180,8 +180,8 @@ impl FakeJournal {
     }
 
     /// Makes the nodes show only `entries` entries, as restarted nodes may. `None` shows all.
-    pub fn show(&self, entries: Option<usize>) {
-        self.change(|s| s.shown = entries);
+    pub fn set_visible_entries(&self, entries: Option<usize>) {
+        self.change(|s| s.visible_entries = entries);
     }
 
     /// Makes the nodes refuse offsets before `at`.
@@ -211,14 +211,14 @@ impl FakeJournal {
     }
 
     /// Returns the tail's replid, offset, chain, transaction count and database.
-    pub fn place(&self) -> (ReplId, u64, Chain, u64, u32) {
+    pub fn tail_position(&self) -> (ReplId, u64, Chain, u64, u32) {
         let s = self.state.lock().unwrap();
         let db = s.scanner.db().get();
         (
             s.lineage.last().replid,
             s.bytes.len() as u64,
             s.chain,
-            s.groups,
+            s.transactions,
             db,
         )
     }
@@ -243,7 +243,7 @@ impl FakeJournal {
             damaged,
             endpoint: endpoint.clone(),
         };
-        let sent = Arc::new(Mutex::new(Sent::default()));
+        let sent = Arc::new(Mutex::new(SentCounts::default()));
         let service = Service {
             node: Arc::new(service),
             sent: sent.clone(),
@@ -261,7 +261,7 @@ impl FakeJournal {
 
 /// The counts of the entries that a node has sent.
 #[derive(Default)]
-struct Sent {
+struct SentCounts {
     entries: u64,
     damaged: u64,
 }
@@ -269,7 +269,7 @@ struct Sent {
 /// A running node, which stops on drop.
 pub struct FakeNode {
     pub endpoint: String,
-    sent: Arc<Mutex<Sent>>,
+    sent: Arc<Mutex<SentCounts>>,
     task: JoinHandle<()>,
 }
 
@@ -300,14 +300,14 @@ struct Node {
 
 struct Service {
     node: Arc<Node>,
-    sent: Arc<Mutex<Sent>>,
+    sent: Arc<Mutex<SentCounts>>,
 }
 
 type Sender = mpsc::Sender<Result<v1::TailResponse, Status>>;
 
 impl Node {
     /// Returns the next event for a reader at `at` that knows `steps` lineage steps, or `None` if it has everything.
-    fn next(&self, at: u64, steps: usize, sent: &Mutex<Sent>) -> Option<Event> {
+    fn next_event(&self, at: u64, steps: usize, sent: &Mutex<SentCounts>) -> Option<Event> {
         let s = self.journal.state.lock().unwrap();
         let number = s.entries.iter().position(|e| e.end > at && e.end <= s.tail());
         let entry = number.map(|n| &s.entries[n]);
@@ -333,13 +333,13 @@ impl Node {
                 captured_wall_ms: 1_700_000_000_000,
             }),
             first_txid: entry.first_txid,
-            groups: entry.groups,
+            groups: entry.transactions,
             db: entry.db,
             at_group_start: true,
         }))
     }
 
-    async fn tail(&self, mut at: u64, follow: bool, sent: &Mutex<Sent>, out: &Sender) -> Option<()> {
+    async fn tail(&self, mut at: u64, follow: bool, sent: &Mutex<SentCounts>, out: &Sender) -> Option<()> {
         let event = |event| Ok(v1::TailResponse { event: Some(event) });
         let mut changed = self.journal.changed.subscribe();
         let (tail, lineage) = {
@@ -370,7 +370,7 @@ impl Node {
         out.send(event(Event::Start(start))).await.ok()?;
         loop {
             changed.mark_unchanged();
-            while let Some(next) = self.next(at, steps, sent) {
+            while let Some(next) = self.next_event(at, steps, sent) {
                 match &next {
                     Event::Lineage(_) => steps += 1,
                     Event::Entry(e) => {

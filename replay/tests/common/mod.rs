@@ -19,22 +19,26 @@ pub mod redis;
 use journal::{FakeJournal, FakeNode};
 use redis::Redis;
 use redoubt_env::{Env, Task};
-use redoubt_replay::{Config, FoldConfig, Replay};
+use redoubt_replay::{CompactionConfig, Config, Replay};
 
 /// A replay running inside the test.
-pub struct Running {
+pub struct RunningReplay {
     pub address: String,
     pub port: String,
     _task: Task<()>,
 }
 
 /// Starts a replay over `nodes` on `listen`.
-pub async fn replay(listen: &str, nodes: &[&FakeNode]) -> Running {
-    folding_replay(listen, nodes, None).await
+pub async fn replay(listen: &str, nodes: &[&FakeNode]) -> RunningReplay {
+    compacting_replay(listen, nodes, None).await
 }
 
 /// Like `replay`, with settings for compaction.
-pub async fn folding_replay(listen: &str, nodes: &[&FakeNode], fold: Option<FoldConfig>) -> Running {
+pub async fn compacting_replay(
+    listen: &str,
+    nodes: &[&FakeNode],
+    compaction: Option<CompactionConfig>,
+) -> RunningReplay {
     let config = Config {
         listen: listen.to_owned(),
         tls: None,
@@ -45,20 +49,20 @@ pub async fn folding_replay(listen: &str, nodes: &[&FakeNode], fold: Option<Fold
         name: "replay-1".to_owned(),
         metrics: None,
         ports: Default::default(),
-        fold,
+        fold: compaction,
     };
     let env = Env::real();
     let replay = Replay::bind(config, env.clone()).await.unwrap();
     let address = replay.local_addr();
     let port = address.rsplit(':').next().unwrap().to_owned();
-    Running {
+    RunningReplay {
         address,
         port,
         _task: env.spawn(replay.serve()),
     }
 }
 
-impl Running {
+impl RunningReplay {
     /// Starts a stock server as this replay's replica.
     pub async fn replica(&self) -> Redis {
         Redis::start(&["--replicaof", &format!("127.0.0.1 {}", self.port)]).await
@@ -66,7 +70,7 @@ impl Running {
 }
 
 /// Returns the number of the server's full syncs, as the replay last reported it to the journal.
-pub fn told_full_syncs(journal: &FakeJournal, redis: &Redis) -> Option<u64> {
+pub fn reported_full_syncs(journal: &FakeJournal, redis: &Redis) -> Option<u64> {
     let address = format!("127.0.0.1:{}", redis.port);
     journal
         .reports()

@@ -17,11 +17,11 @@ impl Redis {
         let process = ServerProcess::spawn(REDIS_SERVER, args, None);
         let port = process.port;
         let redis = Redis { port, process };
-        redis.wait_answers().await;
+        redis.wait_until_ready().await;
         redis
     }
 
-    async fn wait_answers(&self) {
+    async fn wait_until_ready(&self) {
         until("the server answers", async || {
             self.call(&["PING"]).await == "PONG"
         })
@@ -35,7 +35,7 @@ impl Redis {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         self.process.respawn(args);
-        self.wait_answers().await;
+        self.wait_until_ready().await;
     }
 
     /// Runs SAVE and returns the RDB file.
@@ -67,12 +67,12 @@ impl Redis {
     }
 
     /// Waits until the server's link is up and it holds everything before `offset`.
-    pub async fn fed_to(&self, offset: u64) {
-        let there = async || {
+    pub async fn wait_for_offset(&self, offset: u64) {
+        let has_offset = async || {
             self.replication("master_link_status").await == "up"
                 && self.replication("master_repl_offset").await == offset.to_string()
         };
-        until(&format!("the replica holds {offset} bytes"), there).await;
+        until(&format!("the replica holds {offset} bytes"), has_offset).await;
     }
 
     /// Counts the full syncs in the server's log.
@@ -81,7 +81,7 @@ impl Redis {
     }
 
     /// Counts the partial resyncs in the server's log.
-    pub fn continues(&self) -> usize {
+    pub fn partial_resyncs(&self) -> usize {
         self.log()
             .matches("Successful partial resynchronization with master")
             .count()
@@ -97,14 +97,14 @@ impl Redis {
 ///
 /// # Panics
 /// After 20 s.
-pub async fn until(what: &str, f: impl AsyncFn() -> bool) {
-    let happens = async {
+pub async fn until(description: &str, f: impl AsyncFn() -> bool) {
+    let polling = async {
         while !f().await {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let patience = redoubt_env::planted::patience(Duration::from_secs(20));
-    if tokio::time::timeout(patience, happens).await.is_err() {
-        panic!("waited {patience:?} in vain until {what}");
+    let timeout = redoubt_env::planted::patience(Duration::from_secs(20));
+    if tokio::time::timeout(timeout, polling).await.is_err() {
+        panic!("waited {timeout:?} in vain until {description}");
     }
 }

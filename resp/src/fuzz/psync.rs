@@ -1,7 +1,7 @@
 //! Fuzzes both sides of the replication handshake, and the INFO parser.
 
-use super::Cut;
-use crate::info::{fence_of, parse_info, parse_replication, parse_server};
+use super::SplitInput;
+use crate::info::{classify_barrier_reply, parse_info, parse_replication, parse_server};
 use crate::psync::{
     Ack, Auth, HandshakeError, HandshakeOutcome, MasterHandshake, PsyncRequest, ReplicaAcks,
     ReplicaHandshake, ReplicaIdentity,
@@ -13,46 +13,54 @@ use redoubt_types::{Offset, ReplId};
 
 /// Runs one input. Its first byte selects the parser.
 pub(super) fn run(input: &[u8]) {
-    let Some((whose, input)) = input.split_first() else {
+    let Some((parser_choice, input)) = input.split_first() else {
         return;
     };
-    let Some(cut) = Cut::of(input) else {
+    let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = [cut.bytes.as_slice()];
+    let whole = [split.bytes.as_slice()];
     // An oversized line of spaces is refused only while it is incomplete. Only in that case does the split affect the result.
-    let is_small = cut.bytes.len() <= HANDSHAKE_REQUEST_BYTES_MAX;
-    match whose % 4 {
+    let is_small = split.bytes.len() <= HANDSHAKE_REQUEST_BYTES_MAX;
+    match parser_choice % 4 {
         0 | 2 if !is_small => {
-            master(cut.pieces());
-            acks(cut.pieces());
+            run_master_side(split.pieces());
+            acks(split.pieces());
         }
-        0 => assert_eq!(master(cut.pieces()), master(whole), "the cutting is seen"),
-        1 => assert_eq!(replica(cut.pieces()), replica(whole), "the cutting is seen"),
-        2 => assert_eq!(acks(cut.pieces()), acks(whole), "the cutting is seen"),
-        _ => info(&cut.bytes),
+        0 => assert_eq!(
+            run_master_side(split.pieces()),
+            run_master_side(whole),
+            "the cutting is seen"
+        ),
+        1 => assert_eq!(
+            run_replica_side(split.pieces()),
+            run_replica_side(whole),
+            "the cutting is seen"
+        ),
+        2 => assert_eq!(acks(split.pieces()), acks(whole), "the cutting is seen"),
+        _ => check_info(&split.bytes),
     }
 }
 
 /// Parses a replica's requests. Returns its PSYNC request, the replies to it, and the unconsumed input.
-fn master<'a>(
+fn run_master_side<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> Option<(Option<PsyncRequest>, BytesMut, Option<BytesMut>)> {
     let mut handshake = MasterHandshake::new();
-    let (mut input, mut out, mut asked) = (BytesMut::new(), BytesMut::new(), None);
+    let (mut input, mut out, mut request) = (BytesMut::new(), BytesMut::new(), None);
     for piece in pieces {
         input.extend_from_slice(piece);
-        if asked.is_none() {
-            asked = handshake.feed(&mut input, &mut out).ok()?;
-            assert!(asked.is_some() || input.len() <= HANDSHAKE_REQUEST_BYTES_MAX);
+        if request.is_none() {
+            request = handshake.feed(&mut input, &mut out).ok()?;
+            assert!(request.is_some() || input.len() <= HANDSHAKE_REQUEST_BYTES_MAX);
         }
     }
-    let rest = asked.is_some().then_some(input);
-    Some((asked, out, rest))
+    let rest = request.is_some().then_some(input);
+    Some((request, out, rest))
 }
 
 /// Parses a master's replies. Returns the outcome, the requests that were sent, and the beginning of the stream.
-fn replica<'a>(
+fn run_replica_side<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
 ) -> (Option<Option<HandshakeOutcome>>, BytesMut, Option<BytesMut>) {
     let identity = ReplicaIdentity {
@@ -86,18 +94,18 @@ fn replica<'a>(
 
 /// Returns a replica's acknowledgements, and whether an error follows.
 fn acks<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Ack>, bool) {
-    let (mut acks, mut input, mut told) = (ReplicaAcks::new(), BytesMut::new(), Vec::new());
+    let (mut acks, mut input, mut received) = (ReplicaAcks::new(), BytesMut::new(), Vec::new());
     for piece in pieces {
         input.extend_from_slice(piece);
-        let fed: Result<(), HandshakeError> = acks.feed(&mut input, |ack| told.push(ack));
+        let fed: Result<(), HandshakeError> = acks.feed(&mut input, |ack| received.push(ack));
         if fed.is_err() {
-            return (told, true);
+            return (received, true);
         }
     }
-    (told, false)
+    (received, false)
 }
 
-fn info(bytes: &[u8]) {
+fn check_info(bytes: &[u8]) {
     for (name, value) in parse_info(bytes).fields() {
         assert!(!name.contains(&b'\n') && !value.contains(&b'\n'));
     }
@@ -109,15 +117,15 @@ fn info(bytes: &[u8]) {
         assert!(second.get() < i64::MAX as u64);
     }
     // A reply is a valid reply to a barrier if and only if it names role, replid and offset.
-    let is_fence = matches!(
-        fence_of(&Value::Bulk(bytes.to_vec().into())),
-        crate::info::FenceAnswer::Master { .. } | crate::info::FenceAnswer::NotMaster
+    let is_barrier_reply = matches!(
+        classify_barrier_reply(&Value::Bulk(bytes.to_vec().into())),
+        crate::info::BarrierReply::Master { .. } | crate::info::BarrierReply::NotMaster
     );
-    assert_eq!(is_fence, parsed.is_ok());
+    assert_eq!(is_barrier_reply, parsed.is_ok());
 }
 
-fn seed(whose: u8, bytes: impl AsRef<[u8]>) -> Vec<u8> {
-    [vec![whose], super::seed(bytes)].concat()
+fn seed(parser_choice: u8, bytes: impl AsRef<[u8]>) -> Vec<u8> {
+    [vec![parser_choice], super::seed(bytes)].concat()
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {

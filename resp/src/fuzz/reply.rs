@@ -1,6 +1,6 @@
 //! Fuzzes the parsers of server replies.
 
-use super::{Cut, plain_number, seed};
+use super::{SplitInput, plain_number, seed};
 use crate::reply::{FrameEnd, ReplyError, ReplyRewriter, ReplyScanner, parse_frame};
 use bytes::{Bytes, BytesMut};
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_ELEMENTS_MAX};
@@ -12,20 +12,20 @@ const DECODED_BYTES_MAX: usize = 20_000;
 
 /// Runs one input as the bytes from a server.
 pub(super) fn run(input: &[u8]) {
-    let Some(cut) = Cut::of(input) else {
+    let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = scan([cut.bytes.as_slice()]);
-    assert_eq!(scan(cut.pieces()), whole, "the cutting is seen");
+    let whole = scan([split.bytes.as_slice()]);
+    assert_eq!(scan(split.pieces()), whole, "the cutting is seen");
     let (ends, error) = whole;
     // The reference parser has no depth limit.
     if error != Some(ReplyError::TooDeep) {
-        let (simple, fails) = simply(&cut.bytes);
-        assert_eq!((&ends, error.is_some()), (&simple, fails), "{error:?}");
+        let (expected, fails) = reference_parse(&split.bytes);
+        assert_eq!((&ends, error.is_some()), (&expected, fails), "{error:?}");
     }
     let mut start = 0;
     for frame in &ends {
-        let bytes = &cut.bytes[start..frame.end];
+        let bytes = &split.bytes[start..frame.end];
         if bytes.len() <= DECODED_BYTES_MAX {
             match parse_frame(bytes) {
                 Ok(Some((_, used))) => assert_eq!(used, bytes.len()),
@@ -36,12 +36,15 @@ pub(super) fn run(input: &[u8]) {
         start = frame.end;
     }
     // Without replacements, the rewriter must change nothing.
-    let (copy, told, failed) = rewrite(cut.pieces(), |_| None);
-    assert_eq!((&told, failed), (&ends, error.is_some()));
-    assert!(cut.bytes.starts_with(&copy) && copy.len() >= start);
-    let instead = |code: &[u8]| Some(Bytes::from([b"-ERR ", code].concat()));
-    let once = rewrite([cut.bytes.as_slice()], instead);
-    assert!(rewrite(cut.pieces(), instead) == once, "the cutting is seen");
+    let (copy, copied_ends, failed) = rewrite(split.pieces(), |_| None);
+    assert_eq!((&copied_ends, failed), (&ends, error.is_some()));
+    assert!(split.bytes.starts_with(&copy) && copy.len() >= start);
+    let replacement = |code: &[u8]| Some(Bytes::from([b"-ERR ", code].concat()));
+    let once = rewrite([split.bytes.as_slice()], replacement);
+    assert!(
+        rewrite(split.pieces(), replacement) == once,
+        "the cutting is seen"
+    );
     assert_eq!(once.1.len(), ends.len());
 }
 
@@ -67,13 +70,13 @@ fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Ends, Option<ReplyEr
 
 fn rewrite<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
-    mut instead: impl FnMut(&[u8]) -> Option<Bytes>,
+    mut replacement: impl FnMut(&[u8]) -> Option<Bytes>,
 ) -> (Vec<u8>, Ends, bool) {
     let mut rewriter = ReplyRewriter::new(PREFIX);
     let (mut out, mut ends) = (BytesMut::new(), Vec::new());
     for piece in pieces {
         let before = out.len();
-        let done = rewriter.rewrite(piece, &mut out, &mut instead, |f| ends.push(f));
+        let done = rewriter.rewrite(piece, &mut out, &mut replacement, |f| ends.push(f));
         if done.is_err() {
             // The split affects how many bytes were copied before an error, but not which whole frames were copied.
             out.truncate(ends.last().map_or(0, |f| f.end));
@@ -90,7 +93,7 @@ fn rewrite<'a>(
 }
 
 /// The reference parser. Returns where the top-level frames of `bytes` end, and whether an error follows.
-fn simply(bytes: &[u8]) -> (Ends, bool) {
+fn reference_parse(bytes: &[u8]) -> (Ends, bool) {
     let (mut ends, mut at) = (Vec::new(), 0);
     // For each open aggregate: the number of missing values, and whether it is an attribute.
     let (mut open, mut kind) = (Vec::<(u64, bool)>::new(), b' ');

@@ -1,6 +1,6 @@
 //! Fuzzes the scanner of client requests.
 
-use super::{Cut, seed};
+use super::{SplitInput, seed};
 use crate::request::{RequestError, RequestEvent, RequestScanner, split_line};
 use crate::stream::{commands, encode_command};
 use bytes::BytesMut;
@@ -11,7 +11,7 @@ use redoubt_types::limits::{
 
 /// A command as the scanner reports it.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct ScannedCommand {
     args: Vec<Vec<u8>>,
     arg_count: usize,
     body: Vec<u8>,
@@ -20,21 +20,21 @@ struct Seen {
 
 /// Runs one input as the bytes from a client.
 pub(super) fn run(input: &[u8]) {
-    let Some(cut) = Cut::of(input) else {
+    let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = scan([cut.bytes.as_slice()]);
-    assert!(scan(cut.pieces()) == whole, "the cutting is seen");
-    let (seen, error) = whole;
-    let (ended, open): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|s| s.ended);
+    let whole = scan([split.bytes.as_slice()]);
+    assert!(scan(split.pieces()) == whole, "the cutting is seen");
+    let (scanned, error) = whole;
+    let (ended, open): (Vec<&ScannedCommand>, Vec<&ScannedCommand>) = scanned.iter().partition(|s| s.ended);
     assert!(open.len() <= 1);
     for command in &ended {
-        read_again(command);
+        check_round_trip(command);
     }
-    let (simple, fails) = simply(&cut.bytes);
+    let (expected, fails) = reference_parse(&split.bytes);
     assert_eq!(error.is_some(), fails, "{error:?}");
-    assert_eq!(ended.len(), simple.len());
-    for (command, (args, raw)) in ended.iter().zip(simple) {
+    assert_eq!(ended.len(), expected.len());
+    for (command, (args, raw)) in ended.iter().zip(expected) {
         assert!(command.body == raw);
         assert_eq!(command.arg_count, args.len());
         // For a large command, the scanner shows only the arguments at its beginning.
@@ -48,7 +48,7 @@ pub(super) fn run(input: &[u8]) {
 }
 
 /// Checks that scanning a whole command again gives the same result, and that encoding an array's arguments reproduces its bytes.
-fn read_again(command: &Seen) {
+fn check_round_trip(command: &ScannedCommand) {
     let (again, error) = scan([command.body.as_slice()]);
     assert!(error.is_none() && again.len() == 1 && again[0] == *command);
     if command.body[0] == b'*' {
@@ -63,48 +63,48 @@ fn read_again(command: &Seen) {
     }
 }
 
-fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<Seen>, Option<RequestError>) {
+fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Vec<ScannedCommand>, Option<RequestError>) {
     let mut scanner = RequestScanner::new();
-    let (mut input, mut seen) = (BytesMut::new(), Vec::<Seen>::new());
+    let (mut input, mut scanned) = (BytesMut::new(), Vec::<ScannedCommand>::new());
     for piece in pieces {
         input.extend_from_slice(piece);
         loop {
             match scanner.next(&mut input) {
                 Ok(None) => break,
                 Ok(Some(RequestEvent::Head(head))) => {
-                    assert!(seen.last().is_none_or(|s| s.ended));
-                    seen.push(Seen {
+                    assert!(scanned.last().is_none_or(|s| s.ended));
+                    scanned.push(ScannedCommand {
                         args: head.args.iter().map(|a| a.to_vec()).collect(),
                         arg_count: head.arg_count,
-                        ..Seen::default()
+                        ..ScannedCommand::default()
                     });
                 }
                 Ok(Some(RequestEvent::Body { bytes, last })) => {
-                    let Some(now) = seen.last_mut().filter(|s| !s.ended) else {
+                    let Some(current) = scanned.last_mut().filter(|s| !s.ended) else {
                         panic!("bytes before their head")
                     };
                     assert!(!bytes.is_empty() && (!last || scanner.at_boundary()));
-                    now.body.extend_from_slice(&bytes);
-                    now.ended = last;
+                    current.body.extend_from_slice(&bytes);
+                    current.ended = last;
                 }
                 Err(e) => {
                     assert_eq!(scanner.next(&mut input), Err(e));
-                    return (seen, Some(e));
+                    return (scanned, Some(e));
                 }
             }
         }
         assert!(input.len() <= REQUEST_HOLD_BYTES_MAX, "{} are held", input.len());
     }
-    (seen, None)
+    (scanned, None)
 }
 
 type Command<'a> = (Vec<Vec<u8>>, &'a [u8]);
 
 /// The reference parser. Returns the whole commands of `bytes`, and whether an error follows.
-fn simply(bytes: &[u8]) -> (Vec<Command<'_>>, bool) {
+fn reference_parse(bytes: &[u8]) -> (Vec<Command<'_>>, bool) {
     let (mut found, mut at) = (Vec::new(), 0);
     loop {
-        match one(&bytes[at..]) {
+        match parse_first_command(&bytes[at..]) {
             Ok(Some((args, len))) => {
                 if !args.is_empty() {
                     found.push((args, &bytes[at..at + len]));
@@ -118,10 +118,10 @@ fn simply(bytes: &[u8]) -> (Vec<Command<'_>>, bool) {
 }
 
 /// A command's arguments, and its length.
-type Whole = (Vec<Vec<u8>>, usize);
+type ParsedCommand = (Vec<Vec<u8>>, usize);
 
 /// Parses the first command. Returns `None` if more bytes are needed.
-fn one(bytes: &[u8]) -> Result<Option<Whole>, ()> {
+fn parse_first_command(bytes: &[u8]) -> Result<Option<ParsedCommand>, ()> {
     match bytes.first() {
         None => return Ok(None),
         Some(b'*') => {}
@@ -136,7 +136,7 @@ fn one(bytes: &[u8]) -> Result<Option<Whole>, ()> {
             };
         }
     }
-    let Some((count, mut at)) = number(bytes)? else {
+    let Some((count, mut at)) = parse_header(bytes)? else {
         return Ok(None);
     };
     let mut args = Vec::new();
@@ -144,7 +144,7 @@ fn one(bytes: &[u8]) -> Result<Option<Whole>, ()> {
         return Err(());
     }
     for _ in 0..count {
-        let Some((len, header)) = number(&bytes[at..])? else {
+        let Some((len, header)) = parse_header(&bytes[at..])? else {
             return Ok(None);
         };
         if bytes[at] != b'$' || !(0..=BULK_BYTES_MAX as i64).contains(&len) {
@@ -162,9 +162,9 @@ fn one(bytes: &[u8]) -> Result<Option<Whole>, ()> {
 }
 
 /// Returns the number that follows the first byte, and the header's length.
-fn number(bytes: &[u8]) -> Result<Option<(i64, usize)>, ()> {
-    let near = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
-    let Some(cr) = near.iter().position(|b| *b == b'\r') else {
+fn parse_header(bytes: &[u8]) -> Result<Option<(i64, usize)>, ()> {
+    let prefix = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
+    let Some(cr) = prefix.iter().position(|b| *b == b'\r') else {
         return if bytes.len() > LINE_BYTES_MAX {
             Err(())
         } else {

@@ -1,38 +1,38 @@
 //! Fuzzes the scanner of the replication stream.
 
-use super::{Cut, seed};
+use super::{SplitInput, seed};
 use crate::stream::{StreamError, StreamScanner, commands, encode_command};
 use bytes::BytesMut;
 use redoubt_types::Db;
 
 /// Runs one input as the bytes from a master.
 pub(super) fn run(input: &[u8]) {
-    let Some(cut) = Cut::of(input) else {
+    let Some(split) = SplitInput::decode(input) else {
         return;
     };
-    let whole = scan([cut.bytes.as_slice()]);
-    assert_eq!(scan(cut.pieces()), whole, "the cutting is seen");
+    let whole = scan([split.bytes.as_slice()]);
+    assert_eq!(scan(split.pieces()), whole, "the cutting is seen");
     let (ends, error) = whole;
-    let (simple, fails) = simply(&cut.bytes);
-    assert_eq!((&ends, error.is_some()), (&simple, fails), "{error:?}");
+    let (expected, fails) = reference_parse(&split.bytes);
+    assert_eq!((&ends, error.is_some()), (&expected, fails), "{error:?}");
     let (mut start, mut db) = (0, Db::default());
-    for (end, behind) in ends {
+    for (end, db_after) in ends {
         // Each transaction must also scan as a single transaction on its own, and encoding its commands must reproduce its bytes.
-        let group = &cut.bytes[start..end];
+        let transaction = &split.bytes[start..end];
         let mut scanner = StreamScanner::with_db(db);
         let mut found = Vec::new();
-        let again = scanner.scan(group, |g| found.push((g.end, g.db)));
-        assert_eq!((again, found), (Ok(()), vec![(group.len(), behind)]));
+        let again = scanner.scan(transaction, |g| found.push((g.end, g.db)));
+        assert_eq!((again, found), (Ok(()), vec![(transaction.len(), db_after)]));
         assert!(scanner.at_boundary());
         let mut encoded = BytesMut::new();
-        for command in commands(group) {
+        for command in commands(transaction) {
             match command {
                 Ok(command) => encode_command(&command.args, &mut encoded),
                 Err(e) => panic!("a group that ended has {e}"),
             }
         }
-        assert!(encoded == group);
-        (start, db) = (end, behind);
+        assert!(encoded == transaction);
+        (start, db) = (end, db_after);
     }
 }
 
@@ -53,7 +53,7 @@ fn scan<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> (Ends, Option<StreamE
 }
 
 /// The reference parser. Returns where the transactions of `bytes` end, and whether an error follows.
-fn simply(bytes: &[u8]) -> (Ends, bool) {
+fn reference_parse(bytes: &[u8]) -> (Ends, bool) {
     let (mut ends, mut at) = (Vec::new(), 0);
     let (mut in_multi, mut db) = (false, Db::default());
     let mut all = commands(bytes);
@@ -92,15 +92,15 @@ fn simply(bytes: &[u8]) -> (Ends, bool) {
     }
     // Check the available part of an incomplete command.
     let mut scanner = StreamScanner::default();
-    let begun = if in_multi {
+    let prefix = if in_multi {
         &b"*1\r\n$5\r\nMULTI\r\n"[..]
     } else {
         b""
     };
-    let judged = scanner
-        .scan(begun, |_| {})
+    let result = scanner
+        .scan(prefix, |_| {})
         .and_then(|()| scanner.scan(all.rest(), |_| {}));
-    (ends, judged.is_err())
+    (ends, result.is_err())
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {

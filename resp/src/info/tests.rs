@@ -13,7 +13,7 @@ fn bulk(text: &str) -> Value {
 }
 
 #[test]
-fn a_master_says_role_replid_and_offset_at_once() {
+fn a_master_reports_role_replid_and_offset_at_once() {
     let info = parse_replication(MASTER.as_bytes()).unwrap();
     assert_eq!(info.role, Role::Master);
     assert_eq!(info.replid.as_str(), "15551f073a12af3bb168b4c59565cbf85370be75");
@@ -32,7 +32,7 @@ fn a_master_says_role_replid_and_offset_at_once() {
 }
 
 #[test]
-fn a_second_replid_ends_one_before_what_is_printed() {
+fn the_second_replid_ends_one_byte_before_the_printed_offset() {
     // Promoted at 134, the server prints 135 and answers `PSYNC <replid2> 135` with CONTINUE.
     let info = parse_replication(REPLICA.as_bytes()).unwrap();
     assert_eq!(
@@ -44,7 +44,7 @@ fn a_second_replid_ends_one_before_what_is_printed() {
 }
 
 #[test]
-fn a_replica_says_how_its_link_is() {
+fn a_replica_reports_its_link_state() {
     let info = parse_replication(REPLICA.as_bytes()).unwrap();
     assert_eq!(info.role, Role::Replica);
     assert!(info.link_up && !info.sync_in_progress);
@@ -56,22 +56,22 @@ fn a_replica_says_how_its_link_is() {
 }
 
 #[test]
-fn h09_only_role_replid_and_offset_together_are_a_fence() {
-    let want = FenceAnswer::Master {
+fn h09_a_barrier_reply_needs_role_replid_and_offset() {
+    let want = BarrierReply::Master {
         replid: ReplId::parse(b"15551f073a12af3bb168b4c59565cbf85370be75").unwrap(),
         offset: Offset::new(134),
     };
-    assert_eq!(fence_of(&bulk(MASTER)), want);
-    for gone in [
+    assert_eq!(classify_barrier_reply(&bulk(MASTER)), want);
+    for removed_line in [
         "role:master\r\n",
         "master_replid:15551f073a12af3bb168b4c59565cbf85370be75\r\n",
         "master_repl_offset:134\r\n",
     ] {
-        assert!(MASTER.contains(gone));
+        assert!(MASTER.contains(removed_line));
         assert_eq!(
-            fence_of(&bulk(&MASTER.replace(gone, ""))),
-            FenceAnswer::Malformed,
-            "without {gone:?}"
+            classify_barrier_reply(&bulk(&MASTER.replace(removed_line, ""))),
+            BarrierReply::Malformed,
+            "without {removed_line:?}"
         );
     }
     for (from, to) in [
@@ -81,42 +81,43 @@ fn h09_only_role_replid_and_offset_together_are_a_fence() {
         ("role:master", "role:sentinel"),
     ] {
         assert_eq!(
-            fence_of(&bulk(&MASTER.replace(from, to))),
-            FenceAnswer::Malformed,
+            classify_barrier_reply(&bulk(&MASTER.replace(from, to))),
+            BarrierReply::Malformed,
             "{to:?}"
         );
     }
     // ROLE carries no replid, so it can't serve as a barrier.
     let role = Value::Array(vec![bulk("master"), Value::Int(303), Value::Array(Vec::new())]);
-    assert_eq!(fence_of(&role), FenceAnswer::Malformed);
-    assert_eq!(fence_of(&bulk(REPLICA)), FenceAnswer::NotMaster);
+    assert_eq!(classify_barrier_reply(&role), BarrierReply::Malformed);
+    assert_eq!(classify_barrier_reply(&bulk(REPLICA)), BarrierReply::NotMaster);
 }
 
 #[test]
-fn h25_a_busy_server_gives_no_fence_yet() {
-    let error = |text: &'static str| fence_of(&Value::Error(Bytes::from_static(text.as_bytes())));
+fn h25_a_busy_server_gives_no_barrier_offset_yet() {
+    let error =
+        |text: &'static str| classify_barrier_reply(&Value::Error(Bytes::from_static(text.as_bytes())));
     assert_eq!(
         error("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."),
-        FenceAnswer::Busy
+        BarrierReply::Busy
     );
     assert_eq!(
         error("LOADING Redis is loading the dataset in memory"),
-        FenceAnswer::Busy
+        BarrierReply::Busy
     );
-    assert_eq!(error("NOAUTH Authentication required."), FenceAnswer::Malformed);
-    assert_eq!(error("BUSYGROUP x"), FenceAnswer::Malformed);
+    assert_eq!(error("NOAUTH Authentication required."), BarrierReply::Malformed);
+    assert_eq!(error("BUSYGROUP x"), BarrierReply::Malformed);
     for other in [
         Value::Null,
         Value::Int(1),
         Value::Simple(Bytes::from_static(b"OK")),
         bulk(""),
     ] {
-        assert_eq!(fence_of(&other), FenceAnswer::Malformed);
+        assert_eq!(classify_barrier_reply(&other), BarrierReply::Malformed);
     }
 }
 
 #[test]
-fn a_server_says_what_it_is() {
+fn a_server_reports_its_identity_version_and_flavor() {
     let info = parse_server(SERVER.as_bytes()).unwrap();
     assert_eq!(info.run_id.as_str(), "8728d30caf9162f8fccdeaa07164fb116419a29c");
     assert_eq!((info.version, info.flavor), ((7, 0, 15), Flavor::Redis));
@@ -156,7 +157,7 @@ proptest! {
     fn garbage_never_panics(text in prop::collection::vec(any::<u8>(), 0..400)) {
         let _ = parse_replication(&text);
         let _ = parse_server(&text);
-        let _ = fence_of(&Value::Bulk(text.into()));
+        let _ = classify_barrier_reply(&Value::Bulk(text.into()));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The master's side of PSYNC. It answers a stock replica's handshake, and parses its acknowledgements.
 
 use super::PsyncAsk;
-use crate::number::signed;
+use crate::number::parse_signed;
 use crate::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use crate::stream;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -90,7 +90,7 @@ impl MasterHandshake {
         out: &mut BytesMut,
     ) -> Result<Option<PsyncRequest>, HandshakeError> {
         while let Some(args) = next_request(&mut self.requests, &mut self.head, input)? {
-            if let Some(ask) = self.answer(&args, out) {
+            if let Some(ask) = self.handle_request(&args, out) {
                 return Ok(Some(PsyncRequest {
                     ask,
                     eof: self.eof,
@@ -106,18 +106,18 @@ impl MasterHandshake {
 
     /// Whether the replica's last AUTH had this password, for any user. The time taken does not depend on how many bytes match.
     pub fn has_shown(&self, password: &str) -> bool {
-        self.password.0.as_ref().is_some_and(|shown| {
-            let difference = shown
+        self.password.0.as_ref().is_some_and(|received| {
+            let difference = received
                 .iter()
                 .zip(password.bytes())
                 .fold(0, |all, (a, b)| all | (a ^ b));
-            shown.len() == password.len() && difference == 0
+            received.len() == password.len() && difference == 0
         })
     }
 
-    fn answer(&mut self, args: &[Bytes], out: &mut BytesMut) -> Option<PsyncAsk> {
+    fn handle_request(&mut self, args: &[Bytes], out: &mut BytesMut) -> Option<PsyncAsk> {
         let (name, args) = args.split_first()?;
-        let answer: &[u8] = match name.to_ascii_lowercase().as_slice() {
+        let reply: &[u8] = match name.to_ascii_lowercase().as_slice() {
             b"ping" if self.expects_auth && self.password.0.is_none() => {
                 b"-NOAUTH Authentication required.\r\n"
             }
@@ -126,7 +126,7 @@ impl MasterHandshake {
                 self.password = Password(args.last().cloned());
                 b"+OK\r\n"
             }
-            b"replconf" => match self.configure(args) {
+            b"replconf" => match self.apply_replconf(args) {
                 Ok(()) => b"+OK\r\n",
                 Err(text) => text,
             },
@@ -137,13 +137,13 @@ impl MasterHandshake {
             b"sync" => b"-ERR SYNC is not supported, use PSYNC\r\n",
             _ => b"-ERR only the replication handshake is answered here\r\n",
         };
-        out.put_slice(answer);
+        out.put_slice(reply);
         None
     }
 
     /// Applies REPLCONF's pairs of option and value. Like a stock master, it fails at the first unknown option. Every supported replica
     /// continues after that error.
-    fn configure(&mut self, args: &[Bytes]) -> Result<(), &'static [u8]> {
+    fn apply_replconf(&mut self, args: &[Bytes]) -> Result<(), &'static [u8]> {
         if args.is_empty() || args.len() % 2 == 1 {
             return Err(b"-ERR syntax error\r\n");
         }
@@ -151,7 +151,7 @@ impl MasterHandshake {
             let text = || Some(String::from_utf8_lossy(&pair[1]).into_owned());
             match pair[0].to_ascii_lowercase().as_slice() {
                 b"listening-port" => {
-                    let port = signed(&pair[1]).and_then(|n| u16::try_from(n).ok());
+                    let port = parse_signed(&pair[1]).and_then(|n| u16::try_from(n).ok());
                     self.port = Some(port.ok_or(&b"-ERR value is not an integer or out of range\r\n"[..])?);
                 }
                 b"ip-address" => self.ip = text(),
@@ -172,7 +172,7 @@ fn parse_psync(args: &[Bytes]) -> Result<PsyncAsk, &'static [u8]> {
         // A third argument belongs to FAILOVER, with which a master hands its role to the receiver.
         return Err(b"-ERR PSYNC takes a replication id and an offset here\r\n");
     };
-    let number = signed(number).ok_or(&b"-ERR value is not an integer or out of range\r\n"[..])?;
+    let number = parse_signed(number).ok_or(&b"-ERR value is not an integer or out of range\r\n"[..])?;
     // Like a stock master, treat `? -1` and any invalid position as a request for a full sync.
     Ok(match (ReplId::parse(replid), Offset::from_psync(number)) {
         (Ok(replid), Some(held)) => PsyncAsk::Partial { replid, held },
@@ -250,7 +250,7 @@ impl ReplicaAcks {
                 let mut pairs = args[1..].chunks_exact(2);
                 let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(want.as_bytes()))?;
                 // A replica that never had a master counts from -1.
-                signed(&pair[1])
+                parse_signed(&pair[1])
                     .and_then(|n| u64::try_from(n).ok())
                     .map(Offset::new)
             };

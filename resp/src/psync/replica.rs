@@ -1,7 +1,7 @@
 //! The replica's side of PSYNC. The proxy's capture, which reads a stock master's stream as a replica would, uses it to request that
 //! stream.
 
-use crate::number::unsigned;
+use crate::number::parse_unsigned;
 use crate::stream::encode_command;
 use bytes::{Buf, Bytes, BytesMut};
 use redoubt_types::limits::LINE_BYTES_MAX;
@@ -117,7 +117,7 @@ impl ReplicaHandshake {
             let Some(line) = self.take_line(input)? else {
                 return Ok(None);
             };
-            if let Some(outcome) = self.judge(&line)? {
+            if let Some(outcome) = self.interpret_reply(&line)? {
                 self.step = Step::Done;
                 return Ok(Some(outcome));
             }
@@ -173,22 +173,22 @@ impl ReplicaHandshake {
 
     /// Takes the next reply's line, without its CR LF. It skips the newlines that a master sends to keep a waiting replica alive.
     fn take_line(&self, input: &mut BytesMut) -> Result<Option<Bytes>, MasterAnswerError> {
-        let alive = input.iter().take_while(|b| **b == b'\n').count();
-        input.advance(alive);
+        let keepalive_newlines = input.iter().take_while(|b| **b == b'\n').count();
+        input.advance(keepalive_newlines);
         let Some(lf) = input.iter().take(LINE_BYTES_MAX).position(|b| *b == b'\n') else {
             if input.len() >= LINE_BYTES_MAX {
-                return Err(self.not_understood(input));
+                return Err(self.unexpected_reply_error(input));
             }
             return Ok(None);
         };
         let line = input.split_to(lf + 1).freeze();
         match line.strip_suffix(b"\r\n") {
             Some(text) => Ok(Some(line.slice_ref(text))),
-            None => Err(self.not_understood(&line)),
+            None => Err(self.unexpected_reply_error(&line)),
         }
     }
 
-    fn not_understood(&self, line: &[u8]) -> MasterAnswerError {
+    fn unexpected_reply_error(&self, line: &[u8]) -> MasterAnswerError {
         let step = match self.step {
             Step::Ping => "PING",
             Step::Auth => "AUTH",
@@ -205,7 +205,7 @@ impl ReplicaHandshake {
     }
 
     /// Interprets a reply at the current step. Returns `None` if the handshake continues.
-    fn judge(&self, line: &Bytes) -> Result<Option<HandshakeOutcome>, MasterAnswerError> {
+    fn interpret_reply(&self, line: &Bytes) -> Result<Option<HandshakeOutcome>, MasterAnswerError> {
         if self.step == Step::Version && line.starts_with(b"-ERR") {
             return Ok(None);
         }
@@ -215,9 +215,9 @@ impl ReplicaHandshake {
             if self.step == Step::Ping && self.identity.auth.is_some() && text.starts_with("NOAUTH") {
                 return Ok(None);
             }
-            const NOT_NOW: [&str; 4] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK"];
+            const RETRYABLE_ERRORS: [&str; 4] = ["LOADING", "BUSY", "MASTERDOWN", "NOMASTERLINK"];
             let code = text.split(' ').next().unwrap_or_default();
-            return Ok(Some(if NOT_NOW.contains(&code) {
+            return Ok(Some(if RETRYABLE_ERRORS.contains(&code) {
                 HandshakeOutcome::Retry(text)
             } else {
                 HandshakeOutcome::Refused(text)
@@ -231,18 +231,18 @@ impl ReplicaHandshake {
             }
             (Step::Psync, [b"+CONTINUE"]) => Ok(Some(HandshakeOutcome::Continue { replid: None })),
             (Step::Psync, [b"+CONTINUE", replid]) => {
-                let replid = ReplId::parse(replid).map_err(|_| self.not_understood(line))?;
+                let replid = ReplId::parse(replid).map_err(|_| self.unexpected_reply_error(line))?;
                 Ok(Some(HandshakeOutcome::Continue { replid: Some(replid) }))
             }
             (Step::Psync, [b"+FULLRESYNC", replid, offset]) => {
-                let replid = ReplId::parse(replid).map_err(|_| self.not_understood(line))?;
-                let offset = unsigned(offset).ok_or_else(|| self.not_understood(line))?;
+                let replid = ReplId::parse(replid).map_err(|_| self.unexpected_reply_error(line))?;
+                let offset = parse_unsigned(offset).ok_or_else(|| self.unexpected_reply_error(line))?;
                 Ok(Some(HandshakeOutcome::FullResync {
                     replid,
                     offset: Offset::new(offset),
                 }))
             }
-            _ => Err(self.not_understood(line)),
+            _ => Err(self.unexpected_reply_error(line)),
         }
     }
 }

@@ -45,7 +45,7 @@ fn continues(lineage: &Lineage, tail: u64, begin: u64, ask: &PsyncAsk) -> bool {
 }
 
 #[test]
-fn both_ends_of_what_is_there_can_be_continued() {
+fn a_replica_can_continue_from_both_ends_of_the_stored_stream() {
     let l = lineage(&[0, 150]);
     for (ask, want) in [
         (partial(1, 99), false),
@@ -80,16 +80,16 @@ fn an_empty_journal_continues_a_replica_that_is_at_its_beginning() {
 
 proptest! {
     #[test]
-    fn only_what_is_held_and_valid_is_continued(
+    fn a_replica_continues_only_within_the_stored_range_of_its_replid(
         steps in prop::collection::vec(0u64..20, 1..5),
-        behind in 0u64..20,
+        last_step_len in 0u64..20,
         begin in 0u64..60,
         n in 0u8..6,
         held in prop_oneof![(0u64..120).prop_map(Err), (0usize..3, -1i64..2).prop_map(Ok)],
     ) {
         let mut at = 0;
         let begins: Vec<u64> = steps.iter().enumerate().map(|(i, d)| { at += if i == 0 { 0 } else { *d }; at }).collect();
-        let (l, tail) = (lineage(&begins), at + behind);
+        let (l, tail) = (lineage(&begins), at + last_step_len);
         // The replica's bytes must belong to that replid, and the journal must have all later bytes.
         let next = begins.get(usize::from(n) + 1).copied().unwrap_or(tail);
         let end = begins.get(usize::from(n)).map(|_| next);
@@ -104,18 +104,21 @@ proptest! {
 }
 
 #[test]
-fn answers_and_acknowledgements_are_what_servers_understand() {
+fn replies_and_acknowledgements_have_the_stock_encoding() {
     let line = |answer: PsyncAnswer, psync2| {
         let mut out = BytesMut::new();
         answer.encode(psync2, &mut out);
         String::from_utf8(out.to_vec()).unwrap()
     };
-    let go_on = PsyncAnswer::Continue {
+    let continue_reply = PsyncAnswer::Continue {
         replid: id(0xab),
         from: Offset::new(7),
     };
-    assert_eq!(line(go_on, true), format!("+CONTINUE {}\r\n", "ab".repeat(20)));
-    assert_eq!(line(go_on, false), "+CONTINUE\r\n");
+    assert_eq!(
+        line(continue_reply, true),
+        format!("+CONTINUE {}\r\n", "ab".repeat(20))
+    );
+    assert_eq!(line(continue_reply, false), "+CONTINUE\r\n");
     let full = PsyncAnswer::FullResync {
         replid: id(0xab),
         at: Offset::new(7),
@@ -140,7 +143,7 @@ fn requests(commands: &[&[&str]]) -> Vec<u8> {
 }
 
 /// Feeds a master's handshake in pieces of `piece` bytes.
-fn master_hears(bytes: &[u8], piece: usize) -> (Option<PsyncRequest>, String, Vec<u8>) {
+fn feed_master(bytes: &[u8], piece: usize) -> (Option<PsyncRequest>, String, Vec<u8>) {
     let mut handshake = MasterHandshake::new();
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
     let mut parts = bytes.chunks(piece);
@@ -159,7 +162,7 @@ fn master_hears(bytes: &[u8], piece: usize) -> (Option<PsyncRequest>, String, Ve
 }
 
 #[test]
-fn a_stock_replica_is_heard_out() {
+fn a_stock_replicas_whole_handshake_is_answered() {
     let replid = "ab".repeat(20);
     let asked = [
         requests(&[
@@ -192,7 +195,7 @@ fn a_stock_replica_is_heard_out() {
     ]
     .concat();
     for piece in [asked.len(), 1, 7] {
-        let (request, answers, rest) = master_hears(&asked, piece);
+        let (request, replies, rest) = feed_master(&asked, piece);
         assert_eq!(
             request,
             Some(PsyncRequest {
@@ -218,13 +221,13 @@ fn a_stock_replica_is_heard_out() {
             "-ERR only the replication handshake is answered here",
             "-ERR PSYNC takes a replication id and an offset here",
         ];
-        assert_eq!(answers, want.map(|line| format!("{line}\r\n")).concat());
+        assert_eq!(replies, want.map(|line| format!("{line}\r\n")).concat());
         assert_eq!(rest, requests(&[&["REPLCONF", "ACK", "134"]]));
     }
 }
 
 #[test]
-fn psync_of_what_no_history_can_be_asks_for_everything() {
+fn psync_with_an_invalid_position_asks_for_a_full_sync() {
     let replid = "ab".repeat(20);
     for ask in [
         ["?", "-1"],
@@ -233,15 +236,15 @@ fn psync_of_what_no_history_can_be_asks_for_everything() {
         ["abc", "5"],
         ["?", "5"],
     ] {
-        let (request, ..) = master_hears(&requests(&[&["PSYNC", ask[0], ask[1]]]), 1000);
+        let (request, ..) = feed_master(&requests(&[&["PSYNC", ask[0], ask[1]]]), 1000);
         assert_eq!(request.map(|r| r.ask), Some(PsyncAsk::Full), "{ask:?}");
     }
-    let (request, ..) = master_hears(&requests(&[&["PSYNC", &replid, "1"]]), 1000);
+    let (request, ..) = feed_master(&requests(&[&["PSYNC", &replid, "1"]]), 1000);
     assert_eq!(request.map(|r| r.ask), Some(partial(0xab, 0)));
 }
 
 #[test]
-fn a_replica_that_sends_nonsense_is_bounded() {
+fn malformed_or_oversized_requests_are_refused() {
     let feed = |bytes: &[u8]| {
         let (mut input, mut out) = (BytesMut::from(bytes), BytesMut::new());
         MasterHandshake::new().feed(&mut input, &mut out)
@@ -286,10 +289,10 @@ fn acknowledgements_are_offsets() {
     );
 }
 
-/// Runs the replica's handshake against `answers`, one per request. Feeds them byte by byte, with newlines between them.
-fn ask_master(
+/// Runs the replica's handshake against `replies`, one per request. Feeds them byte by byte, with newlines between them.
+fn run_replica_handshake(
     auth: bool,
-    answers: &[&str],
+    replies: &[&str],
 ) -> (Vec<String>, Result<Option<HandshakeOutcome>, MasterAnswerError>) {
     let auth = auth.then(|| Auth {
         user: Some("u".into()),
@@ -304,7 +307,7 @@ fn ask_master(
     let (mut out, mut input) = (BytesMut::new(), BytesMut::new());
     let mut handshake = ReplicaHandshake::start(identity, id(0xab), Offset::new(134), &mut out);
     let mut sent = Vec::new();
-    for answer in answers {
+    for answer in replies {
         let request = out.split();
         let args = crate::stream::commands(&request)
             .next()
@@ -328,10 +331,10 @@ fn ask_master(
 }
 
 #[test]
-fn a_stock_master_is_asked_for_the_byte_behind_what_is_held() {
+fn the_handshake_asks_for_the_byte_after_the_held_offset() {
     let replid = "ab".repeat(20);
     let other = "cd".repeat(20);
-    let (sent, outcome) = ask_master(
+    let (sent, outcome) = run_replica_handshake(
         true,
         &["-NOAUTH x", "+OK", "+OK", "+OK", &format!("+CONTINUE {other}")],
     );
@@ -354,7 +357,7 @@ fn a_stock_master_is_asked_for_the_byte_behind_what_is_held() {
 }
 
 #[test]
-fn every_answer_of_a_master_has_one_meaning() {
+fn each_reply_of_a_master_maps_to_its_outcome() {
     let other = "cd".repeat(20);
     let full = HandshakeOutcome::FullResync {
         replid: id(0xcd),
@@ -376,7 +379,7 @@ fn every_answer_of_a_master_has_one_meaning() {
         ("-NOPERM x".into(), HandshakeOutcome::Refused("NOPERM x".into())),
     ] {
         assert_eq!(
-            ask_master(false, &["+PONG", "+OK", "+OK", &answer]).1,
+            run_replica_handshake(false, &["+PONG", "+OK", "+OK", &answer]).1,
             Ok(Some(want)),
             "{answer}"
         );
@@ -391,22 +394,22 @@ fn every_answer_of_a_master_has_one_meaning() {
         "$5",
     ] {
         // An empty line with CR LF is an error too. Only a bare newline is a keepalive.
-        let result = ask_master(false, &["+PONG", "+OK", "+OK", answer]).1;
+        let result = run_replica_handshake(false, &["+PONG", "+OK", "+OK", answer]).1;
         assert!(result.is_err(), "{answer:?}: {result:?}");
     }
     assert_eq!(
-        ask_master(false, &["-LOADING x"]).1,
+        run_replica_handshake(false, &["-LOADING x"]).1,
         Ok(Some(HandshakeOutcome::Retry("LOADING x".into())))
     );
     assert!(matches!(
-        ask_master(false, &["-NOAUTH x"]).1,
+        run_replica_handshake(false, &["-NOAUTH x"]).1,
         Ok(Some(HandshakeOutcome::Refused(_)))
     ));
 }
 
 #[test]
-fn h24_a_version_is_announced_and_whoever_knows_no_such_thing_is_asked_all_the_same() {
-    for known in ["+OK", "-ERR Unrecognized REPLCONF option: version"] {
+fn h24_the_handshake_continues_if_the_master_refuses_the_version_option() {
+    for version_reply in ["+OK", "-ERR Unrecognized REPLCONF option: version"] {
         let identity = ReplicaIdentity {
             auth: None,
             listening_port: 0,
@@ -415,8 +418,11 @@ fn h24_a_version_is_announced_and_whoever_knows_no_such_thing_is_asked_all_the_s
         };
         let mut out = BytesMut::new();
         let mut handshake = ReplicaHandshake::start(identity, id(1), Offset::ZERO, &mut out);
-        let answers = format!("+PONG\r\n+OK\r\n+OK\r\n{known}\r\n+FULLRESYNC {} 9\r\n", id(2));
-        let mut input = BytesMut::from(answers.as_bytes());
+        let replies = format!(
+            "+PONG\r\n+OK\r\n+OK\r\n{version_reply}\r\n+FULLRESYNC {} 9\r\n",
+            id(2)
+        );
+        let mut input = BytesMut::from(replies.as_bytes());
         let outcome = handshake.feed(&mut input, &mut out).unwrap();
         let (replid, offset) = (id(2), Offset::new(9));
         assert_eq!(outcome, Some(HandshakeOutcome::FullResync { replid, offset }));
@@ -427,7 +433,7 @@ fn h24_a_version_is_announced_and_whoever_knows_no_such_thing_is_asked_all_the_s
 }
 
 #[test]
-fn the_stream_behind_the_answer_is_left_alone() {
+fn the_stream_after_the_reply_stays_in_the_input() {
     let identity = ReplicaIdentity {
         auth: None,
         listening_port: 1,

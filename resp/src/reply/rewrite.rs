@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 
 /// The start of the error for an unknown command, in Redis 7.0 and later and in Valkey. The quoted name follows as it was sent, truncated
 /// to 128 bytes.
-const UNKNOWN: &[u8] = b"-ERR unknown command ";
+const UNKNOWN_COMMAND: &[u8] = b"-ERR unknown command ";
 /// The start of the error for an unknown client type. The quoted name follows in the same way.
-const UNKNOWN_TYPE: &[u8] = b"-ERR Unknown client type ";
+const UNKNOWN_CLIENT_TYPE: &[u8] = b"-ERR Unknown client type ";
 /// The first position at which the two errors differ.
 const DIFFER_AT: usize = 5;
 /// The maximum length of a marker's code. A marker must be shorter than the 128 bytes that servers echo.
@@ -34,7 +34,7 @@ pub struct ReplyRewriter {
 }
 
 /// The classification of a held error line after one more byte.
-enum Verdict {
+enum MarkerMatch {
     Undecided,
     Marker,
     Other,
@@ -47,7 +47,7 @@ impl ReplyRewriter {
     /// # Panics
     /// When `prefix` is empty, longer than 60 bytes, or contains anything other than letters, digits, `_`, `-` and `:`.
     pub fn new(prefix: &str) -> Self {
-        let plain = prefix.bytes().all(|b| is_code(b) || b == b':');
+        let plain = prefix.bytes().all(|b| is_code_byte(b) || b == b':');
         assert!(
             plain && (1..=60).contains(&prefix.len()),
             "{prefix:?} can't be a marker's prefix"
@@ -104,27 +104,27 @@ impl ReplyRewriter {
         let mut pos = 0;
         while pos < bytes.len() {
             if self.replacement.is_some() {
-                pos += self.swallow(&bytes[pos..], out, &mut on_frame)?;
-            } else if self.held.is_empty() && bytes[pos] == UNKNOWN[0] && self.scanner.at_boundary() {
+                pos += self.skip_replaced_line(&bytes[pos..], out, &mut on_frame)?;
+            } else if self.held.is_empty() && bytes[pos] == UNKNOWN_COMMAND[0] && self.scanner.at_boundary() {
                 self.held.push(bytes[pos]);
                 pos += 1;
             } else if !self.held.is_empty() {
-                match self.judge(bytes[pos]) {
-                    Verdict::Undecided => {
+                match self.match_next_byte(bytes[pos]) {
+                    MarkerMatch::Undecided => {
                         self.held.push(bytes[pos]);
                         pos += 1;
                     }
-                    Verdict::Marker => {
-                        let code = &self.held[self.beginning().len() + 1 + self.prefix.len()..];
+                    MarkerMatch::Marker => {
+                        let code = &self.held[self.error_prefix().len() + 1 + self.prefix.len()..];
                         match replacement(code) {
                             Some(line) => {
                                 self.replacement = Some(line);
                                 self.held.clear();
                             }
-                            None => self.let_go(out)?,
+                            None => self.flush_held(out)?,
                         }
                     }
-                    Verdict::Other => self.let_go(out)?,
+                    MarkerMatch::Other => self.flush_held(out)?,
                 }
             } else {
                 let frame = self.scanner.next_frame(&bytes[pos..])?;
@@ -140,43 +140,43 @@ impl ReplyRewriter {
     }
 
     /// Returns the error prefix that `held` matches so far.
-    fn beginning(&self) -> &'static [u8] {
-        if self.held.get(DIFFER_AT) == Some(&UNKNOWN_TYPE[DIFFER_AT]) {
-            UNKNOWN_TYPE
+    fn error_prefix(&self) -> &'static [u8] {
+        if self.held.get(DIFFER_AT) == Some(&UNKNOWN_CLIENT_TYPE[DIFFER_AT]) {
+            UNKNOWN_CLIENT_TYPE
         } else {
-            UNKNOWN
+            UNKNOWN_COMMAND
         }
     }
 
     /// Classifies `held` followed by `byte`. The result is `Marker` if `byte` is the quote that closes a marker, `Undecided` if the line
     /// may still become an error about a marker, and `Other` otherwise.
-    fn judge(&self, byte: u8) -> Verdict {
+    fn match_next_byte(&self, byte: u8) -> MarkerMatch {
         let at = self.held.len();
-        let beginning = self.beginning();
-        let name_at = beginning.len() + 1;
+        let error_prefix = self.error_prefix();
+        let name_at = error_prefix.len() + 1;
         let code_at = name_at + self.prefix.len();
-        let goes_on = if at == DIFFER_AT {
-            byte == UNKNOWN[at] || byte == UNKNOWN_TYPE[at]
-        } else if at < beginning.len() {
-            byte == beginning[at]
-        } else if at == beginning.len() {
+        let still_matches = if at == DIFFER_AT {
+            byte == UNKNOWN_COMMAND[at] || byte == UNKNOWN_CLIENT_TYPE[at]
+        } else if at < error_prefix.len() {
+            byte == error_prefix[at]
+        } else if at == error_prefix.len() {
             matches!(byte, b'\'' | b'`' | b'"')
         } else if at < code_at {
             byte == self.prefix[at - name_at]
-        } else if byte == self.held[beginning.len()] {
-            return Verdict::Marker;
+        } else if byte == self.held[error_prefix.len()] {
+            return MarkerMatch::Marker;
         } else {
-            is_code(byte) && at < code_at + CODE_BYTES_MAX
+            is_code_byte(byte) && at < code_at + CODE_BYTES_MAX
         };
-        if goes_on {
-            Verdict::Undecided
+        if still_matches {
+            MarkerMatch::Undecided
         } else {
-            Verdict::Other
+            MarkerMatch::Other
         }
     }
 
     /// Passes on the held bytes as an ordinary error. They and the rest of the line go through the scanner.
-    fn let_go(&mut self, out: &mut BytesMut) -> Result<(), ReplyError> {
+    fn flush_held(&mut self, out: &mut BytesMut) -> Result<(), ReplyError> {
         let held = std::mem::take(&mut self.held);
         // The held bytes contain no line end, so no frame ends in them.
         self.scanner.next_frame(&held)?;
@@ -185,7 +185,7 @@ impl ReplyRewriter {
     }
 
     /// Drops the rest of a replaced line, and appends the replacement once the line has ended.
-    fn swallow(
+    fn skip_replaced_line(
         &mut self,
         bytes: &[u8],
         out: &mut BytesMut,
@@ -215,6 +215,6 @@ impl ReplyRewriter {
     }
 }
 
-fn is_code(byte: u8) -> bool {
+fn is_code_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-')
 }

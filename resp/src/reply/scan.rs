@@ -1,7 +1,7 @@
 //! Finds the boundaries of replies.
 
 use super::{FrameEnd, ReplyError};
-use crate::number::{Digits, whole_header};
+use crate::number::{Digits, parse_complete_header};
 use redoubt_types::limits::{REPLY_BULK_BYTES_MAX, REPLY_DEPTH_MAX, REPLY_ELEMENTS_MAX, RESP_DEPTH_MAX};
 
 /// The scanner's position within a frame.
@@ -56,7 +56,7 @@ pub struct ReplyScanner {
     levels: Vec<Level>,
     depth_max: DepthMax,
     /// Whether the next top-level frame has begun with attributes.
-    attributed: bool,
+    has_attributes: bool,
     /// Type of the top-level frame in progress.
     kind: u8,
 }
@@ -77,7 +77,7 @@ impl ReplyScanner {
 
     /// Whether the input so far ends at a frame boundary.
     pub fn at_boundary(&self) -> bool {
-        self.phase == Phase::Start && self.levels.is_empty() && !self.attributed
+        self.phase == Phase::Start && self.levels.is_empty() && !self.has_attributes
     }
 
     /// Scans `bytes`, which follow those of the last call, and reports the end of every top-level frame in order. Takes time linear in
@@ -135,9 +135,9 @@ impl ReplyScanner {
             Phase::Start => self.step_start(bytes),
             Phase::Line => Ok(self.step_line(bytes, 0)),
             Phase::Body(left) => {
-                let here = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
-                self.begin_body(left - here as u64);
-                Ok((here, false))
+                let available = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
+                self.begin_body(left - available as u64);
+                Ok((available, false))
             }
             _ => self.step_byte(bytes[0]).map(|ended| (1, ended)),
         }
@@ -152,7 +152,7 @@ impl ReplyScanner {
         match kind {
             b'+' | b'-' | b':' | b'_' | b',' | b'#' | b'(' => Ok(self.step_line(bytes, 1)),
             b'$' | b'!' | b'=' | b'*' | b'~' | b'%' | b'>' | b'|' => {
-                let Some((n, used)) = whole_header(kind, bytes) else {
+                let Some((n, used)) = parse_complete_header(kind, bytes) else {
                     self.phase = Phase::Length(kind, Digits::default());
                     return Ok((1, false));
                 };
@@ -163,7 +163,7 @@ impl ReplyScanner {
                         return Ok((end + 2, true));
                     }
                 }
-                Ok((used, self.begin(kind, n)?))
+                Ok((used, self.begin_value(kind, n)?))
             }
             _ => Err(ReplyError::UnknownType(kind)),
         }
@@ -206,7 +206,7 @@ impl ReplyScanner {
             }
             Phase::LengthLf(kind, n) => {
                 expect(b'\n', ReplyError::BadLength)?;
-                return self.begin(kind, n);
+                return self.begin_value(kind, n);
             }
             Phase::BodyCr => {
                 expect(b'\r', ReplyError::BadTrailer)?;
@@ -226,7 +226,7 @@ impl ReplyScanner {
     }
 
     /// Starts a string or an aggregate after its header. Returns whether the value is already complete.
-    fn begin(&mut self, kind: u8, n: u64) -> Result<bool, ReplyError> {
+    fn begin_value(&mut self, kind: u8, n: u64) -> Result<bool, ReplyError> {
         if matches!(kind, b'$' | b'!' | b'=') {
             check_bulk(n)?;
             self.begin_body(n);
@@ -239,7 +239,7 @@ impl ReplyScanner {
         let attribute = kind == b'|';
         let left = if matches!(kind, b'%' | b'|') { n * 2 } else { n };
         if attribute && self.levels.is_empty() {
-            self.attributed = true;
+            self.has_attributes = true;
         }
         if left == 0 {
             return Ok(!attribute);
@@ -277,7 +277,7 @@ impl ReplyScanner {
             // Release the memory of an unusually deep reply.
             self.levels = Vec::new();
         }
-        self.attributed = false;
+        self.has_attributes = false;
         true
     }
 }

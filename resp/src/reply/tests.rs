@@ -3,10 +3,10 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use redoubt_types::limits::{REPLY_DEPTH_MAX, RESP_DEPTH_MAX};
 
-type Seen = (Vec<(usize, char)>, Result<(), ReplyError>, ReplyScanner);
+type ScanResult = (Vec<(usize, char)>, Result<(), ReplyError>, ReplyScanner);
 
 /// Scans `bytes` cut at `cuts` (taken modulo their length).
-fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> Seen {
+fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> ScanResult {
     let mut scanner = ReplyScanner::new();
     let mut ends = Vec::new();
     for (from, to) in pieces(bytes, cuts) {
@@ -25,7 +25,7 @@ fn pieces(bytes: &[u8], cuts: &[usize]) -> Vec<(usize, usize)> {
     cuts.windows(2).map(|w| (w[0], w[1])).collect()
 }
 
-fn frames(bytes: &[u8]) -> Seen {
+fn frames(bytes: &[u8]) -> ScanResult {
     let whole = scan_in_pieces(bytes, &[]);
     let each: Vec<usize> = (0..bytes.len()).collect();
     let bytewise = scan_in_pieces(bytes, &each);
@@ -69,7 +69,7 @@ fn every_type_of_resp2_and_resp3_is_one_frame() {
 }
 
 #[test]
-fn attributes_belong_to_what_they_precede() {
+fn attributes_belong_to_the_following_value() {
     let frame = "|1\r\n+ttl\r\n*2\r\n:1\r\n:2\r\n*2\r\n|1\r\n+a\r\n:1\r\n:2\r\n|0\r\n:3\r\n+next\r\n";
     let (ends, result, _) = frames(frame.as_bytes());
     assert_eq!(
@@ -81,7 +81,7 @@ fn attributes_belong_to_what_they_precede() {
 }
 
 #[test]
-fn what_no_stock_server_sends_is_an_error() {
+fn malformed_and_streamed_replies_are_errors() {
     let deep = "*1\r\n".repeat(100_000);
     for (bytes, want) in [
         ("\r\n", ReplyError::UnknownType(b'\r')),
@@ -127,7 +127,7 @@ fn nesting_up_to_the_cap_is_fine() {
 }
 
 #[test]
-fn what_is_decoded_is_shallow() {
+fn decoding_has_a_lower_depth_limit() {
     assert!(parse_frame(nested(RESP_DEPTH_MAX).as_bytes()).unwrap().is_some());
     assert_eq!(
         parse_frame(nested(RESP_DEPTH_MAX + 1).as_bytes()),
@@ -140,7 +140,7 @@ fn bulk(text: &str) -> Value {
 }
 
 #[test]
-fn answers_are_decoded_into_values() {
+fn replies_are_decoded_into_values() {
     let parse = |text: &str| parse_frame(text.as_bytes()).unwrap().map(|(value, _)| value);
     assert_eq!(parse("$2\r\nab"), None);
     assert_eq!(parse("$2\r\nab\r\n+x"), Some(bulk("ab")));
@@ -254,7 +254,7 @@ fn only_a_top_level_error_about_a_marker_is_replaced() {
 }
 
 #[test]
-fn rewriting_and_passing_take_turns_at_boundaries_of_held_lines() {
+fn rewrite_and_pass_can_alternate_while_no_line_is_held() {
     let mut rewriter = ReplyRewriter::new("rdbt:");
     let mut ends = Vec::new();
     rewriter.pass(b"+OK\r\n-ERR unk", |f| ends.push(f.end)).unwrap();
@@ -326,18 +326,18 @@ fn any_replies() -> impl Strategy<Value = Vec<Vec<u8>>> {
 proptest! {
     /// Any number of levels of any kind, each with values before and after the next level.
     #[test]
-    fn an_answer_of_any_depth_ends_where_it_ends(
+    fn the_scanner_finds_the_end_of_a_reply_of_any_depth(
         levels in prop::collection::vec((prop::sample::select(vec!['*', '~', '>', '%']), 0usize..3, 0usize..3), 0..2_000),
         cuts in prop::collection::vec(any::<usize>(), 0..12),
     ) {
         let (mut head, mut rest) = (String::new(), Vec::new());
-        for (kind, before, behind) in &levels {
+        for (kind, before, after) in &levels {
             // A map needs an even number of values. The next level counts as one value.
-            let behind = behind + usize::from(*kind == '%' && (before + behind + 1) % 2 == 1);
-            let values = before + behind + 1;
+            let after = after + usize::from(*kind == '%' && (before + after + 1) % 2 == 1);
+            let values = before + after + 1;
             let n = if *kind == '%' { values / 2 } else { values };
             head += &format!("{kind}{n}\r\n{}", ":1\r\n".repeat(*before));
-            rest.push("+x\r\n".repeat(behind));
+            rest.push("+x\r\n".repeat(after));
         }
         rest.reverse();
         let frame = format!("{head}$1\r\na\r\n{}", rest.concat());

@@ -53,7 +53,7 @@ impl Value {
     pub fn as_int(&self) -> Option<i64> {
         match self {
             Value::Int(n) => Some(*n),
-            _ => crate::number::signed(self.as_bytes()?),
+            _ => crate::number::parse_signed(self.as_bytes()?),
         }
     }
 
@@ -103,28 +103,28 @@ pub fn parse_frame(bytes: &[u8]) -> Result<Option<(Value, usize)>, ReplyError> {
     }
     // Only the RESP2 decoder knows RESP2's nulls, and only the RESP3 decoder knows RESP3's types. No server mixes them.
     let value = match resp2::decode::decode(frame) {
-        Ok(Some((frame, used))) if used == end => of_resp2(frame),
+        Ok(Some((frame, used))) if used == end => from_resp2(frame),
         _ => match resp3::decode::complete::decode(frame) {
-            Ok(Some((frame, used))) if used == end => of_resp3(frame),
+            Ok(Some((frame, used))) if used == end => from_resp3(frame),
             _ => return Err(ReplyError::BadContent),
         },
     };
     Ok(Some((value, end)))
 }
 
-fn of_resp2(frame: resp2::types::OwnedFrame) -> Value {
+fn from_resp2(frame: resp2::types::OwnedFrame) -> Value {
     use resp2::types::OwnedFrame as F;
     match frame {
         F::SimpleString(text) => Value::Simple(text.into()),
         F::Error(text) => Value::Error(text.into()),
         F::Integer(n) => Value::Int(n),
         F::BulkString(bytes) => Value::Bulk(bytes.into()),
-        F::Array(items) => Value::Array(items.into_iter().map(of_resp2).collect()),
+        F::Array(items) => Value::Array(items.into_iter().map(from_resp2).collect()),
         F::Null => Value::Null,
     }
 }
 
-fn of_resp3(frame: resp3::types::OwnedFrame) -> Value {
+fn from_resp3(frame: resp3::types::OwnedFrame) -> Value {
     use resp3::types::OwnedFrame as F;
     match frame {
         F::SimpleString { data, .. } | F::BigNumber { data, .. } => Value::Simple(data.into()),
@@ -137,10 +137,10 @@ fn of_resp3(frame: resp3::types::OwnedFrame) -> Value {
             Value::Bulk(data.into())
         }
         F::Array { data, .. } | F::Push { data, .. } => {
-            Value::Array(data.into_iter().map(of_resp3).collect())
+            Value::Array(data.into_iter().map(from_resp3).collect())
         }
         F::Set { data, .. } => {
-            let mut items: Vec<Value> = data.into_iter().map(of_resp3).collect();
+            let mut items: Vec<Value> = data.into_iter().map(from_resp3).collect();
             // The decoder returns sets and maps unordered. Sort them so that the result depends only on the bytes.
             items.sort_unstable();
             Value::Array(items)
@@ -148,7 +148,7 @@ fn of_resp3(frame: resp3::types::OwnedFrame) -> Value {
         F::Map { data, .. } => {
             let mut pairs: Vec<(Value, Value)> = data
                 .into_iter()
-                .map(|(key, value)| (of_resp3(key), of_resp3(value)))
+                .map(|(key, value)| (from_resp3(key), from_resp3(value)))
                 .collect();
             pairs.sort_unstable();
             Value::Map(pairs)

@@ -12,9 +12,9 @@ pub(crate) fn split_args(line: &[u8]) -> Option<Vec<Vec<u8>>> {
         if rest.is_empty() {
             return Some(args);
         }
-        let (arg, behind) = one_arg(rest)?;
+        let (arg, after) = split_first_arg(rest)?;
         args.push(arg);
-        rest = behind;
+        rest = after;
     }
 }
 
@@ -24,7 +24,7 @@ fn is_space(byte: u8) -> bool {
 }
 
 /// Returns the argument at the start of `rest`, and the bytes after it.
-fn one_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+fn split_first_arg(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut arg = Vec::new();
     loop {
         match rest {
@@ -59,7 +59,7 @@ fn double_quoted(mut rest: &[u8], mut arg: Vec<u8>) -> Option<(Vec<u8>, &[u8])> 
                 });
                 rest = tail;
             }
-            [b'"', tail @ ..] => return closed(arg, tail),
+            [b'"', tail @ ..] => return end_quoted_arg(arg, tail),
             [byte, tail @ ..] => {
                 arg.push(*byte);
                 rest = tail;
@@ -76,7 +76,7 @@ fn single_quoted(mut rest: &[u8], mut arg: Vec<u8>) -> Option<(Vec<u8>, &[u8])> 
                 arg.push(b'\'');
                 rest = tail;
             }
-            [b'\'', tail @ ..] => return closed(arg, tail),
+            [b'\'', tail @ ..] => return end_quoted_arg(arg, tail),
             [byte, tail @ ..] => {
                 arg.push(*byte);
                 rest = tail;
@@ -86,11 +86,8 @@ fn single_quoted(mut rest: &[u8], mut arg: Vec<u8>) -> Option<(Vec<u8>, &[u8])> 
     }
 }
 
-fn closed(arg: Vec<u8>, behind: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    behind
-        .first()
-        .is_none_or(|b| is_space(*b))
-        .then_some((arg, behind))
+fn end_quoted_arg(arg: Vec<u8>, after: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    after.first().is_none_or(|b| is_space(*b)).then_some((arg, after))
 }
 
 fn hex(digit: u8) -> u8 {

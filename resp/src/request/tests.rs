@@ -3,20 +3,20 @@ use proptest::prelude::*;
 
 /// A command as the scanner reported it: its head (arguments and their count) and its body.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct ScannedCommand {
     args: Vec<Vec<u8>>,
     arg_count: usize,
     body: Vec<u8>,
     ended: bool,
 }
 
-type Outcome = (Vec<Seen>, Option<RequestError>);
+type Outcome = (Vec<ScannedCommand>, Option<RequestError>);
 
 /// Feeds `bytes` cut at `cuts` (sorted), and checks the buffer limit.
 fn scan_at(bytes: &[u8], cuts: &[usize]) -> Outcome {
     let mut scanner = RequestScanner::new();
     let mut input = BytesMut::new();
-    let mut seen: Vec<Seen> = Vec::new();
+    let mut scanned: Vec<ScannedCommand> = Vec::new();
     let mut from = 0;
     for to in cuts.iter().copied().chain([bytes.len()]) {
         input.extend_from_slice(&bytes[from..to]);
@@ -25,25 +25,25 @@ fn scan_at(bytes: &[u8], cuts: &[usize]) -> Outcome {
             match scanner.next(&mut input) {
                 Ok(None) => break,
                 Ok(Some(RequestEvent::Head(head))) => {
-                    assert!(seen.last().is_none_or(|s| s.ended));
+                    assert!(scanned.last().is_none_or(|s| s.ended));
                     let args = head.args.iter().map(|a| a.to_vec()).collect();
-                    seen.push(Seen {
+                    scanned.push(ScannedCommand {
                         args,
                         arg_count: head.arg_count,
-                        ..Seen::default()
+                        ..ScannedCommand::default()
                     });
                 }
                 Ok(Some(RequestEvent::Body { bytes, last })) => {
                     assert!(!bytes.is_empty());
-                    let now = seen.last_mut().unwrap();
-                    assert!(!now.ended);
-                    now.body.extend_from_slice(&bytes);
-                    now.ended = last;
+                    let current = scanned.last_mut().unwrap();
+                    assert!(!current.ended);
+                    current.body.extend_from_slice(&bytes);
+                    current.ended = last;
                     assert!(!last || scanner.at_boundary());
                 }
                 Err(e) => {
                     assert_eq!(scanner.next(&mut input), Err(e));
-                    return (seen, Some(e));
+                    return (scanned, Some(e));
                 }
             }
         }
@@ -53,7 +53,7 @@ fn scan_at(bytes: &[u8], cuts: &[usize]) -> Outcome {
             input.len()
         );
     }
-    (seen, None)
+    (scanned, None)
 }
 
 fn scan_in_pieces(bytes: &[u8], piece: usize) -> Outcome {
@@ -79,9 +79,9 @@ fn multibulk(args: &[&[u8]]) -> Vec<u8> {
     out.to_vec()
 }
 
-fn small(args: &[&str], body: &[u8]) -> Seen {
+fn small_command(args: &[&str], body: &[u8]) -> ScannedCommand {
     let args: Vec<Vec<u8>> = args.iter().map(|a| a.as_bytes().to_vec()).collect();
-    Seen {
+    ScannedCommand {
         arg_count: args.len(),
         args,
         body: body.to_vec(),
@@ -121,7 +121,7 @@ fn a_small_command_is_a_head_and_one_body() {
 }
 
 #[test]
-fn pipelines_mix_forms_and_what_has_no_answer_is_swallowed() {
+fn a_pipeline_may_mix_forms_and_empty_commands_are_skipped() {
     let set = multibulk(&[b"SET", b"k", b"\r\n"]);
     let many: Vec<&[u8]> = vec![b"x"; 20];
     let mset = multibulk(&many);
@@ -131,18 +131,18 @@ fn pipelines_mix_forms_and_what_has_no_answer_is_swallowed() {
         b"GET \"a b\"\n".to_vec(),
         mset.clone(),
     ];
-    let (seen, error) = scan(&bytes.concat());
+    let (scanned, error) = scan(&bytes.concat());
     assert_eq!(error, None);
-    let last = Seen {
+    let last = ScannedCommand {
         arg_count: 20,
-        ..small(&["x"; 8], &mset)
+        ..small_command(&["x"; 8], &mset)
     };
     assert_eq!(
-        seen,
+        scanned,
         [
-            small(&["PING"], b"PING\r\n"),
-            small(&["SET", "k", "\r\n"], &set),
-            small(&["GET", "a b"], b"GET \"a b\"\n"),
+            small_command(&["PING"], b"PING\r\n"),
+            small_command(&["SET", "k", "\r\n"], &set),
+            small_command(&["GET", "a b"], b"GET \"a b\"\n"),
             last
         ]
     );
@@ -183,7 +183,7 @@ fn errors_are_redis_own_texts() {
         ),
     ] {
         let bytes = format!("PING\r\n{bytes}");
-        let (seen, error) = scan(bytes.as_bytes());
+        let (scanned, error) = scan(bytes.as_bytes());
         assert_eq!(
             error.map(|e| e.to_string()).as_deref(),
             Some(want),
@@ -191,7 +191,7 @@ fn errors_are_redis_own_texts() {
             &bytes[..bytes.len().min(40)]
         );
         // The command before the error is complete.
-        assert_eq!(seen[0], small(&["PING"], b"PING\r\n"));
+        assert_eq!(scanned[0], small_command(&["PING"], b"PING\r\n"));
     }
 }
 
@@ -207,15 +207,15 @@ fn nesting_is_an_error_and_no_overflow() {
 fn a_large_command_shows_its_head_and_streams_through() {
     let value = vec![b'v'; 300_000];
     let bytes = multibulk(&[b"MSET", &[b'k'; 5000], &value, b"other", b"x"]);
-    let (seen, error) = scan(&bytes);
-    assert_eq!((seen.len(), error), (1, None));
+    let (scanned, error) = scan(&bytes);
+    assert_eq!((scanned.len(), error), (1, None));
     // The head omits the arguments after the value, and does not wait for them.
     let want = [b"MSET".to_vec(), vec![b'k'; 1024]];
     assert_eq!(
-        (&seen[0].args[..], seen[0].arg_count, seen[0].ended),
+        (&scanned[0].args[..], scanned[0].arg_count, scanned[0].ended),
         (&want[..], 5, true)
     );
-    assert!(seen[0].body == bytes);
+    assert!(scanned[0].body == bytes);
     let mut input = BytesMut::from(&bytes[..]);
     let Ok(Some(RequestEvent::Head(head))) = RequestScanner::new().next(&mut input) else {
         panic!("no head")
@@ -224,18 +224,18 @@ fn a_large_command_shows_its_head_and_streams_through() {
 }
 
 #[test]
-fn arguments_behind_a_large_one_are_not_shown() {
+fn the_head_omits_arguments_after_a_large_argument() {
     let mut bytes = b"*2\r\n".to_vec();
     bytes.extend_from_slice(format!("${}\r\n", 1 << 20).as_bytes());
     bytes.resize(bytes.len() + (1 << 20), b'n');
     bytes.extend_from_slice(b"\r\n$1\r\nx\r\n");
-    let (seen, error) = scan(&bytes);
+    let (scanned, error) = scan(&bytes);
     assert_eq!(error, None);
-    assert_eq!((seen[0].args.as_slice(), seen[0].arg_count), (&[][..], 2));
+    assert_eq!((scanned[0].args.as_slice(), scanned[0].arg_count), (&[][..], 2));
 }
 
 #[test]
-fn a_command_that_can_not_be_held_is_passed_on_as_soon_as_it_says_so() {
+fn an_oversized_command_is_passed_on_once_its_length_is_known() {
     for (bytes, shown) in [
         ("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000000\r\n", 2),
         ("*1\r\n$65536\r\n", 0),
@@ -245,30 +245,30 @@ fn a_command_that_can_not_be_held_is_passed_on_as_soon_as_it_says_so() {
             8,
         ),
     ] {
-        let (seen, error) = scan(bytes.as_bytes());
-        assert_eq!((seen.len(), error), (1, None), "{bytes:?}");
-        assert_eq!(seen[0].args.len(), shown, "{bytes:?}");
-        assert!(seen[0].body == bytes.as_bytes() && !seen[0].ended);
+        let (scanned, error) = scan(bytes.as_bytes());
+        assert_eq!((scanned.len(), error), (1, None), "{bytes:?}");
+        assert_eq!(scanned[0].args.len(), shown, "{bytes:?}");
+        assert!(scanned[0].body == bytes.as_bytes() && !scanned[0].ended);
     }
 }
 
 #[test]
-fn an_error_within_a_large_command_comes_behind_its_head() {
+fn an_error_within_a_large_command_follows_its_head() {
     let mut bytes = multibulk(&[b"SET", b"k", &vec![b'v'; 100_000]]);
     let end = bytes.len();
     bytes[end - 1] = b'x';
-    let (seen, error) = scan(&bytes);
+    let (scanned, error) = scan(&bytes);
     assert_eq!(error, Some(RequestError::InvalidBulkLength));
-    assert_eq!((seen.len(), seen[0].ended), (1, false));
-    assert!(seen[0].body == bytes[..end - 2]);
+    assert_eq!((scanned.len(), scanned[0].ended), (1, false));
+    assert!(scanned[0].body == bytes[..end - 2]);
 }
 
 #[test]
 fn an_inline_command_may_be_as_long_as_a_line() {
     let fits = format!("ECHO {}\r\n", "x".repeat(LINE_BYTES_MAX - 6));
-    let (seen, error) = scan(fits.as_bytes());
+    let (scanned, error) = scan(fits.as_bytes());
     assert_eq!(
-        (error, seen[0].args[1].len(), seen[0].body.len()),
+        (error, scanned[0].args[1].len(), scanned[0].body.len()),
         (None, 1024, fits.len())
     );
 }
@@ -308,9 +308,9 @@ fn h03_a_100_mb_value_in_64_kb_pieces_takes_linear_time_and_bounded_memory() {
     let mut total = 0u64;
     let mut left = len;
     while !ended {
-        let now = piece.len().min(left);
-        input.extend_from_slice(&piece[..now]);
-        left -= now;
+        let current = piece.len().min(left);
+        input.extend_from_slice(&piece[..current]);
+        left -= current;
         if left == 0 {
             input.extend_from_slice(b"\r\n");
         }
@@ -389,12 +389,12 @@ proptest! {
     #[test]
     fn heads_show_the_first_arguments(args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..1500), 1..12)) {
         let bytes = multibulk(&args.iter().map(Vec::as_slice).collect::<Vec<_>>());
-        let (seen, error) = scan_at(&bytes, &[]);
-        prop_assert_eq!((seen.len(), error), (1, None));
-        prop_assert_eq!(&seen[0].body, &bytes);
-        prop_assert_eq!(seen[0].arg_count, args.len());
-        prop_assert_eq!(seen[0].args.len(), args.len().min(8));
-        for (got, sent) in seen[0].args.iter().zip(&args) {
+        let (scanned, error) = scan_at(&bytes, &[]);
+        prop_assert_eq!((scanned.len(), error), (1, None));
+        prop_assert_eq!(&scanned[0].body, &bytes);
+        prop_assert_eq!(scanned[0].arg_count, args.len());
+        prop_assert_eq!(scanned[0].args.len(), args.len().min(8));
+        for (got, sent) in scanned[0].args.iter().zip(&args) {
             prop_assert_eq!(&got[..], &sent[..sent.len().min(1024)]);
         }
         let whole = RequestHead::whole(&bytes.into()).unwrap();

@@ -1,7 +1,7 @@
 //! Parses whole commands with their arguments, for callers that read the content (the replay's client mode, the CLI, tests).
 
 use super::{StreamError, StreamScanner, check_length};
-use crate::number::whole_header;
+use crate::number::parse_complete_header;
 use bytes::{BufMut, BytesMut};
 use redoubt_types::limits::RESP_ELEMENTS_MAX;
 
@@ -70,14 +70,14 @@ impl<'a> Iterator for Commands<'a> {
 
 /// Returns the command at the start of `bytes`, if it is complete and well-formed.
 fn whole_command(bytes: &[u8]) -> Option<Command<'_>> {
-    let (count, mut pos) = whole_header(b'*', bytes)?;
+    let (count, mut pos) = parse_complete_header(b'*', bytes)?;
     if count == 0 || count > RESP_ELEMENTS_MAX {
         return None;
     }
     // The count is untrusted. An argument takes at least 6 bytes, so the input's length bounds the allocation.
     let mut args = Vec::with_capacity((count as usize).min(bytes.len() / 6 + 1));
     for _ in 0..count {
-        let (length, header) = whole_header(b'$', &bytes[pos..])?;
+        let (length, header) = parse_complete_header(b'$', &bytes[pos..])?;
         check_length(length).ok()?;
         let start = pos + header;
         let end = start + length as usize;

@@ -18,7 +18,7 @@ fn scan_all(scanner: &mut StreamScanner, bytes: &[u8]) -> (Vec<(usize, u32)>, Re
 }
 
 #[test]
-fn a_group_is_a_command_or_a_transaction() {
+fn a_transaction_is_a_single_command_or_a_multi_exec_block() {
     let plain = encode(&[&["SELECT", "3"], &["set", "k", "v"], &["PING"]]);
     let transaction = encode(&[
         &["multi"],
@@ -58,7 +58,7 @@ fn a_database_selected_in_an_open_transaction_counts_when_it_ends() {
 }
 
 #[test]
-fn whatever_a_master_does_not_send_is_an_error() {
+fn input_that_no_master_sends_is_an_error() {
     let too_many = format!("*{}\r\n", RESP_ELEMENTS_MAX + 1);
     let too_long = format!("*1\r\n${}\r\n", BULK_BYTES_MAX + 1);
     let cases: Vec<(Vec<u8>, StreamError)> = vec![
@@ -183,9 +183,9 @@ fn any_stream() -> impl Strategy<Value = Vec<u8>> {
     })
 }
 
-type Seen = (Vec<(usize, u32)>, Result<(), StreamError>, StreamScanner);
+type ScanResult = (Vec<(usize, u32)>, Result<(), StreamError>, StreamScanner);
 
-fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> Seen {
+fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> ScanResult {
     let mut scanner = StreamScanner::default();
     let mut ends = Vec::new();
     let mut cuts: Vec<usize> = cuts.iter().map(|c| c % (bytes.len() + 1)).collect();
@@ -204,7 +204,7 @@ fn scan_in_pieces(bytes: &[u8], cuts: &[usize]) -> Seen {
 
 proptest! {
     #[test]
-    fn any_cutting_gives_the_same_groups_and_the_same_scanner(
+    fn any_split_gives_the_same_transactions_and_scanner_state(
         bytes in any_stream(),
         flip in prop::option::weighted(0.3, (any::<prop::sample::Index>(), any::<u8>())),
         cuts in prop::collection::vec(any::<usize>(), 0..12),

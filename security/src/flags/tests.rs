@@ -16,7 +16,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A CA, and the directory of the files that it signs.
 struct Ca {
-    own: Pem,
+    pem: Pem,
     dir: tempfile::TempDir,
 }
 
@@ -27,7 +27,7 @@ fn now() -> OffsetDateTime {
 impl Ca {
     fn new(name: &str) -> Ca {
         Ca {
-            own: Authority::create(name, now()).unwrap(),
+            pem: Authority::create(name, now()).unwrap(),
             dir: tempfile::tempdir().unwrap(),
         }
     }
@@ -40,7 +40,7 @@ impl Ca {
             hosts: vec!["127.0.0.1".to_owned()],
             days: 1,
         };
-        let signed = Authority::open(&self.own)
+        let signed = Authority::open(&self.pem)
             .unwrap()
             .sign(&subject, signed_at)
             .unwrap();
@@ -50,7 +50,7 @@ impl Ca {
             Some(path)
         };
         ClusterTls {
-            cluster_ca: write("ca", &self.own.cert),
+            cluster_ca: write("ca", &self.pem.cert),
             cluster_cert: write("cert", &signed.cert),
             cluster_key: write("key", &signed.key),
         }
@@ -58,7 +58,7 @@ impl Ca {
 
     fn revoke(&self, tls: &ClusterTls) -> io::Result<String> {
         let pem = fs::read(tls.cluster_cert.as_ref().unwrap()).unwrap();
-        Authority::open(&self.own).unwrap().revoke(&pem, now())
+        Authority::open(&self.pem).unwrap().revoke(&pem, now())
     }
 }
 
@@ -105,7 +105,7 @@ impl Pair {
 }
 
 /// Waits in a read until `conn` is closed, and returns the reason.
-async fn closed(conn: &mut Box<dyn Conn>) -> String {
+async fn wait_until_closed(conn: &mut Box<dyn Conn>) -> String {
     let read = tokio::time::timeout(Duration::from_secs(30), conn.read_u8()).await;
     read.expect("the connection is closed").unwrap_err().to_string()
 }
@@ -114,18 +114,22 @@ async fn closed(conn: &mut Box<dyn Conn>) -> String {
 async fn a_replaced_ca_closes_its_idle_connections_and_no_others() {
     let (old, new) = (Ca::new("old"), Ca::new("new"));
     let node = new.sign("node", now());
-    let [former, present] = [&old, &new].map(|ca| ca.sign("admin", now()));
-    write_ca(&node, &["\u{feff}", &old.own.cert, &new.own.cert]);
-    write_ca(&former, &[&new.own.cert]);
-    let (server, former, present) = (server(&node), client(&former), client(&present));
-    let mut ends = connect(&server, &former).await.unwrap();
-    let mut stays = connect(&server, &present).await.unwrap();
+    let [old_client, new_client] = [&old, &new].map(|ca| ca.sign("admin", now()));
+    write_ca(&node, &["\u{feff}", &old.pem.cert, &new.pem.cert]);
+    write_ca(&old_client, &[&new.pem.cert]);
+    let (server, old_client, new_client) = (server(&node), client(&old_client), client(&new_client));
+    let mut old_pair = connect(&server, &old_client).await.unwrap();
+    let mut new_pair = connect(&server, &new_client).await.unwrap();
 
-    write_ca(&node, &[&new.own.cert]);
-    assert!(closed(&mut ends.accepted).await.contains("UnknownIssuer"));
-    assert!(ends.accepted.write_u8(0).await.is_err());
-    assert!(connect(&server, &former).await.is_err());
-    assert!(stays.works().await);
+    write_ca(&node, &[&new.pem.cert]);
+    assert!(
+        wait_until_closed(&mut old_pair.accepted)
+            .await
+            .contains("UnknownIssuer")
+    );
+    assert!(old_pair.accepted.write_u8(0).await.is_err());
+    assert!(connect(&server, &old_client).await.is_err());
+    assert!(new_pair.works().await);
 }
 
 #[tokio::test]
@@ -139,12 +143,20 @@ async fn every_revocation_list_in_a_ca_file_counts_for_clients_and_for_servers()
     }
 
     // Each revocation list must apply, despite a missing line break, a byte order mark, and a missing key file.
-    let [of_bob, of_eve] = [&bob, &eve].map(|tls| ca.revoke(tls).unwrap());
-    write_ca(&node, &[ca.own.cert.trim_end(), &of_bob, "\u{feff}", &of_eve]);
+    let [bob_revocation, eve_revocation] = [&bob, &eve].map(|tls| ca.revoke(tls).unwrap());
+    write_ca(
+        &node,
+        &[
+            ca.pem.cert.trim_end(),
+            &bob_revocation,
+            "\u{feff}",
+            &eve_revocation,
+        ],
+    );
     fs::remove_file(node.cluster_key.as_ref().unwrap()).unwrap();
     assert!(server.read_again().is_err());
     for (pair, client) in pairs.iter_mut().zip(&clients).skip(1) {
-        assert!(closed(&mut pair.accepted).await.contains("revoked"));
+        assert!(wait_until_closed(&mut pair.accepted).await.contains("revoked"));
         let errors = connect(&server, client).await.err().unwrap();
         assert!(
             errors.iter().all(|error| error.contains("as revoked")),
@@ -153,9 +165,13 @@ async fn every_revocation_list_in_a_ca_file_counts_for_clients_and_for_servers()
     }
     assert!(pairs[0].works().await);
 
-    write_ca(&ann, &[&ca.own.cert, &ca.revoke(&node).unwrap()]);
+    write_ca(&ann, &[&ca.pem.cert, &ca.revoke(&node).unwrap()]);
     clients[0].read_again().unwrap();
-    assert!(closed(&mut pairs[0].connected).await.contains("revoked"));
+    assert!(
+        wait_until_closed(&mut pairs[0].connected)
+            .await
+            .contains("revoked")
+    );
     let [_, error] = connect(&server, &clients[0]).await.err().unwrap();
     assert!(error.contains("as revoked"), "{error}");
 
@@ -169,7 +185,11 @@ async fn an_expired_client_loses_its_connection_and_resumes_no_session() {
     let server = server(&ca.sign("node", now()));
     let client = client(&ca.sign("admin", now() - DAY + Duration::from_secs(4)));
     let mut pair = connect(&server, &client).await.unwrap();
-    assert!(closed(&mut pair.accepted).await.contains("certificate expired"));
+    assert!(
+        wait_until_closed(&mut pair.accepted)
+            .await
+            .contains("certificate expired")
+    );
     let [error, _] = connect(&server, &client).await.err().unwrap();
     assert!(error.contains("certificate expired"), "{error}");
 }
@@ -194,44 +214,48 @@ async fn a_wrong_clock_is_explained_with_dates_on_both_sides() {
             server(&ca.sign("node", now())),
             client(&ca.sign("admin", signed_at)),
         );
-        let [of_server, of_client] = connect(&server, &client).await.err().unwrap();
+        let [server_error, client_error] = connect(&server, &client).await.err().unwrap();
         assert!(
-            of_server.contains(&expected) && of_server.contains("clock shows 2"),
-            "{of_server}"
+            server_error.contains(&expected) && server_error.contains("clock shows 2"),
+            "{server_error}"
         );
-        assert!(of_client.contains("correct the clocks"), "{of_client}");
+        assert!(client_error.contains("correct the clocks"), "{client_error}");
     }
 }
 
 #[tokio::test]
-async fn a_revoked_intermediate_ca_in_the_ca_file_vouches_for_nobody() {
+async fn a_revoked_intermediate_ca_in_the_ca_file_is_not_trusted() {
     let root = Ca::new("root");
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    let root_key = rcgen::KeyPair::from_pem(&root.own.key).unwrap();
-    let issuer = rcgen::Issuer::from_ca_cert_pem(&root.own.cert, root_key).unwrap();
+    let root_key = rcgen::KeyPair::from_pem(&root.pem.key).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&root.pem.cert, root_key).unwrap();
     let mut intermediate = Ca::new("unused");
-    intermediate.own = Pem {
+    intermediate.pem = Pem {
         cert: params.signed_by(&key, &issuer).unwrap().pem(),
         key: key.serialize_pem(),
     };
     let (node, admin) = (root.sign("node", now()), intermediate.sign("admin", now()));
-    let both = [&*root.own.cert, &intermediate.own.cert].concat();
+    let both = [&*root.pem.cert, &intermediate.pem.cert].concat();
     write_ca(&node, &[&both]);
     write_ca(&admin, &[&both]);
     let (server, client) = (server(&node), client(&admin));
     let mut pair = connect(&server, &client).await.unwrap();
 
-    let authority = Authority::open(&root.own).unwrap();
-    assert!(authority.revoke(root.own.cert.as_bytes(), now()).is_err());
+    let authority = Authority::open(&root.pem).unwrap();
+    assert!(authority.revoke(root.pem.cert.as_bytes(), now()).is_err());
     write_ca(
         &node,
         &[
             &both,
-            &authority.revoke(intermediate.own.cert.as_bytes(), now()).unwrap(),
+            &authority.revoke(intermediate.pem.cert.as_bytes(), now()).unwrap(),
         ],
     );
     server.read_again().unwrap();
-    assert!(closed(&mut pair.accepted).await.contains("UnknownIssuer"));
+    assert!(
+        wait_until_closed(&mut pair.accepted)
+            .await
+            .contains("UnknownIssuer")
+    );
 }

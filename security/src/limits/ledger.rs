@@ -34,7 +34,7 @@ pub enum Refusal {
     TooFast(u32),
 }
 
-pub(super) struct Ledger {
+pub(super) struct HostCounts {
     limits: PortLimits,
     total: usize,
     /// Open connections by host.
@@ -44,9 +44,9 @@ pub(super) struct Ledger {
     second_began: BootTime,
 }
 
-impl Ledger {
+impl HostCounts {
     pub(super) fn new(limits: PortLimits, now: BootTime) -> Self {
-        Ledger {
+        HostCounts {
             limits,
             total: 0,
             open: BTreeMap::new(),
@@ -56,7 +56,7 @@ impl Ledger {
     }
 
     pub(super) fn admit(&mut self, host: &str, now: BootTime) -> Result<(), Refusal> {
-        if !self.has_room_for(host) {
+        if !self.has_space_for(host) {
             return Err(Refusal::Full(self.limits.connections));
         }
         if now.since(self.second_began) >= Duration::from_secs(1) {
@@ -83,7 +83,7 @@ impl Ledger {
         }
     }
 
-    fn has_room_for(&self, host: &str) -> bool {
+    fn has_space_for(&self, host: &str) -> bool {
         let Some(reserve_used) = self.total.checked_sub(self.limits.connections) else {
             return true;
         };

@@ -45,7 +45,7 @@ pub struct Limited {
     protocol: Protocol,
     limiter: Limiter,
     log: PacedLog,
-    refusing: Vec<Task<()>>,
+    refusal_tasks: Vec<Task<()>>,
 }
 
 impl Limited {
@@ -64,7 +64,7 @@ impl Limited {
             protocol,
             limiter: Limiter::new(env, limits),
             log: PacedLog::new(env),
-            refusing: Vec::new(),
+            refusal_tasks: Vec::new(),
         })
     }
 
@@ -73,12 +73,12 @@ impl Limited {
         self.log.warn(format!(
             "a connection from {host} to the {port} port was closed: {refusal}"
         ));
-        self.refusing.retain(|task| !task.is_finished());
-        if self.refusing.len() >= REFUSALS_MAX {
-            drop(self.refusing.remove(0));
+        self.refusal_tasks.retain(|task| !task.is_finished());
+        if self.refusal_tasks.len() >= REFUSALS_MAX {
+            drop(self.refusal_tasks.remove(0));
         }
         let (env, reply) = (self.env.clone(), self.protocol.reply(refusal));
-        self.refusing.push(self.env.spawn(async move {
+        self.refusal_tasks.push(self.env.spawn(async move {
             // Some clients discard a reply that arrives before their request.
             if let Ok(Ok(_)) = env.timeout(REFUSAL_DEADLINE, conn.read_u8()).await {
                 close_with(&env, &mut conn, reply.as_bytes()).await;
@@ -104,7 +104,9 @@ impl Listener for Limited {
             loop {
                 let (conn, peer) = self.inner.accept().await?;
                 match self.limiter.admit(&peer) {
-                    Ok(slot) => return Ok((Box::new(Counted { conn, _slot: slot }) as Box<dyn Conn>, peer)),
+                    Ok(slot) => {
+                        return Ok((Box::new(CountedConn { conn, _slot: slot }) as Box<dyn Conn>, peer));
+                    }
                     Err(refusal) => self.refuse(conn, &peer, refusal),
                 }
                 // Yield so that the refusal is sent before a burst of further refusals can cancel its task.
@@ -118,9 +120,9 @@ impl Listener for Limited {
     }
 }
 
-struct Counted {
+struct CountedConn {
     conn: Box<dyn Conn>,
     _slot: Slot,
 }
 
-redoubt_env::delegate_io_to_conn!(Counted);
+redoubt_env::delegate_io_to_conn!(CountedConn);

@@ -15,14 +15,14 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
 /// The unidentified connections of one port.
-pub struct Lobby {
+pub struct UnauthenticatedConnections {
     size: usize,
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<WaitingConnections>>,
     log: PacedLog,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct WaitingConnections {
     arrivals: u64,
     /// Each host's connections, by order of arrival.
     hosts: BTreeMap<String, BTreeMap<u64, oneshot::Sender<()>>>,
@@ -30,7 +30,7 @@ struct Waiting {
 
 /// A connection counts as unidentified until its ticket is dropped.
 pub struct Ticket {
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<WaitingConnections>>,
     host: String,
     arrival: u64,
 }
@@ -38,10 +38,10 @@ pub struct Ticket {
 /// Tells a connection that it must close.
 pub struct Eviction(oneshot::Receiver<()>);
 
-impl Lobby {
+impl UnauthenticatedConnections {
     /// Creates an empty set that holds at most `size` connections.
     pub fn new(env: &Env, size: usize) -> Self {
-        Lobby {
+        UnauthenticatedConnections {
             size,
             waiting: Arc::default(),
             log: PacedLog::new(env),
@@ -76,13 +76,12 @@ impl Lobby {
     }
 }
 
-impl Waiting {
+impl WaitingConnections {
     /// Evicts one connection and returns its host.
     fn evict(&mut self) -> Option<String> {
-        let ranked = self
-            .hosts
-            .iter()
-            .filter_map(|(host, all)| Some((all.len(), Reverse(*all.keys().next()?), host)));
+        let ranked = self.hosts.iter().filter_map(|(host, connections)| {
+            Some((connections.len(), Reverse(*connections.keys().next()?), host))
+        });
         let (_, Reverse(oldest), host) = ranked.max()?;
         let host = host.clone();
         // The connection may be closing already.
@@ -91,9 +90,9 @@ impl Waiting {
     }
 
     fn remove(&mut self, host: &str, arrival: u64) -> Option<oneshot::Sender<()>> {
-        let all = self.hosts.get_mut(host)?;
-        let removed = all.remove(&arrival);
-        if all.is_empty() {
+        let connections = self.hosts.get_mut(host)?;
+        let removed = connections.remove(&arrival);
+        if connections.is_empty() {
             self.hosts.remove(host);
         }
         removed

@@ -10,7 +10,7 @@ use redoubt_proto::v1;
 use redoubt_proto::v1::Reason;
 use redoubt_proto::v1::append_response::Outcome;
 use redoubt_proto::v1::journal_client::JournalClient;
-use redoubt_tests::{Abused, DevCluster, Options};
+use redoubt_tests::{DevCluster, LoadedCluster, Options};
 use redoubt_types::payload_crc;
 use std::time::Duration;
 use tonic::transport::Channel;
@@ -22,11 +22,11 @@ pub const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\nevil!\r\n$1\r\nv\r\n";
 
 /// How much a process may grow beyond its size under the load alone. This covers a few of the largest messages (16 MB each), which a node
 /// receives before it checks them, and the proposals that the log keeps in memory.
-const GROWN_MAX: u64 = 160 << 20;
+const GROWTH_BYTES_MAX: u64 = 160 << 20;
 
 /// A cluster in its second epoch or later, with clients of the leader and of one follower.
-pub struct Asked {
-    pub abused: Abused,
+pub struct RawJournal {
+    pub loaded: LoadedCluster,
     pub leader: JournalClient<Channel>,
     pub follower: JournalClient<Channel>,
 }
@@ -38,41 +38,41 @@ async fn journal_at(address: &str) -> JournalClient<Channel> {
         .max_encoding_message_size(usize::MAX)
 }
 
-impl Asked {
-    pub async fn start() -> Asked {
+impl RawJournal {
+    pub async fn start() -> RawJournal {
         let cluster = DevCluster::start(Options::default()).await;
         cluster.kill_all(&["proxy-1"]).await;
-        let abused = Abused::of(cluster, GROWN_MAX).await;
-        let leader = abused.cluster.leader().await;
-        let journals = abused.cluster.of_kind("journal");
-        let of = |leads: bool| {
+        let loaded = LoadedCluster::with_cluster(cluster, GROWTH_BYTES_MAX).await;
+        let leader = loaded.cluster.leader().await;
+        let journals = loaded.cluster.components_of_kind("journal");
+        let address_of = |leads: bool| {
             let found = journals.iter().find(|j| (j.name == leader) == leads);
             found.expect("a journal node").address.clone()
         };
-        Asked {
-            leader: journal_at(&of(true)).await,
-            follower: journal_at(&of(false)).await,
-            abused,
+        RawJournal {
+            leader: journal_at(&address_of(true)).await,
+            follower: journal_at(&address_of(false)).await,
+            loaded,
         }
     }
 
-    pub async fn described(&self) -> Description {
-        let journal = self.abused.cluster.journal();
+    pub async fn describe(&self) -> Description {
+        let journal = self.loaded.cluster.journal();
         journal.describe(SOON).await.expect("the journal answers")
     }
 
     /// Returns an append whose fields are all valid at this moment. A test must make it invalid before sending it.
-    pub async fn right(&self) -> v1::AppendRequest {
-        let d = self.described().await;
+    pub async fn valid_append(&self) -> v1::AppendRequest {
+        let description = self.describe().await;
         v1::AppendRequest {
             request_id: 7,
-            cluster_id: d.cluster.to_string(),
+            cluster_id: description.cluster.to_string(),
             journal: "default".into(),
             entry: Some(v1::Entry {
-                epoch: d.writer.epoch.expect("a writer").get(),
-                replid: d.lineage.last().replid.to_string(),
-                start: d.position.pending_end.get(),
-                chain: d.position.pending_chain.get(),
+                epoch: description.writer.epoch.expect("a writer").get(),
+                replid: description.lineage.last().replid.to_string(),
+                start: description.position.pending_end.get(),
+                chain: description.position.pending_chain.get(),
                 payload: SET.into(),
                 payload_crc: payload_crc(SET),
                 captured_wall_ms: 1,
@@ -81,18 +81,18 @@ impl Asked {
     }
 
     /// Asserts that the cluster is unaffected and that no refused write was stored.
-    pub async fn unhurt(self) {
-        self.abused.unhurt(&["evil!"]).await;
+    pub async fn assert_unaffected(self) {
+        self.loaded.assert_unaffected(&["evil!"]).await;
     }
 }
 
 /// Asserts that a request was refused for `reason`, with a message.
-pub fn assert_refused(what: &str, refused: Option<&v1::Refusal>, reason: Reason) {
-    let refused = refused.unwrap_or_else(|| panic!("{what} was not refused"));
+pub fn assert_refused(case: &str, refused: Option<&v1::Refusal>, reason: Reason) {
+    let refused = refused.unwrap_or_else(|| panic!("{case} was not refused"));
     let got = refused.reason();
-    assert_eq!(got, reason, "{what}: {}", refused.message);
-    assert!(!refused.message.is_empty(), "{what} is refused without a word");
-    println!("{what}: {}", refused.message);
+    assert_eq!(got, reason, "{case}: {}", refused.message);
+    assert!(!refused.message.is_empty(), "{case} is refused without a word");
+    println!("{case}: {}", refused.message);
 }
 
 /// Sends appends on one stream and returns the responses.
@@ -102,42 +102,45 @@ pub async fn append(
 ) -> Vec<v1::AppendResponse> {
     let count = requests.len();
     let stream = futures_util::stream::iter(requests);
-    let mut answers = journal
+    let mut response_stream = journal
         .append(stream)
         .await
         .expect("an append stream")
         .into_inner();
-    let mut all = Vec::new();
-    while all.len() < count {
-        let answer = tokio::time::timeout(SOON, answers.message())
+    let mut responses = Vec::new();
+    while responses.len() < count {
+        let response = tokio::time::timeout(SOON, response_stream.message())
             .await
             .expect("an answer in time");
-        all.push(answer.expect("an answer").expect("an answer to each append"));
+        responses.push(response.expect("an answer").expect("an answer to each append"));
     }
-    all
+    responses
 }
 
-pub fn refusal_of(answer: &v1::AppendResponse) -> Option<&v1::Refusal> {
-    match answer.outcome.as_ref() {
+pub fn refusal_of(response: &v1::AppendResponse) -> Option<&v1::Refusal> {
+    match response.outcome.as_ref() {
         Some(Outcome::Refused(refused)) => Some(refused),
         _ => None,
     }
 }
 
-/// Sends a valid append after `spoil` has changed it, and returns the response.
-pub async fn spoiled(asked: &mut Asked, spoil: impl Fn(&mut v1::AppendRequest)) -> v1::AppendResponse {
-    let mut request = asked.right().await;
-    spoil(&mut request);
-    let answers = append(&mut asked.leader, vec![request]).await;
-    assert_eq!(answers[0].request_id, 7);
-    answers.into_iter().next().expect("one answer")
+/// Sends a valid append after `modify` has changed it, and returns the response.
+pub async fn send_modified_append(
+    raw_journal: &mut RawJournal,
+    modify: impl Fn(&mut v1::AppendRequest),
+) -> v1::AppendResponse {
+    let mut request = raw_journal.valid_append().await;
+    modify(&mut request);
+    let responses = append(&mut raw_journal.leader, vec![request]).await;
+    assert_eq!(responses[0].request_id, 7);
+    responses.into_iter().next().expect("one answer")
 }
 
 pub fn entry(request: &mut v1::AppendRequest) -> &mut v1::Entry {
     request.entry.as_mut().expect("an entry")
 }
 
-pub fn pay(request: &mut v1::AppendRequest, payload: Vec<u8>) {
+pub fn set_payload(request: &mut v1::AppendRequest, payload: Vec<u8>) {
     entry(request).payload_crc = payload_crc(&payload);
     entry(request).payload = payload.into();
 }

@@ -1,6 +1,6 @@
 //! A capture session in this process, between a real redis-server and a real journal of one node.
 
-use super::{SOON, Server};
+use super::{Server, TIMEOUT};
 use bytes::BytesMut;
 use redoubt_client::{AppendStart, Client, Session as SessionRecord, TailEvent};
 use redoubt_env::{Env, Task};
@@ -29,7 +29,7 @@ const TERMS: LeaseTerms = LeaseTerms {
 };
 
 /// Runs one command of each kind that affects framing: plain, large, transaction, script and another database.
-pub(crate) async fn effects_of(control: &mut Control, round: usize) {
+pub(crate) async fn write_varied_commands(control: &mut Control, round: usize) {
     let n = round.to_string();
     let large = vec![b'v'; 1 + (round * 7919) % 100_000];
     let script = "redis.call('SET', KEYS[1], 'x') redis.call('INCR', 'n') return 1";
@@ -48,14 +48,14 @@ pub(crate) async fn effects_of(control: &mut Control, round: usize) {
         vec![b"PUBLISH", b"channel", b"message"],
     ];
     for command in commands {
-        let answer = control.call(&command, SOON).await.unwrap();
-        assert_eq!(answer.as_error(), None);
+        let reply = control.call(&command, TIMEOUT).await.unwrap();
+        assert_eq!(reply.as_error(), None);
     }
 }
 
 /// Returns the `Target` with which capture attaches to the server's stream at its current offset.
 pub(crate) async fn target(env: &Env, server: &Server) -> Target {
-    let info = server.control(env).await.call(&[b"INFO"], SOON).await.unwrap();
+    let info = server.control(env).await.call(&[b"INFO"], TIMEOUT).await.unwrap();
     let text = info.as_bytes().unwrap();
     let (identity, replication) = (parse_server(text).unwrap(), parse_replication(text).unwrap());
     Target {
@@ -67,7 +67,7 @@ pub(crate) async fn target(env: &Env, server: &Server) -> Target {
     }
 }
 
-pub(crate) struct Station {
+pub(crate) struct CaptureSetup {
     pub(crate) env: Env,
     pub(crate) server: Server,
     /// The server's stream from the session's beginning.
@@ -81,7 +81,7 @@ pub(crate) struct Station {
     dir: TempDir,
 }
 
-impl Station {
+impl CaptureSetup {
     /// Starts an empty server, and a session at the journal's beginning.
     pub(crate) async fn new() -> Self {
         let env = Env::real();
@@ -97,7 +97,7 @@ impl Station {
         let node = node(&address, &dir);
         let config = client_config(vec![address.clone()], "default");
         let client = Client::new(env.clone(), config);
-        client.bootstrap(SOON).await.unwrap();
+        client.bootstrap(TIMEOUT).await.unwrap();
         let (session, append, buffer) = session(&env, &client, &target).await;
         let (link, _) = Link::attach(&env, &target).await.unwrap();
         let terms = CaptureTerms {
@@ -109,7 +109,7 @@ impl Station {
         let capture = env.spawn(capture.run(append, async move {
             let _ = stopped.wait_for(|s| *s).await;
         }));
-        Station {
+        CaptureSetup {
             env,
             server,
             target,
@@ -129,8 +129,12 @@ impl Station {
     }
 
     /// Waits for the session to end and returns the reason.
-    pub(crate) async fn ended(&mut self) -> EndReason {
-        self.env.timeout(SOON, &mut self.capture).await.unwrap().unwrap()
+    pub(crate) async fn wait_for_end(&mut self) -> EndReason {
+        self.env
+            .timeout(TIMEOUT, &mut self.capture)
+            .await
+            .unwrap()
+            .unwrap()
     }
 
     /// Returns the server's offset.
@@ -148,16 +152,18 @@ impl Station {
     }
 
     /// Waits until everything before `end` is committed.
-    pub(crate) async fn committed(&self, end: Offset) {
-        self.until(async || self.session.hold.committed() >= end).await;
+    pub(crate) async fn wait_committed(&self, end: Offset) {
+        self.wait_until(async || self.session.hold.committed() >= end)
+            .await;
     }
 
     /// Waits until the server has capture's acknowledgement of everything before `end`.
-    pub(crate) async fn acked(&self, end: Offset) {
-        self.until(async || self.acked_offset().await >= Some(end)).await;
+    pub(crate) async fn wait_acked(&self, end: Offset) {
+        self.wait_until(async || self.acked_offset().await >= Some(end))
+            .await;
     }
 
-    async fn until(&self, done: impl AsyncFn() -> bool) {
+    async fn wait_until(&self, done: impl AsyncFn() -> bool) {
         let waiting = async {
             while !done().await {
                 self.env.sleep(Duration::from_millis(5)).await;
@@ -165,7 +171,7 @@ impl Station {
         };
         if self
             .env
-            .timeout(redoubt_env::planted::patience(SOON), waiting)
+            .timeout(redoubt_env::planted::patience(TIMEOUT), waiting)
             .await
             .is_err()
         {
@@ -179,7 +185,7 @@ impl Station {
         let wanted = end.since(self.target.from).unwrap() as usize;
         let (mut tail, mut bytes) = (self.client.tail(self.target.from, false), BytesMut::new());
         while bytes.len() < wanted {
-            match self.env.timeout(SOON, tail.next()).await.unwrap().unwrap() {
+            match self.env.timeout(TIMEOUT, tail.next()).await.unwrap().unwrap() {
                 TailEvent::Entry(entry) => bytes.extend_from_slice(&entry.bytes),
                 TailEvent::End => break,
                 TailEvent::Lineage(_) | TailEvent::Mark { .. } => {}
@@ -190,7 +196,7 @@ impl Station {
 
     pub(crate) async fn stop_journal(&mut self) {
         let stopped = self.node.take().unwrap().stop();
-        assert!(self.env.timeout(SOON, stopped).await.unwrap().success());
+        assert!(self.env.timeout(TIMEOUT, stopped).await.unwrap().success());
     }
 
     pub(crate) async fn start_journal(&mut self) {
@@ -208,7 +214,7 @@ fn node(address: &str, dir: &TempDir) -> Program {
 async fn session(env: &Env, client: &Client, target: &Target) -> (Arc<Session>, Append, DoubleBuffer) {
     let holder = HolderId::new(env.random_nonzero()).unwrap();
     let grant = client
-        .acquire(holder, "station", TERMS.duration, SOON)
+        .acquire(holder, "station", TERMS.duration, TIMEOUT)
         .await
         .unwrap();
     let (epoch, at) = (grant.epoch, target.from);
@@ -218,13 +224,13 @@ async fn session(env: &Env, client: &Client, target: &Target) -> (Arc<Session>, 
         at,
         server: "redis".to_owned(),
     };
-    client.record_session(&record, SOON).await.unwrap();
+    client.record_session(&record, TIMEOUT).await.unwrap();
     let step = LineageStep {
         replid: target.under,
         from: at,
         epoch: Some(epoch),
     };
-    client.record_lineage(&step, SOON).await.unwrap();
+    client.record_lineage(&step, TIMEOUT).await.unwrap();
     let keeper = LeaseKeeper::start(env, client.clone(), epoch, holder, TERMS, grant.sent_at);
     let hold = Hold::new(at, keeper.until(), env.clone());
     let session = Arc::new(Session::new(

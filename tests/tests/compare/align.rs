@@ -1,27 +1,27 @@
 //! Matches replies to commands. The replies of the plain server, which has no proxy, decide which command each reply belongs to.
 
 use super::frame::Frame;
-use super::generate::{Sent, State};
-use super::rules::{self, Alike};
-use super::table::Covered;
+use super::generate::{ConnectionState, SentCommand};
+use super::rules::{self, MatchRule};
+use super::table::Coverage;
 use std::collections::{BTreeSet, VecDeque};
 
 /// Tracks the commands of one connection that still wait for their replies.
 #[derive(Default)]
-pub(crate) struct Aligned {
-    waiting: VecDeque<Sent>,
+pub(crate) struct ReplyMatcher {
+    waiting: VecDeque<SentCommand>,
     /// How many channels the server has confirmed so far for the first waiting command.
     confirmed: usize,
     in_multi: bool,
-    queued: Vec<Sent>,
+    queued: Vec<SentCommand>,
     /// The connection's subscriptions: the kind, and the channel or pattern.
     subscriptions: BTreeSet<(u8, Vec<u8>)>,
     sentinels: usize,
 }
 
-impl Aligned {
-    pub(crate) fn state(&self) -> State {
-        State {
+impl ReplyMatcher {
+    pub(crate) fn state(&self) -> ConnectionState {
+        ConnectionState {
             in_multi: self.in_multi,
             subscribed: !self.subscriptions.is_empty(),
         }
@@ -37,7 +37,7 @@ impl Aligned {
         }
     }
 
-    pub(crate) fn sent(&mut self, commands: Vec<Sent>) {
+    pub(crate) fn record_sent(&mut self, commands: Vec<SentCommand>) {
         self.waiting.extend(commands);
     }
 
@@ -49,25 +49,31 @@ impl Aligned {
         &mut self,
         plain: &[Frame],
         proxied: &[Frame],
-        covered: &mut Covered,
+        covered: &mut Coverage,
     ) -> Result<(), String> {
         let (plain, proxied) = (in_fixed_order(plain), in_fixed_order(proxied));
         for (i, a) in plain.iter().enumerate() {
-            let sent = self.answered(a);
+            let sent = self.match_command(a);
             let Some(b) = proxied.get(i) else {
                 return Err(format!(
                     "{}: {} from the plain server, nothing from the proxy",
-                    name(&sent),
+                    describe_command(&sent),
                     a.show()
                 ));
             };
             if let Some(sent) = sent.as_ref().filter(|sent| !sent.sentinel) {
                 covered.count(sent, a.is_error());
             }
-            self.judge(a, b, sent.as_ref())
-                .map_err(|()| format!("{}:\n  plain   {}\n  proxied {}", name(&sent), a.show(), b.show()))?;
+            self.compare_reply(a, b, sent.as_ref()).map_err(|()| {
+                format!(
+                    "{}:\n  plain   {}\n  proxied {}",
+                    describe_command(&sent),
+                    a.show(),
+                    b.show()
+                )
+            })?;
             if let Some(sent) = sent {
-                self.follow(a, sent);
+                self.update_state(a, sent);
             }
         }
         match proxied.get(plain.len()) {
@@ -77,7 +83,7 @@ impl Aligned {
     }
 
     /// Returns the command that a frame answers, or `None` for a push.
-    fn answered(&mut self, frame: &Frame) -> Option<Sent> {
+    fn match_command(&mut self, frame: &Frame) -> Option<SentCommand> {
         let word = frame.items().first().map(Frame::bytes).unwrap_or_default();
         let pushed = matches!(frame.kind(), b'>' | b'*');
         let counts = frame.items().len() == 3 && frame.items()[2].kind() == b':';
@@ -87,14 +93,14 @@ impl Aligned {
             return None;
         }
         if confirms {
-            let of_kind = self.subscribe(word, frame);
+            let subscriptions_of_kind = self.record_confirmation(word, frame);
             self.drop_silent();
             if self.waiting.front().is_some_and(|s| s.name.as_bytes() == word) {
                 self.confirmed += 1;
                 // Unsubscribing from all channels yields one confirmation per channel, or a single one if there was no channel.
                 let channels = self.waiting[0].args.len() - 1;
-                let left_all = channels == 0 && of_kind == 0;
-                if left_all || channels == self.confirmed {
+                let unsubscribed_all = channels == 0 && subscriptions_of_kind == 0;
+                if unsubscribed_all || channels == self.confirmed {
                     self.confirmed = 0;
                     return self.waiting.pop_front();
                 }
@@ -106,7 +112,7 @@ impl Aligned {
     }
 
     /// Records the confirmation of a subscribe or unsubscribe command. Returns how many subscriptions of that kind now exist.
-    fn subscribe(&mut self, word: &[u8], frame: &Frame) -> usize {
+    fn record_confirmation(&mut self, word: &[u8], frame: &Frame) -> usize {
         let kind = match word {
             b"psubscribe" | b"punsubscribe" => b'p',
             b"ssubscribe" | b"sunsubscribe" => b's',
@@ -127,25 +133,34 @@ impl Aligned {
         }
     }
 
-    fn judge(&self, a: &Frame, b: &Frame, sent: Option<&Sent>) -> Result<(), ()> {
-        let leaves_all = |sent: &&Sent| sent.args.len() == 1 && sent.name.ends_with("unsubscribe");
-        let Some(sent) = sent.filter(|sent| !leaves_all(sent)) else {
-            return if pushed_alike(a, b) { Ok(()) } else { Err(()) };
+    fn compare_reply(&self, a: &Frame, b: &Frame, sent: Option<&SentCommand>) -> Result<(), ()> {
+        let unsubscribes_all =
+            |sent: &&SentCommand| sent.args.len() == 1 && sent.name.ends_with("unsubscribe");
+        let Some(sent) = sent.filter(|sent| !unsubscribes_all(sent)) else {
+            return if are_pushes_equivalent(a, b) {
+                Ok(())
+            } else {
+                Err(())
+            };
         };
         if let Some(label) = sent.refused {
             let refusal = format!("ERR {label} is refused by Redoubt: ");
             let refused = b.kind() == b'-' && b.bytes().starts_with(refusal.as_bytes());
-            let stands_in = a
+            let is_substitute_error = a
                 .bytes()
                 .starts_with(b"ERR unknown command 'REFUSED-BY-THE-PROXY'");
-            return if refused && stands_in { Ok(()) } else { Err(()) };
+            return if refused && is_substitute_error {
+                Ok(())
+            } else {
+                Err(())
+            };
         }
         let executed = sent.name == "exec" && !a.items().is_empty();
-        let apart = |frame: &Frame| -> (Vec<Frame>, Vec<Frame>) {
+        let split_messages = |frame: &Frame| -> (Vec<Frame>, Vec<Frame>) {
             let items = in_fixed_order(frame.items());
             items.into_iter().partition(Frame::is_message)
         };
-        let ((a_messages, a_replies), (b_messages, b_replies)) = (apart(a), apart(b));
+        let ((a_messages, a_replies), (b_messages, b_replies)) = (split_messages(a), split_messages(b));
         let same = if executed && a_replies.len() == self.queued.len() && a.kind() == b.kind() {
             a_messages == b_messages
                 && a_replies.len() == b_replies.len()
@@ -156,25 +171,29 @@ impl Aligned {
                     .all(|((a, b), sent)| rules::alike(a, b, rule(sent)))
         } else {
             // The command's rule does not apply to the reply `QUEUED`.
-            let alike = if a.says("QUEUED") { Alike::Same } else { rule(sent) };
+            let alike = if a.has_text("QUEUED") {
+                MatchRule::Same
+            } else {
+                rule(sent)
+            };
             rules::alike(a, b, alike)
         };
         if same { Ok(()) } else { Err(()) }
     }
 
     /// Updates the connection's state from a reply.
-    fn follow(&mut self, frame: &Frame, sent: Sent) {
+    fn update_state(&mut self, frame: &Frame, sent: SentCommand) {
         match sent.name.as_str() {
-            "multi" if frame.says("OK") => self.in_multi = true,
+            "multi" if frame.has_text("OK") => self.in_multi = true,
             // A malformed EXEC discards the queued commands.
             "exec" if frame.bytes().starts_with(b"EXECABORT") => self.end_multi(),
             "exec" if sent.args.len() == 1 && !frame.bytes().starts_with(b"ERR") => self.end_multi(),
-            "discard" if frame.says("OK") => self.end_multi(),
-            "reset" if frame.says("RESET") => {
+            "discard" if frame.has_text("OK") => self.end_multi(),
+            "reset" if frame.has_text("RESET") => {
                 self.end_multi();
                 self.subscriptions.clear();
             }
-            _ if frame.says("QUEUED") && self.in_multi => self.queued.push(sent),
+            _ if frame.has_text("QUEUED") && self.in_multi => self.queued.push(sent),
             _ => {}
         }
     }
@@ -186,9 +205,9 @@ impl Aligned {
 }
 
 /// Whether two pushes, or two confirmations of unsubscribing from all channels, are equivalent.
-fn pushed_alike(a: &Frame, b: &Frame) -> bool {
+fn are_pushes_equivalent(a: &Frame, b: &Frame) -> bool {
     // This push contains a connection id, which differs between the servers.
-    let broken = |f: &Frame| f.items().len() == 2 && f.items()[0].says("tracking-redir-broken");
+    let broken = |f: &Frame| f.items().len() == 2 && f.items()[0].has_text("tracking-redir-broken");
     // Unsubscribing from all channels confirms them in hash table order.
     let left = |f: &Frame| {
         let [word, channel, rest] = f.items() else {
@@ -214,35 +233,38 @@ fn in_fixed_order(frames: &[Frame]) -> Vec<Frame> {
 
 /// Whether the frame is an invalidation that names no keys.
 fn is_flush(frame: &Frame) -> bool {
-    matches!(frame.items(), [word, keys] if frame.kind() == b'>' && word.says("invalidate") && keys.items().is_empty())
+    matches!(frame.items(), [word, keys] if frame.kind() == b'>' && word.has_text("invalidate") && keys.items().is_empty())
 }
 
 fn is_pattern(frame: &Frame) -> bool {
-    frame.items().first().is_some_and(|word| word.says("pmessage"))
+    frame
+        .items()
+        .first()
+        .is_some_and(|word| word.has_text("pmessage"))
 }
 
 /// Returns the comparison rule for a command with these arguments.
-fn rule(sent: &Sent) -> Alike {
+fn rule(sent: &SentCommand) -> MatchRule {
     let digest = sent
         .args
         .get(1)
         .is_some_and(|a| a.to_ascii_lowercase().starts_with(b"digest"));
-    match rules::of(&sent.name).0 {
-        Alike::Type if sent.name == "debug" && digest => Alike::Same,
+    match rules::rule_for(&sent.name).0 {
+        MatchRule::Type if sent.name == "debug" && digest => MatchRule::Same,
         // With a nonzero cursor, the result of a scan depends on the hash table's layout.
-        Alike::Scan
+        MatchRule::Scan
             if sent
                 .args
                 .get(1 + usize::from(sent.name != "scan"))
                 .is_none_or(|c| c != b"0") =>
         {
-            Alike::Type
+            MatchRule::Type
         }
         alike => alike,
     }
 }
 
-fn name(sent: &Option<Sent>) -> String {
+fn describe_command(sent: &Option<SentCommand>) -> String {
     match sent {
         None => "a push".to_owned(),
         Some(sent) => {

@@ -6,13 +6,13 @@ pub(crate) enum Frame {
     /// The type byte and the content, which is a line or a string. A null has the type `_`, or the type `$` or `*` and no content.
     Leaf(u8, Option<Vec<u8>>),
     /// The type byte and the elements; a map's keys and values alternate.
-    All(u8, Vec<Frame>),
+    Aggregate(u8, Vec<Frame>),
 }
 
 impl Frame {
     pub(crate) fn kind(&self) -> u8 {
         match self {
-            Frame::Leaf(kind, _) | Frame::All(kind, _) => *kind,
+            Frame::Leaf(kind, _) | Frame::Aggregate(kind, _) => *kind,
         }
     }
 
@@ -21,7 +21,7 @@ impl Frame {
     }
 
     /// Whether the frame's content is exactly `text`.
-    pub(crate) fn says(&self, text: &str) -> bool {
+    pub(crate) fn has_text(&self, text: &str) -> bool {
         self.bytes() == text.as_bytes()
     }
 
@@ -39,7 +39,7 @@ impl Frame {
 
     pub(crate) fn items(&self) -> &[Frame] {
         match self {
-            Frame::All(_, items) => items,
+            Frame::Aggregate(_, items) => items,
             Frame::Leaf(..) => &[],
         }
     }
@@ -63,7 +63,7 @@ impl Frame {
         match self {
             Frame::Leaf(kind, None) => format!("{}null", *kind as char),
             Frame::Leaf(kind, Some(bytes)) => format!("{}{}", *kind as char, bytes.escape_ascii()),
-            Frame::All(kind, items) => {
+            Frame::Aggregate(kind, items) => {
                 let items: Vec<String> = items.iter().map(Frame::describe).collect();
                 format!("{}[{}]", *kind as char, items.join(", "))
             }
@@ -107,14 +107,14 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<(Frame, usize)> {
                 items.push(item);
                 at += len;
             }
-            Some((Frame::All(kind, items), at))
+            Some((Frame::Aggregate(kind, items), at))
         }
         other => panic!("a reply can't begin with {:?}", other as char),
     }
 }
 
 #[test]
-fn a_message_among_a_transactions_replies_displaces_none_of_them() {
+fn a_message_inside_an_exec_reply_does_not_count_as_an_element() {
     let exec = b"*2\r\n:1\r\n>3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\nm\r\n:2\r\n";
     let (frame, len) = parse(exec).expect("a whole frame");
     assert_eq!(frame.show(), "*[:1, >[$message, $c, $m], :2]");

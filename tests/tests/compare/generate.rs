@@ -1,15 +1,15 @@
 //! Generates random test programs. It chooses each command, its arguments, and the connection that sends it.
 
-use super::grammar::{Argument, Command, Kind};
+use super::grammar::{Argument, ArgumentKind, Command};
 use super::rules;
 use super::special;
-use super::values::{self, Learned};
-use redoubt_tests::Dice;
+use super::values::{self, ServerValues};
+use redoubt_tests::Random;
 use std::collections::BTreeMap;
 
 /// One command as it is sent.
 #[derive(Clone, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct SentCommand {
     /// The command's name in the server's table. It is empty for malformed input.
     pub(crate) name: String,
     pub(crate) args: Vec<Vec<u8>>,
@@ -25,9 +25,9 @@ pub(crate) struct Sent {
     pub(crate) sentinel: bool,
 }
 
-impl Sent {
-    pub(crate) fn new(name: &str, args: Vec<Vec<u8>>) -> Sent {
-        Sent {
+impl SentCommand {
+    pub(crate) fn new(name: &str, args: Vec<Vec<u8>>) -> SentCommand {
+        SentCommand {
             name: name.to_owned(),
             refused: rules::refused(&args),
             args,
@@ -49,36 +49,40 @@ impl Sent {
     }
 
     /// Builds a command from literal words.
-    pub(crate) fn of(words: &[&str]) -> Sent {
+    pub(crate) fn from_words(words: &[&str]) -> SentCommand {
         let args = words.iter().map(|w| w.as_bytes().to_vec()).collect();
         let words: Vec<String> = words.iter().map(|w| w.to_ascii_lowercase()).collect();
         let container = ["client", "xgroup"].contains(&words[0].as_str());
         let name = words[..1 + usize::from(container)].join("|");
-        Sent::new(&name, args)
+        SentCommand::new(&name, args)
     }
 }
 
 /// Commands that one connection sends at once.
 pub(crate) struct Step {
     pub(crate) connection: usize,
-    pub(crate) commands: Vec<Sent>,
+    pub(crate) commands: Vec<SentCommand>,
     /// Whether the step waits for a blocking command to time out.
-    pub(crate) wait_through: bool,
+    pub(crate) waits_for_timeout: bool,
 }
 
 impl Step {
     /// Returns a step in which the first connection unblocks the connection `blocked`. `state` is the first connection's state. If a
     /// transaction is open there, the step discards it first, because it would queue the command.
-    pub(crate) fn unblock(blocked: usize, state: State) -> Step {
-        let args = vec![b"CLIENT".to_vec(), b"UNBLOCK".to_vec(), special::id_of(blocked)];
-        let mut commands = vec![Sent::new("client|unblock", args)];
+    pub(crate) fn unblock(blocked: usize, state: ConnectionState) -> Step {
+        let args = vec![
+            b"CLIENT".to_vec(),
+            b"UNBLOCK".to_vec(),
+            special::id_placeholder(blocked),
+        ];
+        let mut commands = vec![SentCommand::new("client|unblock", args)];
         if state.in_multi {
-            commands.insert(0, Sent::of(&["DISCARD"]));
+            commands.insert(0, SentCommand::from_words(&["DISCARD"]));
         }
         Step {
             connection: 0,
             commands,
-            wait_through: false,
+            waits_for_timeout: false,
         }
     }
 }
@@ -87,11 +91,11 @@ impl Generator {
     /// Returns a `CLIENT KILL` of another client, the sender, no client, or all subscribers.
     pub(crate) fn kill(&mut self) -> Step {
         let mut args: Vec<Vec<u8>> = ["CLIENT", "KILL"].map(|w| w.as_bytes().to_vec()).into();
-        let mut say = |words: &str| args.extend(words.split(' ').map(|w| w.as_bytes().to_vec()));
+        let mut push_words = |words: &str| args.extend(words.split(' ').map(|w| w.as_bytes().to_vec()));
         if self.dice.percent(20) {
-            say("TYPE pubsub");
+            push_words("TYPE pubsub");
         } else {
-            say(self.dice.pick(&[
+            push_words(self.dice.pick(&[
                 "ID",
                 "ID",
                 "ID",
@@ -103,15 +107,15 @@ impl Generator {
         }
         Step {
             connection: 0,
-            commands: vec![Sent::new("client|kill", args)],
-            wait_through: false,
+            commands: vec![SentCommand::new("client|kill", args)],
+            waits_for_timeout: false,
         }
     }
 }
 
 /// The part of a connection's state that affects which commands are sent.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct State {
+pub(crate) struct ConnectionState {
     pub(crate) in_multi: bool,
     pub(crate) subscribed: bool,
 }
@@ -123,7 +127,7 @@ const SUBSCRIBERS: usize = 2;
 const BLOCKERS: usize = 4;
 
 /// Malformed requests. The server replies with an error and closes the connection.
-const WRONG: &[&str] = &[
+const MALFORMED_REQUESTS: &[&str] = &[
     "*x\r\n",
     "*1\r\n+oops\r\n",
     "*1\r\n$x\r\n",
@@ -133,14 +137,14 @@ const WRONG: &[&str] = &[
 
 /// A generator of random programs.
 pub(crate) struct Generator {
-    pub(crate) dice: Dice,
-    pub(crate) learned: Learned,
+    pub(crate) dice: Random,
+    pub(crate) learned: ServerValues,
     /// The commands, each with its weight.
     commands: Vec<(Command, usize)>,
-    weights: usize,
+    total_weight: usize,
     numkeys: Option<usize>,
     /// The common length of two argument lists that belong together.
-    together: Option<usize>,
+    paired_list_len: Option<usize>,
     entries: u64,
 }
 
@@ -148,19 +152,19 @@ impl Generator {
     pub(crate) fn new(seed: u64, commands: Vec<Command>) -> Generator {
         let commands: Vec<(Command, usize)> = commands
             .into_iter()
-            .filter(|c| rules::left_out(&c.name).is_none())
+            .filter(|c| rules::reason_to_skip(&c.name).is_none())
             .map(|c| {
                 let weight = weight(&c);
                 (c, weight)
             })
             .collect();
         Generator {
-            weights: commands.iter().map(|(_, w)| w).sum(),
+            total_weight: commands.iter().map(|(_, w)| w).sum(),
             commands,
-            dice: Dice::new(seed, 0),
-            learned: Learned::default(),
+            dice: Random::new(seed, 0),
+            learned: ServerValues::default(),
             numkeys: None,
-            together: None,
+            paired_list_len: None,
             entries: 0,
         }
     }
@@ -174,7 +178,7 @@ impl Generator {
     }
 
     /// Returns the next step, for a connection that `may_send` allows.
-    pub(crate) fn step(&mut self, states: &[State], may_send: impl Fn(usize) -> bool) -> Step {
+    pub(crate) fn step(&mut self, states: &[ConnectionState], may_send: impl Fn(usize) -> bool) -> Step {
         let connection = loop {
             let c = if self.dice.percent(50) {
                 self.dice.index(SUBSCRIBERS)
@@ -188,16 +192,16 @@ impl Generator {
         let mut step = Step {
             connection,
             commands: Vec::new(),
-            wait_through: false,
+            waits_for_timeout: false,
         };
         let mut state = states[connection];
         // A RESP2 subscriber gets an error for most commands.
         if state.subscribed && self.dice.percent(50) {
-            step.commands.push(Sent::of(&["RESET"]));
-            state = State::default();
+            step.commands.push(SentCommand::from_words(&["RESET"]));
+            state = ConnectionState::default();
         }
         if !state.in_multi && !state.subscribed && self.dice.percent(2) {
-            self.without_replies(&mut step);
+            self.add_silent_pipeline(&mut step);
             return step;
         }
         let length = match self.dice.index(10) {
@@ -207,20 +211,20 @@ impl Generator {
         };
         while step.commands.len() < length {
             if self.dice.index(500) == 0 {
-                let mut bad = Sent::new("", Vec::new());
-                bad.raw = Some(WRONG[self.dice.index(WRONG.len())]);
+                let mut bad = SentCommand::new("", Vec::new());
+                bad.raw = Some(MALFORMED_REQUESTS[self.dice.index(MALFORMED_REQUESTS.len())]);
                 step.commands.push(bad);
                 break;
             }
             if self.dice.percent(4) {
-                self.make(&mut step.commands);
+                self.add_key_setup(&mut step.commands);
                 continue;
             }
             if !state.in_multi && self.dice.percent(2) {
-                self.transaction(&mut step.commands);
+                self.add_transaction(&mut step.commands);
                 continue;
             }
-            let last = self.add(&mut step, &mut state);
+            let last = self.add_random_command(&mut step, &mut state);
             if last {
                 break;
             }
@@ -229,9 +233,9 @@ impl Generator {
     }
 
     /// Adds one random command. Returns whether it must be the step's last.
-    fn add(&mut self, step: &mut Step, state: &mut State) -> bool {
-        let command = self.draw(if state.in_multi { 0 } else { step.connection });
-        let mut sent = self.write(&command);
+    fn add_random_command(&mut self, step: &mut Step, state: &mut ConnectionState) -> bool {
+        let command = self.pick_command(if state.in_multi { 0 } else { step.connection });
+        let mut sent = self.with_random_arguments(&command);
         let word = sent.args[0].to_ascii_lowercase();
         match word.as_slice() {
             b"multi" if sent.args.len() == 1 => state.in_multi = true,
@@ -250,16 +254,16 @@ impl Generator {
         if blocks {
             let forever = step.connection >= BLOCKERS && self.dice.percent(50);
             special::set_timeout(&mut sent.args, if forever { "0" } else { "0.02" });
-            step.wait_through = !forever;
+            step.waits_for_timeout = !forever;
         }
         let ends = word == b"quit";
         push(sent, &mut step.commands);
         blocks || ends
     }
 
-    fn draw(&mut self, connection: usize) -> Command {
+    fn pick_command(&mut self, connection: usize) -> Command {
         loop {
-            let mut at = self.dice.index(self.weights);
+            let mut at = self.dice.index(self.total_weight);
             let found = self.commands.iter().find(|(_, weight)| {
                 let here = at < *weight;
                 at = at.wrapping_sub(*weight);
@@ -268,7 +272,7 @@ impl Generator {
             let (command, _) = found.expect("weights add up");
             // Only the subscribing connections may subscribe, and never in a transaction, because one command can yield several
             // confirmations.
-            let subscribes = command.group == "pubsub" && command.name.ends_with("subscribe");
+            let subscribes = command.category == "pubsub" && command.name.ends_with("subscribe");
             if !(subscribes && connection < SUBSCRIBERS) {
                 return command.clone();
             }
@@ -276,7 +280,7 @@ impl Generator {
     }
 
     /// Builds `command` with random arguments, which are well-formed most of the time.
-    fn write(&mut self, command: &Command) -> Sent {
+    fn with_random_arguments(&mut self, command: &Command) -> SentCommand {
         let mut args: Vec<Vec<u8>> = command.name.split('|').map(|w| w.as_bytes().to_vec()).collect();
         let words = args.len();
         if self.dice.percent(40) {
@@ -284,24 +288,24 @@ impl Generator {
         }
         if let Some(special) = special::arguments(self, &command.name) {
             args.extend(special);
-            return Sent::new(&command.name, args);
+            return SentCommand::new(&command.name, args);
         }
-        (self.numkeys, self.together) = (None, None);
+        (self.numkeys, self.paired_list_len) = (None, None);
         self.arguments(command, &command.arguments, &mut args);
         if command.name == "xadd" {
             self.entries += 1;
-            special::settle_entry(&mut self.dice, self.entries, &mut args);
+            special::fix_entry_id(&mut self.dice, self.entries, &mut args);
         }
-        special::settle(&mut self.dice, &command.name, &mut args);
+        special::make_deterministic(&mut self.dice, &command.name, &mut args);
         if self.dice.percent(5) {
-            self.spoil(command, &mut args, words);
+            self.make_malformed(command, &mut args, words);
         }
-        Sent::new(&command.name, args)
+        SentCommand::new(&command.name, args)
     }
 
     fn arguments(&mut self, command: &Command, all: &[Argument], out: &mut Vec<Vec<u8>>) {
         for argument in all {
-            let wanted = self.numkeys.is_some() && argument.kind == Kind::Key;
+            let wanted = self.numkeys.is_some() && argument.kind == ArgumentKind::Key;
             if argument.optional && !wanted && self.dice.percent(60) {
                 continue;
             }
@@ -311,8 +315,8 @@ impl Generator {
                 1
             };
             if argument.multiple && command.name.starts_with("xread") && argument.token.is_none() {
-                times = *self.together.get_or_insert(times);
-            } else if argument.kind == Kind::Key && argument.multiple {
+                times = *self.paired_list_len.get_or_insert(times);
+            } else if argument.kind == ArgumentKind::Key && argument.multiple {
                 times = self.numkeys.take().unwrap_or(times);
             }
             for i in 0..times {
@@ -330,8 +334,8 @@ impl Generator {
                     );
                 }
                 match argument.kind {
-                    Kind::Token => {}
-                    Kind::OneOf => {
+                    ArgumentKind::Token => {}
+                    ArgumentKind::OneOf => {
                         let chosen = &argument.inner[self.dice.index(argument.inner.len())];
                         let chosen = Argument {
                             optional: false,
@@ -339,16 +343,16 @@ impl Generator {
                         };
                         self.arguments(command, std::slice::from_ref(&chosen), out);
                     }
-                    Kind::Block => self.arguments(command, &argument.inner, out),
-                    Kind::Integer if argument.name == "numkeys" => {
+                    ArgumentKind::Block => self.arguments(command, &argument.inner, out),
+                    ArgumentKind::Integer if argument.name == "numkeys" => {
                         let n = self.dice.index(3) + usize::from(!command.name.contains("eval"));
-                        let told = if self.dice.percent(3) {
+                        let numkeys_text = if self.dice.percent(3) {
                             "-1".to_owned()
                         } else {
                             n.to_string()
                         };
                         self.numkeys = Some(n);
-                        out.push(told.into_bytes());
+                        out.push(numkeys_text.into_bytes());
                     }
                     _ => out.push(values::value(&mut self.dice, &self.learned, command, argument)),
                 }
@@ -357,7 +361,7 @@ impl Generator {
     }
 
     /// Makes a command malformed. A blocking command loses all arguments, so it can't block with a wrong timeout.
-    fn spoil(&mut self, command: &Command, args: &mut Vec<Vec<u8>>, words: usize) {
+    fn make_malformed(&mut self, command: &Command, args: &mut Vec<Vec<u8>>, words: usize) {
         if command.blocking {
             args.truncate(words);
             return;
@@ -372,10 +376,10 @@ impl Generator {
     }
 
     /// Adds commands that recreate a key with some data.
-    fn make(&mut self, to: &mut Vec<Sent>) {
+    fn add_key_setup(&mut self, out: &mut Vec<SentCommand>) {
         let n = self.dice.index(3);
         let key = |kind: &str| format!("{kind}:{n}");
-        let made: &[&[&str]] = match self.dice.index(10) {
+        let setup: &[&[&str]] = match self.dice.index(10) {
             0 => &[&["SET", "s", "10"], &["APPEND", "s", "1"]],
             1 => &[&["RPUSH", "l", "a", "b", "c", "10", "7", "a"]],
             2 => &[&["HSET", "h", "f0", "1", "f1", "two", "f2", "3.5"]],
@@ -418,73 +422,80 @@ impl Generator {
         let keyed = |words: &[&str]| -> Vec<String> {
             // Only the first match is the key, because elements can look like keys.
             let at = words.iter().position(|w| is_key(w)).expect("each has a key");
-            let of = |(i, w): (usize, &&str)| if i == at { key(w) } else { (*w).to_owned() };
-            words.iter().enumerate().map(of).collect()
+            let expand_key = |(i, w): (usize, &&str)| if i == at { key(w) } else { (*w).to_owned() };
+            words.iter().enumerate().map(expand_key).collect()
         };
-        let first = keyed(made[0]);
+        let first = keyed(setup[0]);
         let name = first
             .iter()
             .find(|w| w.contains(':'))
             .expect("each has a key")
             .clone();
-        to.push(Sent::of(&["DEL", &name]));
-        for words in made {
+        out.push(SentCommand::from_words(&["DEL", &name]));
+        for words in setup {
             let words = keyed(words);
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            to.push(Sent::of(&words));
+            out.push(SentCommand::from_words(&words));
         }
     }
 
     /// Adds a whole transaction, sometimes with a watched key.
-    fn transaction(&mut self, to: &mut Vec<Sent>) {
+    fn add_transaction(&mut self, out: &mut Vec<SentCommand>) {
         if self.dice.percent(50) {
             let key = values::key(&mut self.dice, "generic");
-            to.push(Sent::new("watch", vec![b"WATCH".to_vec(), key]));
+            out.push(SentCommand::new("watch", vec![b"WATCH".to_vec(), key]));
         }
-        to.push(Sent::of(&["MULTI"]));
+        out.push(SentCommand::from_words(&["MULTI"]));
         for _ in 0..1 + self.dice.index(6) {
-            let command = self.draw(0);
-            if command.group == "transactions" || ["quit", "reset", "hello"].contains(&command.name.as_str())
+            let command = self.pick_command(0);
+            if command.category == "transactions"
+                || ["quit", "reset", "hello"].contains(&command.name.as_str())
             {
                 continue;
             }
-            let mut sent = self.write(&command);
+            let mut sent = self.with_random_arguments(&command);
             if command.blocking {
                 special::set_timeout(&mut sent.args, "0.02");
             }
-            push(sent, to);
+            push(sent, out);
         }
-        to.push(Sent::of(&[self.dice.pick(&["EXEC", "EXEC", "EXEC", "DISCARD"])]));
+        out.push(SentCommand::from_words(&[self
+            .dice
+            .pick(&["EXEC", "EXEC", "EXEC", "DISCARD"])]));
     }
 
     /// Adds a pipeline in which some replies are suppressed.
-    fn without_replies(&mut self, step: &mut Step) {
+    fn add_silent_pipeline(&mut self, step: &mut Step) {
         let off = self.dice.percent(50);
-        step.commands
-            .push(Sent::of(&["CLIENT", "REPLY", if off { "OFF" } else { "SKIP" }]));
+        step.commands.push(SentCommand::from_words(&[
+            "CLIENT",
+            "REPLY",
+            if off { "OFF" } else { "SKIP" },
+        ]));
         let wanted = if off { 1 + self.dice.index(20) } else { 1 };
         for _ in 0..wanted {
             let command = loop {
-                let command = self.draw(0);
-                let quiet = !["connection", "pubsub", "transactions"].contains(&command.group.as_str());
+                let command = self.pick_command(0);
+                let quiet = !["connection", "pubsub", "transactions"].contains(&command.category.as_str());
                 if quiet && !command.blocking && command.name != "spop" {
                     break command;
                 }
             };
-            let sent = self.write(&command);
+            let sent = self.with_random_arguments(&command);
             step.commands.push(sent);
         }
         step.commands.iter_mut().for_each(|sent| sent.silent = true);
-        step.commands.push(Sent::of(&["CLIENT", "REPLY", "ON"]));
+        step.commands
+            .push(SentCommand::from_words(&["CLIENT", "REPLY", "ON"]));
     }
 }
 
 /// Adds a command. After `SPOP`, which picks at random, it adds a `DEL` that makes both servers equal again.
-fn push(sent: Sent, to: &mut Vec<Sent>) {
+fn push(sent: SentCommand, out: &mut Vec<SentCommand>) {
     let drawn_from = (sent.name == "spop").then(|| sent.args.get(1).cloned()).flatten();
-    to.push(sent);
+    out.push(sent);
     if let Some(key) = drawn_from {
-        to.push(Sent::new("del", vec![b"DEL".to_vec(), key]));
+        out.push(SentCommand::new("del", vec![b"DEL".to_vec(), key]));
     }
 }
 
@@ -496,7 +507,7 @@ fn weight(command: &Command) -> usize {
         "multi" | "exec" | "discard" | "watch" => 10,
         name if name.ends_with("|help") => 1,
         _ if command.container => 1,
-        _ => match command.group.as_str() {
+        _ => match command.category.as_str() {
             "cluster" => 1,
             "server" => 3,
             "connection" | "scripting" => 8,

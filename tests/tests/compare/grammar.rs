@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ArgumentKind {
     Key,
     Text,
     Integer,
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct Argument {
     pub(crate) name: String,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ArgumentKind,
     pub(crate) token: Option<String>,
     pub(crate) optional: bool,
     pub(crate) multiple: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Argument {
 pub(crate) struct Command {
     /// The full name, such as `config|get`.
     pub(crate) name: String,
-    pub(crate) group: String,
+    pub(crate) category: String,
     /// Whether the command can block its client.
     pub(crate) blocking: bool,
     /// Whether the command requires a subcommand.
@@ -54,7 +54,7 @@ pub(crate) fn read(docs: &Value, info: &Value) -> Vec<Command> {
     }
     let mut commands = Vec::new();
     for (name, doc) in pairs(docs) {
-        command(&name, doc, &flags, &mut commands);
+        read_command(&name, doc, &flags, &mut commands);
     }
     commands.sort_by(|a, b| a.name.cmp(&b.name));
     commands
@@ -62,28 +62,33 @@ pub(crate) fn read(docs: &Value, info: &Value) -> Vec<Command> {
 
 fn read_flags(entry: &Value, flags: &mut BTreeMap<String, Vec<String>>) {
     let entry = items(entry);
-    if let (Some(name), Some(of)) = (entry.first(), entry.get(2)) {
-        flags.insert(text(name), items(of).iter().map(text).collect());
+    if let (Some(name), Some(command_flags)) = (entry.first(), entry.get(2)) {
+        flags.insert(text(name), items(command_flags).iter().map(text).collect());
     }
     for subcommand in entry.get(9).map(items).unwrap_or_default() {
         read_flags(subcommand, flags);
     }
 }
 
-fn command(name: &str, doc: &Value, flags: &BTreeMap<String, Vec<String>>, to: &mut Vec<Command>) {
+fn read_command(
+    name: &str,
+    doc: &Value,
+    flags: &BTreeMap<String, Vec<String>>,
+    commands_out: &mut Vec<Command>,
+) {
     let fields: BTreeMap<String, &Value> = pairs(doc).into_iter().collect();
     let subcommands = fields.get("subcommands").map(|v| pairs(v)).unwrap_or_default();
-    to.push(Command {
+    commands_out.push(Command {
         name: name.to_owned(),
-        group: fields.get("group").map(|v| text(v)).unwrap_or_default(),
+        category: fields.get("group").map(|v| text(v)).unwrap_or_default(),
         blocking: flags
             .get(name)
-            .is_some_and(|of| of.iter().any(|f| f == "blocking")),
+            .is_some_and(|command_flags| command_flags.iter().any(|f| f == "blocking")),
         container: !subcommands.is_empty(),
         arguments: fields.get("arguments").map(|v| arguments(v)).unwrap_or_default(),
     });
     for (name, doc) in subcommands {
-        command(&name, doc, flags, to);
+        read_command(&name, doc, flags, commands_out);
     }
 }
 
@@ -102,15 +107,15 @@ fn argument(value: &Value) -> Argument {
     Argument {
         name: text(fields["name"]),
         kind: match kind.as_str() {
-            "key" => Kind::Key,
-            "string" => Kind::Text,
-            "integer" => Kind::Integer,
-            "double" => Kind::Double,
-            "pattern" => Kind::Pattern,
-            "unix-time" => Kind::UnixTime,
-            "pure-token" => Kind::Token,
-            "oneof" => Kind::OneOf,
-            "block" => Kind::Block,
+            "key" => ArgumentKind::Key,
+            "string" => ArgumentKind::Text,
+            "integer" => ArgumentKind::Integer,
+            "double" => ArgumentKind::Double,
+            "pattern" => ArgumentKind::Pattern,
+            "unix-time" => ArgumentKind::UnixTime,
+            "pure-token" => ArgumentKind::Token,
+            "oneof" => ArgumentKind::OneOf,
+            "block" => ArgumentKind::Block,
             other => panic!("COMMAND DOCS knows a type of argument that this test does not: {other}"),
         },
         token: fields.get("token").map(|v| text(v)),

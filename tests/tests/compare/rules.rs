@@ -6,7 +6,7 @@ use super::frame::Frame;
 
 /// How closely two replies must match if their bytes differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Alike {
+pub(crate) enum MatchRule {
     /// No difference is allowed.
     Same,
     /// The same elements, in any order: hash tables of two servers have different seeds.
@@ -14,12 +14,12 @@ pub(crate) enum Alike {
     /// The same type and number of elements.
     Shape,
     /// The same type and number of elements, at every level.
-    Outline,
+    NestedShape,
     /// The same type.
     Type,
     /// Times that may differ by the duration of a request.
     Clock,
-    /// Like [`Alike::Same`], except for the values of these fields.
+    /// Like [`MatchRule::Same`], except for the values of these fields.
     Except(&'static [&'static str]),
     /// One step of a scan. If it completes the scan on both servers, the elements must be the same.
     Scan,
@@ -27,7 +27,7 @@ pub(crate) enum Alike {
     Pending,
     /// The same type. If both sides refuse the command because the client is a subscriber, the errors may differ: the proxy's error may
     /// name the command that the proxy sent in its place.
-    Answered,
+    TypeOrSubscriberError,
     /// A DUMP payload of the same length. Its content is in hash table order.
     Payload,
 }
@@ -35,10 +35,11 @@ pub(crate) enum Alike {
 const XINFO: &[&str] = &["idle", "inactive", "seen-time", "active-time", "pending", "pel"];
 
 /// Returns a command's rule and the reason for it.
-pub(crate) fn of(command: &str) -> (Alike, &'static str) {
+pub(crate) fn rule_for(command: &str) -> (MatchRule, &'static str) {
     const ORDER: &str = "in any order: two servers' hash tables have different seeds";
     const RANDOM: &str = "type and number only: random by definition";
-    const OWN: &str = "type only: it tells of the server's own process, connections or measurements";
+    const SERVER_SPECIFIC: &str =
+        "type only: it tells of the server's own process, connections or measurements";
     const TIME: &str = "but for the time that a request takes to come through";
     match command {
         "smembers"
@@ -57,35 +58,36 @@ pub(crate) fn of(command: &str) -> (Alike, &'static str) {
         | "pubsub|shardchannels"
         | "function|list"
         | "config|get"
-        | "acl|cat" => (Alike::AnyOrder, ORDER),
-        "sscan" | "hscan" | "zscan" | "scan" => {
-            (Alike::Scan, "a whole scan in any order, a part of one by type")
-        }
-        "srandmember" | "hrandfield" | "zrandmember" | "spop" => (Alike::Shape, RANDOM),
-        "randomkey" | "acl|genpass" => (Alike::Type, RANDOM),
+        | "acl|cat" => (MatchRule::AnyOrder, ORDER),
+        "sscan" | "hscan" | "zscan" | "scan" => (
+            MatchRule::Scan,
+            "a whole scan in any order, a part of one by type",
+        ),
+        "srandmember" | "hrandfield" | "zrandmember" | "spop" => (MatchRule::Shape, RANDOM),
+        "randomkey" | "acl|genpass" => (MatchRule::Type, RANDOM),
         // With BY and LIMIT, the order of a set decides which elements the reply contains.
         "sort" | "sort_ro" => (
-            Alike::Shape,
+            MatchRule::Shape,
             "type and number only: elements of equal weight come in any order",
         ),
-        "ttl" | "pttl" | "expiretime" | "pexpiretime" | "object|idletime" => (Alike::Clock, TIME),
-        "xinfo|stream" | "xinfo|consumers" => (Alike::Except(XINFO), TIME),
-        "xpending" => (Alike::Pending, TIME),
+        "ttl" | "pttl" | "expiretime" | "pexpiretime" | "object|idletime" => (MatchRule::Clock, TIME),
+        "xinfo|stream" | "xinfo|consumers" => (MatchRule::Except(XINFO), TIME),
+        "xpending" => (MatchRule::Pending, TIME),
         "dump" => (
-            Alike::Payload,
+            MatchRule::Payload,
             "length only where the bytes differ: a hash table's elements come in any order",
         ),
         "function|dump" => (
-            Alike::Payload,
+            MatchRule::Payload,
             "length only where the bytes differ: libraries come in any order",
         ),
-        "hello" => (Alike::Except(&["id"]), "but for the connection's id"),
-        "client|id" | "client|getredir" => (Alike::Type, OWN),
+        "hello" => (MatchRule::Except(&["id"]), "but for the connection's id"),
+        "client|id" | "client|getredir" => (MatchRule::Type, SERVER_SPECIFIC),
         // The count is internal. After a script's SET in a transaction, it was 1 on one server and 2 on the other.
-        "object|refcount" => (Alike::Type, OWN),
-        "client|trackinginfo" => (Alike::Except(&["redirect"]), "but for the connection's id"),
+        "object|refcount" => (MatchRule::Type, SERVER_SPECIFIC),
+        "client|trackinginfo" => (MatchRule::Except(&["redirect"]), "but for the connection's id"),
         "role" => (
-            Alike::Outline,
+            MatchRule::NestedShape,
             "types and numbers only: the offset is the server's own",
         ),
         "info"
@@ -104,15 +106,18 @@ pub(crate) fn of(command: &str) -> (Alike, &'static str) {
         | "latency|doctor"
         | "latency|graph"
         | "acl|log"
-        | "debug" => (Alike::Type, OWN),
+        | "debug" => (MatchRule::Type, SERVER_SPECIFIC),
         // The proxy's reply counts the journal as a replica. The plain server has no journal.
-        "wait" | "waitaof" => (Alike::Answered, "type only: the journal counts as a replica"),
-        _ => (Alike::Same, ""),
+        "wait" | "waitaof" => (
+            MatchRule::TypeOrSubscriberError,
+            "type only: the journal counts as a replica",
+        ),
+        _ => (MatchRule::Same, ""),
     }
 }
 
 /// Returns the reason why a command is never sent, if there is one.
-pub(crate) fn left_out(command: &str) -> Option<&'static str> {
+pub(crate) fn reason_to_skip(command: &str) -> Option<&'static str> {
     Some(match command {
         "monitor" => "its lines carry times",
         "client|pause" | "client|unpause" => {
@@ -127,34 +132,34 @@ pub(crate) fn left_out(command: &str) -> Option<&'static str> {
 }
 
 /// Whether `a` and `b` match under the rule `alike`.
-pub(crate) fn alike(a: &Frame, b: &Frame, alike: Alike) -> bool {
+pub(crate) fn alike(a: &Frame, b: &Frame, alike: MatchRule) -> bool {
     if a == b {
         return true;
     }
-    let unwanted = |f: &Frame| f.bytes().starts_with(b"ERR Can't execute '");
-    if alike == Alike::Answered && unwanted(a) && unwanted(b) {
+    let is_subscriber_error = |f: &Frame| f.bytes().starts_with(b"ERR Can't execute '");
+    if alike == MatchRule::TypeOrSubscriberError && is_subscriber_error(a) && is_subscriber_error(b) {
         return true;
     }
     if a.is_error() || b.is_error() || a.kind() != b.kind() {
         return false;
     }
     match alike {
-        Alike::Same => false,
-        Alike::AnyOrder => sorted(a) == sorted(b),
-        Alike::Shape => a.items().len() == b.items().len(),
-        Alike::Outline => outline(a, b),
-        Alike::Type | Alike::Answered => true,
-        Alike::Clock => match (a.int(), b.int()) {
+        MatchRule::Same => false,
+        MatchRule::AnyOrder => sorted(a) == sorted(b),
+        MatchRule::Shape => a.items().len() == b.items().len(),
+        MatchRule::NestedShape => same_nested_shape(a, b),
+        MatchRule::Type | MatchRule::TypeOrSubscriberError => true,
+        MatchRule::Clock => match (a.int(), b.int()) {
             // The values -1 and -2 are not times, and must match exactly.
             (Some(a), Some(b)) => a >= 0 && b >= 0 && a.abs_diff(b) <= 120_000,
             _ => false,
         },
-        Alike::Except(names) => except(a, b, names),
-        Alike::Scan => {
-            let done = |f: &Frame| f.items().first().is_some_and(|cursor| cursor.says("0"));
+        MatchRule::Except(names) => equal_except(a, b, names),
+        MatchRule::Scan => {
+            let done = |f: &Frame| f.items().first().is_some_and(|cursor| cursor.has_text("0"));
             !(done(a) && done(b)) || sorted(a) == sorted(b)
         }
-        Alike::Pending => {
+        MatchRule::Pending => {
             let (a, b) = (a.items(), b.items());
             a.len() == b.len()
                 && a.iter().zip(b).all(|(a, b)| {
@@ -162,27 +167,27 @@ pub(crate) fn alike(a: &Frame, b: &Frame, alike: Alike) -> bool {
                     a == b || (x.len() == 4 && y.len() == 4 && x[..2] == y[..2] && x[3] == y[3])
                 })
         }
-        Alike::Payload => a.bytes().len() == b.bytes().len(),
+        MatchRule::Payload => a.bytes().len() == b.bytes().len(),
     }
 }
 
-fn outline(a: &Frame, b: &Frame) -> bool {
+fn same_nested_shape(a: &Frame, b: &Frame) -> bool {
     let (x, y) = (a.items(), b.items());
-    a.kind() == b.kind() && x.len() == y.len() && x.iter().zip(y).all(|(a, b)| outline(a, b))
+    a.kind() == b.kind() && x.len() == y.len() && x.iter().zip(y).all(|(a, b)| same_nested_shape(a, b))
 }
 
 /// Whether two frames are equal except for the values of the fields `names`. Those values must have the same shape.
-fn except(a: &Frame, b: &Frame, names: &[&str]) -> bool {
+fn equal_except(a: &Frame, b: &Frame, names: &[&str]) -> bool {
     let (x, y) = (a.items(), b.items());
     if x.is_empty() || x.len() != y.len() {
         return a == b;
     }
-    let named = |i: usize| i > 0 && names.iter().any(|name| x[i - 1].says(name));
+    let named = |i: usize| i > 0 && names.iter().any(|name| x[i - 1].has_text(name));
     x.iter().zip(y).enumerate().all(|(i, (v, w))| {
         if named(i) {
             v.kind() == w.kind() && v.items().len() == w.items().len()
         } else {
-            except(v, w, names)
+            equal_except(v, w, names)
         }
     })
 }
@@ -191,10 +196,10 @@ fn except(a: &Frame, b: &Frame, names: &[&str]) -> bool {
 fn sorted(frame: &Frame) -> Frame {
     match frame {
         Frame::Leaf(..) => frame.clone(),
-        Frame::All(kind, items) => {
+        Frame::Aggregate(kind, items) => {
             let mut items: Vec<Frame> = items.iter().map(sorted).collect();
             items.sort_unstable();
-            Frame::All(*kind, items)
+            Frame::Aggregate(*kind, items)
         }
     }
 }
@@ -220,7 +225,7 @@ pub(crate) fn refused(args: &[Vec<u8>]) -> Option<&'static str> {
     if is_malformed {
         return None;
     }
-    const WHOLE: &[(&str, &str)] = &[
+    const ALWAYS_REFUSED: &[(&str, &str)] = &[
         ("replicaof", "REPLICAOF"),
         ("slaveof", "SLAVEOF"),
         ("failover", "FAILOVER"),
@@ -230,27 +235,27 @@ pub(crate) fn refused(args: &[Vec<u8>]) -> Option<&'static str> {
         ("shutdown", "SHUTDOWN"),
         ("migrate", "MIGRATE"),
     ];
-    if let Some((_, label)) = WHOLE.iter().find(|(name, _)| is(0, name)) {
+    if let Some((_, label)) = ALWAYS_REFUSED.iter().find(|(name, _)| is(0, name)) {
         return Some(label);
     }
     if is(0, "config") && is(1, "rewrite") {
         return Some("CONFIG REWRITE");
     }
-    if is(0, "config") && is(1, "set") && args[2..].chunks(2).any(relied_on) {
+    if is(0, "config") && is(1, "set") && args[2..].chunks(2).any(is_protected_parameter) {
         return Some("CONFIG SET of this parameter");
     }
     if is(0, "debug") && args.len() > 1 && among(1, &["populate", "reload", "change-repl-id", "flushall"]) {
         return Some("DEBUG with this subcommand");
     }
-    if is(0, "client") && is(1, "kill") && may_end_the_proxys(&args[2..]) {
+    if is(0, "client") && is(1, "kill") && may_kill_proxy_connections(&args[2..]) {
         return Some("CLIENT KILL of the proxy's own connections");
     }
     if is(0, "module") && among(1, &["load", "loadex", "unload"]) {
         return Some("MODULE LOAD");
     }
-    let of_ours = args.iter().skip(2).any(|a| a == b"default");
-    let sets_ours = is(1, "setuser") && args.get(2).is_some_and(|a| a == b"default");
-    if is(0, "acl") && (is(1, "load") || sets_ours || (is(1, "deluser") && of_ours)) {
+    let names_default_user = args.iter().skip(2).any(|a| a == b"default");
+    let sets_default_user = is(1, "setuser") && args.get(2).is_some_and(|a| a == b"default");
+    if is(0, "acl") && (is(1, "load") || sets_default_user || (is(1, "deluser") && names_default_user)) {
         return Some("ACL of all users, or of one whose connections the proxy uses");
     }
     let names_set_repl = args.iter().any(|a| a.windows(8).any(|w| w == b"set_repl"));
@@ -263,18 +268,18 @@ pub(crate) fn refused(args: &[Vec<u8>]) -> Option<&'static str> {
     }
 }
 
-fn relied_on(parameter: &[Vec<u8>]) -> bool {
+fn is_protected_parameter(parameter: &[Vec<u8>]) -> bool {
     let name = parameter[0].to_ascii_lowercase();
     let begins = |p: &&str| name.starts_with(p.as_bytes());
-    let of_replicas = parameter.get(1).is_none_or(|value| value == b"replica");
+    let is_replica_class = parameter.get(1).is_none_or(|value| value == b"replica");
     ["repl", "slave", "min-replicas", "min-slaves"].iter().any(begins)
         || name == b"requirepass"
-        || (name == b"client-output-buffer-limit" && of_replicas)
+        || (name == b"client-output-buffer-limit" && is_replica_class)
 }
 
 /// Whether a `CLIENT KILL` with these arguments is valid and could close the proxy's own connections. It knows only the arguments that the
 /// generator uses.
-fn may_end_the_proxys(args: &[Vec<u8>]) -> bool {
+fn may_kill_proxy_connections(args: &[Vec<u8>]) -> bool {
     let pairs: Vec<(String, String)> = args
         .chunks_exact(2)
         .map(|pair| {

@@ -2,24 +2,24 @@
 
 use super::generate::{CONNECTIONS, Generator};
 use super::values;
-use redoubt_tests::Dice;
+use redoubt_tests::Random;
 
 /// Returns a placeholder for the id of connection `n`. Each server assigns a different id.
-pub(crate) fn id_of(n: usize) -> Vec<u8> {
+pub(crate) fn id_placeholder(n: usize) -> Vec<u8> {
     format!("\u{1}id-of-{n}\u{1}").into_bytes()
 }
 
 /// Returns the id of a random connection, or an unused id.
-pub(crate) fn any_id(dice: &mut Dice) -> Vec<u8> {
+pub(crate) fn any_id(dice: &mut Random) -> Vec<u8> {
     if dice.percent(30) {
         b"999999999".to_vec()
     } else {
-        id_of(dice.index(CONNECTIONS))
+        id_placeholder(dice.index(CONNECTIONS))
     }
 }
 
 /// Returns the connection whose id placeholder is `arg`.
-pub(crate) fn is_id(arg: &[u8]) -> Option<usize> {
+pub(crate) fn parse_id_placeholder(arg: &[u8]) -> Option<usize> {
     let text = std::str::from_utf8(arg).ok()?;
     text.strip_prefix("\u{1}id-of-")?
         .strip_suffix('\u{1}')?
@@ -178,12 +178,12 @@ fn split(words: &str) -> Vec<Vec<u8>> {
 
 /// Returns arguments for `CLIENT TRACKING`. It omits BCAST, whose invalidations come once per iteration of the server's loop and so depend
 /// on timing.
-fn tracking(dice: &mut Dice) -> Vec<Vec<u8>> {
+fn tracking(dice: &mut Random) -> Vec<Vec<u8>> {
     let mut args = split(dice.pick(&["ON", "ON", "OFF", "x"]));
     if dice.percent(40) {
         args.push(b"REDIRECT".to_vec());
         args.push(if dice.percent(80) {
-            id_of(dice.index(CONNECTIONS))
+            id_placeholder(dice.index(CONNECTIONS))
         } else {
             b"999999".to_vec()
         });
@@ -227,7 +227,7 @@ pub(crate) fn set_timeout(args: &mut [Vec<u8>], seconds: &str) {
 }
 
 /// Gives an XADD an entry id that is the same on both servers, so never `*`, which reads the clock. The stream usually accepts the id.
-pub(crate) fn settle_entry(dice: &mut Dice, n: u64, args: &mut [Vec<u8>]) {
+pub(crate) fn fix_entry_id(dice: &mut Random, n: u64, args: &mut [Vec<u8>]) {
     let mut at = 2;
     while let Some(arg) = args.get(at) {
         let word = String::from_utf8_lossy(arg).to_ascii_lowercase();
@@ -248,7 +248,7 @@ pub(crate) fn settle_entry(dice: &mut Dice, n: u64, args: &mut [Vec<u8>]) {
 }
 
 /// Changes arguments that would leave the two servers with different data.
-pub(crate) fn settle(dice: &mut Dice, command: &str, args: &mut Vec<Vec<u8>>) {
+pub(crate) fn make_deterministic(dice: &mut Random, command: &str, args: &mut Vec<Vec<u8>>) {
     // If scores differ, a lexicographic range depends on the skip list's random levels. So these commands get their own keys, in which all
     // scores are equal.
     let by_lex = args.iter().any(|a| a.eq_ignore_ascii_case(b"bylex"));

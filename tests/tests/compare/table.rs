@@ -1,6 +1,6 @@
 //! Counts the compared commands, and prints the coverage table.
 
-use super::generate::Sent;
+use super::generate::SentCommand;
 use super::rules;
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ struct Count {
 
 /// How often each command was compared.
 #[derive(Default)]
-pub(crate) struct Covered {
+pub(crate) struct Coverage {
     by_name: BTreeMap<String, Count>,
 }
 
-impl Covered {
-    pub(crate) fn count(&mut self, sent: &Sent, error: bool) {
+impl Coverage {
+    pub(crate) fn count(&mut self, sent: &SentCommand, error: bool) {
         let count = self.by_name.entry(sent.name.clone()).or_default();
         count.replies += 1;
         count.errors += u64::from(error);
@@ -30,9 +30,9 @@ impl Covered {
     }
 
     /// Returns the most frequent command, and how often it was compared.
-    pub(crate) fn most(&self) -> (&str, u64) {
-        let most = self.by_name.iter().max_by_key(|(_, c)| c.replies);
-        most.map_or(("", 0), |(name, c)| (name, c.replies))
+    pub(crate) fn most_frequent(&self) -> (&str, u64) {
+        let most_frequent = self.by_name.iter().max_by_key(|(_, c)| c.replies);
+        most_frequent.map_or(("", 0), |(name, c)| (name, c.replies))
     }
 
     /// Returns the commands in `all` that were never compared.
@@ -49,7 +49,7 @@ impl Covered {
             "command", "replies", "errors", "refused"
         );
         for (name, count) in self.by_name.iter().filter(|(name, _)| !name.is_empty()) {
-            let how = match (count.refused == count.replies, rules::of(name).1) {
+            let how = match (count.refused == count.replies, rules::rule_for(name).1) {
                 (true, _) => "refused by the proxy",
                 (false, "") => "byte for byte",
                 (false, why) => why,
@@ -69,7 +69,7 @@ impl Covered {
         for name in left_out {
             println!(
                 "{name:<24} not sent: {}",
-                rules::left_out(name).unwrap_or_default()
+                rules::reason_to_skip(name).unwrap_or_default()
             );
         }
     }

@@ -1,11 +1,11 @@
 //! Generates argument values from a small set of keys, members and names, so that commands find existing data.
 
-use super::grammar::{Argument, Command, Kind};
-use redoubt_tests::Dice;
+use super::grammar::{Argument, ArgumentKind, Command};
+use redoubt_tests::Random;
 
 /// Values that the servers returned at the start, for use in later arguments.
 #[derive(Default)]
-pub(crate) struct Learned {
+pub(crate) struct ServerValues {
     /// Payloads of DUMP.
     pub(crate) payloads: Vec<Vec<u8>>,
     /// Payloads of FUNCTION DUMP.
@@ -89,9 +89,9 @@ const ELEMENTS: &[&str] = &[
 ];
 
 /// Returns a key. It usually has the type that the commands of this category work on.
-pub(crate) fn key(dice: &mut Dice, group: &str) -> Vec<u8> {
+pub(crate) fn key(dice: &mut Random, category: &str) -> Vec<u8> {
     const KINDS: &[&str] = &["s", "l", "h", "e", "z", "x", "g", "b", "p", "n"];
-    let own = match group {
+    let type_prefix = match category {
         "string" => "s",
         "list" => "l",
         "hash" => "h",
@@ -106,16 +106,16 @@ pub(crate) fn key(dice: &mut Dice, group: &str) -> Vec<u8> {
     match dice.index(100) {
         0..3 => b"missing".to_vec(),
         3..12 => format!("{}:{}", dice.pick(KINDS), dice.index(3)).into_bytes(),
-        _ => format!("{own}:{}", dice.index(3)).into_bytes(),
+        _ => format!("{type_prefix}:{}", dice.index(3)).into_bytes(),
     }
 }
 
-fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
+fn integer(dice: &mut Random, name: &str) -> Vec<u8> {
     match name {
         // Large counts would need too much memory, or produce endless replies.
         "count" | "len" | "rank" | "num-matches" | "limit" => (dice.index(16) as i64 - 4).to_string(),
-        "seconds" | "ttl" => soon_or_never(dice),
-        "milliseconds" | "ms" => soon_or_never(dice),
+        "seconds" | "ttl" => time_to_live(dice),
+        "milliseconds" | "ms" => time_to_live(dice),
         "offset" | "bit" => dice
             .pick(&["0", "1", "5", "7", "8", "100", "900", "-1", "x"])
             .into(),
@@ -138,7 +138,7 @@ fn integer(dice: &mut Dice, name: &str) -> Vec<u8> {
 }
 
 /// Returns a time to live that either expires at once or outlasts the test. Two long values are almost never equal.
-fn soon_or_never(dice: &mut Dice) -> String {
+fn time_to_live(dice: &mut Random) -> String {
     match dice.index(12) {
         0 => "-1".to_owned(),
         1 => "0".to_owned(),
@@ -147,7 +147,7 @@ fn soon_or_never(dice: &mut Dice) -> String {
     }
 }
 
-fn double(dice: &mut Dice, name: &str) -> Vec<u8> {
+fn double(dice: &mut Random, name: &str) -> Vec<u8> {
     match name {
         "longitude" | "latitude" => {
             dice.pick(&["13.361389", "15.087269", "38.115556", "37.502669", "0", "200"])
@@ -160,7 +160,7 @@ fn double(dice: &mut Dice, name: &str) -> Vec<u8> {
     .into()
 }
 
-fn stream_id(dice: &mut Dice, name: &str) -> Vec<u8> {
+fn stream_id(dice: &mut Random, name: &str) -> Vec<u8> {
     match (name, dice.index(10)) {
         ("start" | "end", 0..3) => dice.pick(&["-", "+", "(3-1"]).into(),
         (_, 0) => dice.pick(&["0", "$", ">", "-", "x", "0-0", "5"]).into(),
@@ -170,8 +170,8 @@ fn stream_id(dice: &mut Dice, name: &str) -> Vec<u8> {
     }
 }
 
-fn text(dice: &mut Dice, learned: &Learned, command: &Command, name: &str) -> Vec<u8> {
-    let one_of = |dice: &mut Dice, all: &[Vec<u8>]| match all.len() {
+fn text(dice: &mut Random, learned: &ServerValues, command: &Command, name: &str) -> Vec<u8> {
+    let one_of = |dice: &mut Random, all: &[Vec<u8>]| match all.len() {
         0 => b"none".to_vec(),
         n => all[dice.index(n)].clone(),
     };
@@ -208,8 +208,8 @@ fn text(dice: &mut Dice, learned: &Learned, command: &Command, name: &str) -> Ve
         "event" => dice.pick(&["command", "fork", "x"]),
         "prefix" => dice.pick(&["s:", "l:", ""]),
         "id" | "last-id" | "max_deleted_entry_id" => return stream_id(dice, name),
-        "start" | "end" if command.group == "stream" => return stream_id(dice, name),
-        "start" | "stop" if command.group == "sorted-set" => dice.pick(&[
+        "start" | "end" if command.category == "stream" => return stream_id(dice, name),
+        "start" | "stop" if command.category == "sorted-set" => dice.pick(&[
             "0", "1", "-1", "-2", "5", "(1", "-inf", "+inf", "[a", "(c", "-", "+", "x",
         ]),
         "script" => dice.pick(SCRIPTS),
@@ -225,19 +225,24 @@ fn text(dice: &mut Dice, learned: &Learned, command: &Command, name: &str) -> Ve
 }
 
 /// Returns a value for one argument.
-pub(crate) fn value(dice: &mut Dice, learned: &Learned, command: &Command, argument: &Argument) -> Vec<u8> {
+pub(crate) fn value(
+    dice: &mut Random,
+    learned: &ServerValues,
+    command: &Command,
+    argument: &Argument,
+) -> Vec<u8> {
     match argument.kind {
-        Kind::Key => key(dice, &command.group),
-        Kind::Integer => integer(dice, &argument.name),
-        Kind::Double => double(dice, &argument.name),
-        Kind::UnixTime => match dice.index(6) {
+        ArgumentKind::Key => key(dice, &command.category),
+        ArgumentKind::Integer => integer(dice, &argument.name),
+        ArgumentKind::Double => double(dice, &argument.name),
+        ArgumentKind::UnixTime => match dice.index(6) {
             0 => b"1".to_vec(),
             1 => b"-5".to_vec(),
             _ if argument.name.contains("milli") => format!("4{:012}", dice.index(1 << 31)).into_bytes(),
             _ => format!("4{:09}", dice.index(1 << 29)).into_bytes(),
         },
-        Kind::Pattern => {
-            let all: &[&str] = match (command.group.as_str(), command.name.as_str()) {
+        ArgumentKind::Pattern => {
+            let all: &[&str] = match (command.category.as_str(), command.name.as_str()) {
                 ("pubsub", _) => &["ch:*", "ch:[01]", "*"],
                 (_, "sort" | "sort_ro") => &["#", "s:*", "h:*->f0", "nosort", "w_*"],
                 _ => &["*", "s:*", "?:1", "[", "l:[0-1]", "f*", "m*"],

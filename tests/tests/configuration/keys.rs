@@ -1,6 +1,6 @@
 //! Puts a mistake into each key of each program's sample file, one key at a time. Also tests the older names of renamed keys.
 
-use super::{PROGRAMS, run, sample, without_hashes, written};
+use super::{PROGRAMS, run, sample, uncomment_keys, write_config};
 
 /// A key that ends in one of these words takes a name or a path, so any text is valid.
 const FREE_TEXT: [&str; 17] = [
@@ -24,11 +24,11 @@ const FREE_TEXT: [&str; 17] = [
 ];
 
 #[tokio::test]
-async fn each_key_of_the_sample_is_named_when_it_is_wrong() {
+async fn the_error_names_each_wrong_key_of_the_sample() {
     let dir = tempfile::tempdir().unwrap();
     let mut checked = 0;
     for (program, _) in PROGRAMS {
-        let sample = without_hashes(&sample(program).await);
+        let sample = uncomment_keys(&sample(program).await);
         for (index, line) in sample
             .lines()
             .enumerate()
@@ -60,11 +60,11 @@ async fn each_key_of_the_sample_is_named_when_it_is_wrong() {
             for (wrong, expected) in mistakes {
                 let mut lines: Vec<_> = sample.lines().collect();
                 lines[index] = &wrong;
-                let file = written(&dir, &lines.join("\n"));
-                let (code, said) = run(program, &["--check-config", "--config", &file], &[]).await;
+                let file = write_config(&dir, &lines.join("\n"));
+                let (code, printed) = run(program, &["--check-config", "--config", &file], &[]).await;
                 assert!(
-                    code == 2 && said.contains(&expected) && said.lines().count() == 1,
-                    "{program}, {wrong}: {said}"
+                    code == 2 && printed.contains(&expected) && printed.lines().count() == 1,
+                    "{program}, {wrong}: {printed}"
                 );
             }
             checked += 1;
@@ -87,20 +87,20 @@ async fn renamed_settings_keep_their_older_flag_variable_and_key() {
     ] {
         let newer = older.replace("fold", "compact").replace("segment", "editlog");
         let check = async |keys: &str, flags: &[&str]| {
-            let file = written(&dir, &format!("endpoints = 'a:1'\n[{table}]\nname = 'n'\n{keys}"));
+            let file = write_config(&dir, &format!("endpoints = 'a:1'\n[{table}]\nname = 'n'\n{keys}"));
             let args = [&["--check-config", "--config", &file], flags].concat();
             run(program, &args, &[("REDOUBT_NODE_DIR", "d")]).await
         };
         for (key, flag) in [(older, &*newer), (&*newer, older)] {
             for flags in [&[][..], &[&*format!("--{flag}={value}")]] {
-                let (code, said) = check(&format!("{key} = '{value}'"), flags).await;
-                assert_eq!(code, 0, "{said}");
+                let (code, printed) = check(&format!("{key} = '{value}'"), flags).await;
+                assert_eq!(code, 0, "{printed}");
             }
             let variable = format!("redoubt-{table}-{key}").to_uppercase().replace('-', "_");
             let (_, help) = run(program, &["--help"], &[(&variable, value)]).await;
             assert!(help.contains(&format!("{variable}={value}")), "{help}");
         }
-        let (code, said) = check(&format!("{older} = '{value}'\n{newer} = '{value}'"), &[]).await;
-        assert!(code == 2 && said.contains("is another name for"), "{said}");
+        let (code, printed) = check(&format!("{older} = '{value}'\n{newer} = '{value}'"), &[]).await;
+        assert!(code == 2 && printed.contains("is another name for"), "{printed}");
     }
 }

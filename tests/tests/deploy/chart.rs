@@ -1,9 +1,9 @@
 //! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/deploy.md.
 
-use super::containers::{Container, Engine, MODULE, check, documents, text, tool};
-use super::each;
+use super::containers::{Container, Engine, MODULE, as_text, check, documents, tool};
+use super::elements;
 use crate::packages::page::{Block, Page};
-use crate::packages::{output, repository};
+use crate::packages::{repository, run_command};
 use serde_json::Value;
 use std::process::Command;
 
@@ -22,10 +22,10 @@ fn render(install: &Block, values: &str) -> String {
     let line = format!(
         "{} {values}",
         install
-            .with("helm install", "helm template --kube-version 1.29.0")
+            .replace_example("helm install", "helm template --kube-version 1.29.0")
             .text
     );
-    output(Command::new("sh").args(["-ec", &line]).current_dir(repository()))
+    run_command(Command::new("sh").args(["-ec", &line]).current_dir(repository()))
 }
 
 fn resources(install: &Block, values: &str) -> Vec<Value> {
@@ -46,9 +46,9 @@ fn build_metadata_in_the_charts_version_changes_nothing() {
         "0.1.0+1a2b3c4d5e6f",
         "--destination",
     ]);
-    output(package.arg(dir.path()).current_dir(repository()));
+    run_command(package.arg(dir.path()).current_dir(repository()));
     let packaged = dir.path().join("redoubt-0.1.0+1a2b3c4d5e6f.tgz");
-    let from_flux = install.with(CHART, packaged.to_str().unwrap());
+    let from_flux = install.replace_example(CHART, packaged.to_str().unwrap());
     assert_eq!(render(&from_flux, ""), render(&install, ""));
 }
 
@@ -73,8 +73,9 @@ fn the_bootstrap_job_stays_and_an_upgrade_adds_it_only_if_allowed() {
 #[test]
 fn the_bootstrap_record_can_have_its_own_storage_class() {
     let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
-    for (own, expected) in [("", "local"), ("shared", "shared")] {
-        let values = format!("--set journal.storageClass=local,journal.bootstrapStorageClass={own}");
+    for (storage_class, expected) in [("", "local"), ("shared", "shared")] {
+        let values =
+            format!("--set journal.storageClass=local,journal.bootstrapStorageClass={storage_class}");
         let all = resources(&install, &values);
         let record = all
             .iter()
@@ -94,7 +95,7 @@ fn the_chart_can_run_an_image_of_the_last_release() {
 }
 
 #[test]
-fn a_replay_requests_the_memory_of_its_server_unless_it_has_a_figure() {
+fn a_replay_requests_the_memory_of_its_server_by_default() {
     let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
     for (values, expected) in [
         ("", Some("1Gi")),
@@ -108,7 +109,7 @@ fn a_replay_requests_the_memory_of_its_server_unless_it_has_a_figure() {
         let all = resources(&install, values);
         let mut sidecars = all
             .iter()
-            .flat_map(|resource| each(&resource["spec"]["template"]["spec"]["initContainers"]));
+            .flat_map(|resource| elements(&resource["spec"]["template"]["spec"]["initContainers"]));
         let replay = sidecars.find(|sidecar| sidecar["name"] == "replay").unwrap();
         assert_eq!(
             replay["resources"]["requests"]["memory"].as_str(),
@@ -133,33 +134,33 @@ fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
         "{other}"
     );
     for (version, yaml) in [("1.29", &default), ("1.37", &default), ("1.29", &other)] {
-        let (passed, said) = validate(version, yaml);
-        assert!(passed, "{said}");
+        let (passed, printed) = validate(version, yaml);
+        assert!(passed, "{printed}");
         // If the checker has no schema for a kind of resource, it only warns. So count the resources that passed.
         assert_eq!(
-            said.matches("passed for").count(),
+            printed.matches("passed for").count(),
             yaml.matches("\nkind: ").count(),
-            "{said}"
+            "{printed}"
         );
     }
-    let (passed, said) = validate("1.29", &default.replace("secretName:", "secretsName:"));
-    assert!(!passed && said.contains("secretsName"), "{said}");
+    let (passed, printed) = validate("1.29", &default.replace("secretName:", "secretsName:"));
+    assert!(!passed && printed.contains("secretsName"), "{printed}");
 }
 
 /// Returns the containers of pod number `ordinal` of a workload.
 fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
-    let name = format!("{}-{ordinal}", text(&workload["metadata"]["name"]));
+    let name = format!("{}-{ordinal}", as_text(&workload["metadata"]["name"]));
     let host = match workload["spec"]["serviceName"].as_str() {
         Some(service) => format!("{name}.{service}.default.svc.cluster.local"),
         None => name.clone(),
     };
     let spec = &workload["spec"]["template"]["spec"];
     let mount = |mount: &Value| {
-        let volume = match each(&spec["volumes"]).find(|volume| volume["name"] == mount["name"]) {
+        let volume = match elements(&spec["volumes"]).find(|volume| volume["name"] == mount["name"]) {
             Some(volume) if volume["secret"].is_null() => {
-                text(&volume["persistentVolumeClaim"]["claimName"]).to_owned()
+                as_text(&volume["persistentVolumeClaim"]["claimName"]).to_owned()
             }
-            Some(volume) => text(&volume["secret"]["secretName"]).to_owned(),
+            Some(volume) => as_text(&volume["secret"]["secretName"]).to_owned(),
             None => {
                 assert_eq!(
                     mount["name"],
@@ -168,10 +169,10 @@ fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
                 format!("{name}-{}", mount["subPath"].as_str().unwrap_or("data"))
             }
         };
-        (volume, text(&mount["mountPath"]).to_owned())
+        (volume, as_text(&mount["mountPath"]).to_owned())
     };
     // The commands below get the password from its file, so the only variable that needs a value here is the pod's name.
-    let variable = |v: &Value| format!("{}={}", text(&v["name"]), v["value"].as_str().unwrap_or(&name));
+    let variable = |v: &Value| format!("{}={}", as_text(&v["name"]), v["value"].as_str().unwrap_or(&name));
     let container = |container: &Value| {
         let quote = |word: &str| {
             if word.contains(' ') {
@@ -180,7 +181,7 @@ fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
                 word.to_owned()
             }
         };
-        let words: Vec<_> = each(&container["command"]).map(text).map(quote).collect();
+        let words: Vec<_> = elements(&container["command"]).map(as_text).map(quote).collect();
         Container {
             host: host.clone(),
             is_root: spec["securityContext"]["runAsNonRoot"] != true,
@@ -188,20 +189,20 @@ fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
                 .join(" ")
                 .replace("$(POD)", &name)
                 .replace("$(PASSWORD)", PASSWORD),
-            variables: each(&container["env"]).map(variable).collect(),
-            mounts: each(&container["volumeMounts"]).map(mount).collect(),
+            variables: elements(&container["env"]).map(variable).collect(),
+            mounts: elements(&container["volumeMounts"]).map(mount).collect(),
         }
     };
-    each(&spec["initContainers"])
-        .chain(each(&spec["containers"]))
+    elements(&spec["initContainers"])
+        .chain(elements(&spec["containers"]))
         .map(container)
         .collect()
 }
 
 #[tokio::test]
-async fn its_pods_make_a_cluster_with_tls() {
+async fn the_charts_pods_form_a_cluster_with_tls() {
     let [certificates, secrets, install, status] = Page::read("deploy.md").take("Kubernetes");
-    status.not_run(
+    status.skip(
         &["kubectl exec deployment/redoubt-admin -- redoubt status"],
         NO_CLUSTER,
     );
@@ -225,16 +226,16 @@ async fn its_pods_make_a_cluster_with_tls() {
         ));
     }
     engine
-        .serves(
+        .assert_serves(
             ["redis-server", "sh -ec", "sleep"],
             &format!("--no-auth-warning -a {PASSWORD}"),
         )
         .await;
     let cell = "redoubt-cells-0.redoubt-cells.default.svc.cluster.local";
     for port in [6379, 7301] {
-        let (_, said) = engine
+        let (_, printed) = engine
             .machine
-            .attempt(&format!("redis-cli -h {cell} -p {port} ping"));
-        assert!(said.contains("NOAUTH"), "port {port}: {said}");
+            .try_run(&format!("redis-cli -h {cell} -p {port} ping"));
+        assert!(printed.contains("NOAUTH"), "port {port}: {printed}");
     }
 }

@@ -1,7 +1,7 @@
 //! The compose file follows the Compose specification, and its services make a cluster with TLS.
 
-use super::containers::{Container, Engine, MODULE, check, documents, text, tool};
-use super::each;
+use super::containers::{Container, Engine, MODULE, as_text, check, documents, tool};
+use super::elements;
 use crate::packages::page::Page;
 use crate::packages::repository;
 
@@ -16,16 +16,16 @@ fn the_file_passes_the_schema_and_a_wrong_field_does_not() {
         )
     };
     let yaml = std::fs::read_to_string(repository().join(FILE)).unwrap();
-    let (passed, said) = validate(&yaml);
-    assert!(passed, "{said}");
-    let (passed, said) = validate(&yaml.replace("stop_grace_period", "stop_grace"));
-    assert!(!passed && said.contains("stop_grace"), "{said}");
+    let (passed, printed) = validate(&yaml);
+    assert!(passed, "{printed}");
+    let (passed, printed) = validate(&yaml.replace("stop_grace_period", "stop_grace"));
+    assert!(!passed && printed.contains("stop_grace"), "{printed}");
 }
 
 #[tokio::test]
-async fn its_services_make_a_cluster_with_tls() {
+async fn the_compose_services_form_a_cluster_with_tls() {
     let [up] = Page::read("deploy.md").take("Containers");
-    up.not_run(
+    up.skip(
         &[
             &format!("docker compose --file {FILE} up --detach"),
             &format!("docker compose --file {FILE} run --rm bootstrap redoubt status"),
@@ -39,19 +39,19 @@ async fn its_services_make_a_cluster_with_tls() {
         .iter()
         .map(|(name, service)| {
             let variables = service["environment"].as_object().into_iter().flatten();
-            let mounts = each(&service["volumes"]).map(|mount| {
-                let (volume, path) = text(mount).trim_end_matches(":ro").split_once(':').unwrap();
+            let mounts = elements(&service["volumes"]).map(|mount| {
+                let (volume, path) = as_text(mount).trim_end_matches(":ro").split_once(':').unwrap();
                 assert!(file["volumes"].get(volume).is_some(), "{volume} is not declared");
                 (volume.to_owned(), path.to_owned())
             });
-            let is_stock = text(&service["image"]).contains("/redis:");
+            let is_stock = as_text(&service["image"]).contains("/redis:");
             let entrypoint = if is_stock { "docker-entrypoint.sh " } else { "" };
             Container {
                 host: name.clone(),
                 is_root: service["user"] == "0:0",
-                command: format!("{entrypoint}{}", text(&service["command"])),
+                command: format!("{entrypoint}{}", as_text(&service["command"])),
                 variables: variables
-                    .map(|(name, value)| format!("{name}={}", text(value)))
+                    .map(|(name, value)| format!("{name}={}", as_text(value)))
                     .collect(),
                 mounts: mounts.collect(),
             }
@@ -67,10 +67,10 @@ async fn its_services_make_a_cluster_with_tls() {
     engine.assert_tls();
     // Every `up` runs this container, so it must work on volumes that it has already filled.
     for _ in 0..2 {
-        engine.complete("sh -c 'redoubt certs", "");
+        engine.run_to_completion("sh -c 'redoubt certs", "");
     }
     engine
-        .serves(
+        .assert_serves(
             ["docker-entrypoint.sh", "redoubt bootstrap", "redoubt bootstrap"],
             "",
         )

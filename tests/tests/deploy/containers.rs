@@ -4,10 +4,10 @@
 //! root. Each host name gets a loopback address, which replaces 0.0.0.0 and 127.0.0.1 in its commands. This proves that arguments, names
 //! and certificates fit together. It does not test images, probes or scheduling.
 
-use super::is_whole;
-use crate::packages::machine::{Machine, System, made};
-use crate::packages::{SOON, output};
-use redoubt_tests::{binary, bloom, eventually};
+use super::is_healthy;
+use crate::packages::machine::{Machine, System, find_artifact};
+use crate::packages::{SOON, run_command};
+use redoubt_tests::{binary, bloom_module, eventually};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -15,7 +15,7 @@ use std::process::Command;
 
 /// Returns a command for a program that `make schemas` installs.
 pub(super) fn tool(name: &str) -> Command {
-    Command::new(made(&format!("tools/schemas/bin/{name}"), "schemas"))
+    Command::new(find_artifact(&format!("tools/schemas/bin/{name}"), "schemas"))
 }
 
 /// Runs a checker on `yaml`. Returns whether it passed, and its output.
@@ -32,10 +32,10 @@ pub(super) fn check(checker: &mut Command, yaml: &str) -> (bool, String) {
 /// Returns the documents of a YAML file.
 pub(super) fn documents(file: &Path) -> Vec<Value> {
     let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
-    serde_json::from_str(&output(tool("python").args(["-c", script]).arg(file))).unwrap()
+    serde_json::from_str(&run_command(tool("python").args(["-c", script]).arg(file))).unwrap()
 }
 
-pub(super) fn text(value: &Value) -> &str {
+pub(super) fn as_text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
 }
 
@@ -69,7 +69,7 @@ impl Engine {
             std::fs::copy(binary(program), system.path("/usr/bin").join(program)).unwrap();
         }
         let module = system.path(MODULE);
-        std::fs::copy(bloom(), &module).unwrap();
+        std::fs::copy(bloom_module(), &module).unwrap();
         std::fs::set_permissions(module, std::fs::Permissions::from_mode(0o755)).unwrap();
         let engine = Engine {
             machine: Machine::boot(&system),
@@ -96,7 +96,7 @@ impl Engine {
     }
 
     /// Returns the containers whose command begins with `program`. At least one must exist.
-    fn running(&self, program: &str) -> Vec<&Container> {
+    fn containers_of(&self, program: &str) -> Vec<&Container> {
         let found: Vec<_> = self
             .containers
             .iter()
@@ -107,7 +107,7 @@ impl Engine {
     }
 
     /// Returns the shell line that runs a command in a container. `options` are for systemd-run.
-    fn line(&self, container: &Container, options: &str, command: &str) -> String {
+    fn shell_line(&self, container: &Container, options: &str, command: &str) -> String {
         let user = if container.is_root { "root" } else { "redoubt" };
         let mut line = format!("systemd-run --quiet {options} --uid {user} -p ProtectSystem=strict");
         for variable in &container.variables {
@@ -123,25 +123,27 @@ impl Engine {
                 line += &format!(" --working-directory {path} --setenv TMPDIR={path}");
             }
         }
-        let own = self.address(container);
+        let container_address = self.address(container);
         format!(
             "{line} {}",
-            command.replace("0.0.0.0", &own).replace("127.0.0.1", &own)
+            command
+                .replace("0.0.0.0", &container_address)
+                .replace("127.0.0.1", &container_address)
         )
     }
 
     /// Runs the containers of `program` with extra arguments, and waits until they exit.
-    pub(super) fn complete(&self, program: &str, arguments: &str) {
-        for container in self.running(program) {
+    pub(super) fn run_to_completion(&self, program: &str, arguments: &str) {
+        for container in self.containers_of(program) {
             let command = format!("{} {arguments}", container.command);
-            self.machine.run(&self.line(container, "--pipe", &command));
+            self.machine.run(&self.shell_line(container, "--pipe", &command));
         }
     }
 
     fn start(&self, program: &str, arguments: &str) {
-        for container in self.running(program) {
+        for container in self.containers_of(program) {
             let command = format!("{} {arguments}", container.command);
-            self.machine.run(&self.line(container, "", &command));
+            self.machine.run(&self.shell_line(container, "", &command));
         }
     }
 
@@ -149,22 +151,25 @@ impl Engine {
     ///
     /// `server`, `bootstrap` and `admin` each select containers by the start of their command: the Redis servers, the bootstrap job, and
     /// the container in which `redoubt` commands run. `login` holds further arguments for redis-cli.
-    pub(super) async fn serves(&self, [server, bootstrap, admin]: [&str; 3], login: &str) {
+    pub(super) async fn assert_serves(&self, [server, bootstrap, admin]: [&str; 3], login: &str) {
         self.machine.write("/etc/empty.toml", "");
         for program in SERVICES {
-            self.complete(program, "--config /etc/empty.toml --check-config");
+            self.run_to_completion(program, "--config /etc/empty.toml --check-config");
             self.start(program, "");
         }
         self.start(server, "--bind 0.0.0.0 --bind-source-addr 0.0.0.0");
-        self.complete(bootstrap, "");
-        let as_admin = |command| self.line(self.running(admin)[0], "--pipe", command);
+        self.run_to_completion(bootstrap, "");
+        let as_admin = |command| self.shell_line(self.containers_of(admin)[0], "--pipe", command);
         let status = as_admin("redoubt status --output json");
         eventually("a whole cluster", SOON, || async {
-            let said = self.machine.attempt(&status).1;
-            serde_json::from_str(&said).ok().filter(is_whole).ok_or(said)
+            let printed = self.machine.try_run(&status).1;
+            serde_json::from_str(&printed)
+                .ok()
+                .filter(is_healthy)
+                .ok_or(printed)
         })
         .await;
-        let proxies = self.running("redoubt-proxy");
+        let proxies = self.containers_of("redoubt-proxy");
         let counted: Vec<_> = proxies
             .iter()
             .map(|proxy| {
@@ -180,14 +185,14 @@ impl Engine {
 
     /// Asserts that every program has a certificate, and that cells use it to forward clients.
     pub(super) fn assert_tls(&self) {
-        for container in self.running("redoubt") {
-            let has_one = container
+        for container in self.containers_of("redoubt") {
+            let has_certificate = container
                 .variables
                 .iter()
                 .any(|v| v.starts_with("REDOUBT_CLUSTER_CERT="));
-            assert!(has_one, "no certificate for {}", container.command);
+            assert!(has_certificate, "no certificate for {}", container.command);
         }
-        for proxy in self.running("redoubt-proxy") {
+        for proxy in self.containers_of("redoubt-proxy") {
             assert!(proxy.command.contains("--peer-listen"), "{}", proxy.command);
         }
     }

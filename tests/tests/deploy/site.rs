@@ -4,7 +4,7 @@
 
 use crate::packages::machine::{Machine, System};
 use crate::packages::page::Block;
-use crate::packages::{SOON, output, package};
+use crate::packages::{SOON, build_package, run_command};
 use redoubt_tests::{ClientProgram, eventually};
 use serde_json::Value;
 use std::process::Command;
@@ -20,7 +20,7 @@ pub(super) const STORE: &str = "127.0.0.1:9000";
 
 /// Repacks the package with a higher version and a changed sample configuration. The change makes dpkg ask what to do with a configuration
 /// file that the user has edited.
-const NEWER: &str = r"
+const BUILD_NEWER_PACKAGE: &str = r"
 dpkg-deb --raw-extract redoubt_*.deb unpacked
 sed -i 's/^Version: .*/&+next/' unpacked/DEBIAN/control
 echo '# A new line.' >> unpacked/etc/redoubt/redoubt.toml
@@ -42,7 +42,7 @@ pub(super) struct Site([Machine; 5]);
 fn ip(machine: &Machine, lines: &[&str]) {
     let pid = machine.pid().to_string();
     for line in lines {
-        output(
+        run_command(
             Command::new("nsenter")
                 .args(["--target", &pid, "--net", "ip"])
                 .args(line.split(' ')),
@@ -53,10 +53,10 @@ fn ip(machine: &Machine, lines: &[&str]) {
 impl Site {
     pub(super) fn boot() -> Site {
         let system = System::unpack();
-        package(&system, "deb");
-        output(
+        build_package(&system, "deb");
+        run_command(
             Command::new("sh")
-                .args(["-ec", NEWER])
+                .args(["-ec", BUILD_NEWER_PACKAGE])
                 .current_dir(system.path("/root")),
         );
         let machines = HOSTS.map(|_| Machine::boot(&system));
@@ -89,7 +89,7 @@ impl Site {
     }
 
     /// Runs a block of commands from the page on the hosts that the block's first line names. Returns their output.
-    pub(super) fn follow(&self, block: &Block) -> String {
+    pub(super) fn run_block(&self, block: &Block) -> String {
         let hosts: &[&str] = match block.text.lines().next().unwrap() {
             "# On every host" => &HOSTS,
             "# On every journal node" => NODES,
@@ -100,12 +100,20 @@ impl Site {
         hosts.iter().map(|name| block.run(self.host(name))).collect()
     }
 
-    /// Runs a `redoubt` command in the administrator's shell until its JSON output satisfies `holds`.
-    pub(super) async fn shows(&self, command: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    /// Runs a `redoubt` command in the administrator's shell until its JSON output satisfies `condition`.
+    pub(super) async fn wait_for_output(
+        &self,
+        command: &str,
+        description: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Value {
         let line = format!(". ~/.exported; redoubt {command} --output json");
-        eventually(what, SOON, || async {
-            let said = self.host("a").attempt(&line).1;
-            serde_json::from_str(&said).ok().filter(&holds).ok_or(said)
+        eventually(description, SOON, || async {
+            let printed = self.host("a").try_run(&line).1;
+            serde_json::from_str(&printed)
+                .ok()
+                .filter(&condition)
+                .ok_or(printed)
         })
         .await
     }
@@ -114,7 +122,13 @@ impl Site {
     /// the caller drops the result.
     pub(super) async fn object_store(&self) -> (ClientProgram, oneshot::Sender<()>) {
         let mut s3 = ClientProgram::start("s3.py", &[]);
-        let port: u16 = s3.until("serving", SOON).await.pop().unwrap().parse().unwrap();
+        let port: u16 = s3
+            .wait_for_line("serving", SOON)
+            .await
+            .pop()
+            .unwrap()
+            .parse()
+            .unwrap();
         // Use a separate runtime, since the test's thread blocks while a command runs.
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()

@@ -2,15 +2,15 @@
 
 use redis::aio::MultiplexedConnection;
 use redoubt_tests::{
-    DevCluster, Dice, Program, Server, connect, differences, ensure, eventually, exec, query,
+    DevCluster, Program, Random, Server, connect, differences, ensure, eventually, exec, query,
 };
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// The longest time for one run of the replay over a test's data.
-const RUN: Duration = Duration::from_secs(60);
+const RUN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default key in which the replay stores its journal position on the target.
-pub(crate) const KEY: &str = "redoubt:position";
+pub(crate) const POSITION_KEY: &str = "redoubt:position";
 
 /// A target: a plain server to which the replay applies a cluster's journal.
 pub(crate) struct Feed {
@@ -34,20 +34,20 @@ impl Feed {
     }
 
     /// Changes the URL by which the replay reaches the server.
-    pub(crate) fn by(&mut self, url: &str) -> &Feed {
+    pub(crate) fn set_url(&mut self, url: &str) -> &Feed {
         url.clone_into(&mut self.url);
         self
     }
 
     /// Starts a replay into the server, with extra arguments.
     pub(crate) fn start(&self, args: &[&str]) -> Program {
-        let own = ["--into", &self.url, "--endpoints", &self.endpoints];
-        Program::start("redoubt-replay", &[&own, args].concat(), &self.log)
+        let base_args = ["--into", &self.url, "--endpoints", &self.endpoints];
+        Program::start("redoubt-replay", &[&base_args, args].concat(), &self.log)
     }
 
     /// Runs a replay until it exits. Returns whether it succeeded, and the log of all runs so far.
     pub(crate) async fn run(&self, args: &[&str]) -> (bool, String) {
-        let status = self.start(args).ends(RUN).await;
+        let status = self.start(args).wait_for_exit(RUN_TIMEOUT).await;
         let log = std::fs::read_to_string(&self.log).unwrap_or_default();
         (status.success(), log)
     }
@@ -55,14 +55,14 @@ impl Feed {
     /// Applies all committed effects, detaches the server, and compares it with the master, including expiry times.
     pub(crate) async fn assert_equal_at_the_end(&self, cluster: &DevCluster) {
         for args in [["--until-tail"], ["--let-go"]] {
-            let (content, log) = self.run(&args).await;
-            assert!(content, "{args:?}: {log}");
+            let (succeeded, log) = self.run(&args).await;
+            assert!(succeeded, "{args:?}: {log}");
         }
         let mut target = self.server.connect().await;
-        let position: Option<String> = query(&mut target, ("GET", KEY)).await;
+        let position: Option<String> = query(&mut target, ("GET", POSITION_KEY)).await;
         let position = position.expect("a position");
         assert!(position.contains(" stage=let-go "), "{position}");
-        let deleted: u64 = query(&mut target, ("DEL", KEY)).await;
+        let deleted: u64 = query(&mut target, ("DEL", POSITION_KEY)).await;
         assert_eq!(deleted, 1);
         let mut master = connect(cluster.port("master-1")).await;
         let found = differences(&mut master, &mut target).await.unwrap();
@@ -148,18 +148,18 @@ const SCRIPT: &str = "local t = redis.call('TIME') redis.call('INCR', KEYS[1]) r
 
 /// A script that adds a stream entry and then reads as a consumer. If there is no entry to read, a master creates the consumer but does not
 /// replicate it (tested on 7.0.15 and 8.2.3).
-const READ_GROUP: &str = "redis.call('XADD', KEYS[1], '*', 'f', '1') \
+const CONSUMER_READ_SCRIPT: &str = "redis.call('XADD', KEYS[1], '*', 'f', '1') \
     return redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 2, 'STREAMS', KEYS[1], '>')";
 
 /// Returns a random command. The server refuses some of them, as it does for real clients.
-fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
-    let key = |kind: &str, dice: &mut Dice| format!("{kind}{}", dice.roll(4));
-    match dice.roll(1000) {
-        0 if dice.roll(20) == 0 => redis::cmd("FLUSHALL"),
-        1 if dice.roll(5) == 0 => redis::cmd("FLUSHDB"),
+fn command(dice: &mut Random, fields: bool) -> redis::Cmd {
+    let key = |kind: &str, dice: &mut Random| format!("{kind}{}", dice.below(4));
+    match dice.below(1000) {
+        0 if dice.below(20) == 0 => redis::cmd("FLUSHALL"),
+        1 if dice.below(5) == 0 => redis::cmd("FLUSHDB"),
         0..=9 => {
             let mut swap = redis::cmd("SWAPDB");
-            swap.arg(dice.roll(4)).arg(dice.roll(4));
+            swap.arg(dice.below(4)).arg(dice.below(4));
             swap
         }
         10..=60 => {
@@ -172,7 +172,7 @@ fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
         }
         65..=85 => {
             let mut eval = redis::cmd("EVAL");
-            eval.arg(READ_GROUP).arg(1).arg(key("x", dice));
+            eval.arg(CONSUMER_READ_SCRIPT).arg(1).arg(key("x", dice));
             eval
         }
         61..=64 => {
@@ -181,20 +181,20 @@ fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
             set
         }
         _ => {
-            let shapes = if fields && dice.roll(3) == 0 {
+            let shapes = if fields && dice.below(3) == 0 {
                 &FIELD_COMMANDS[..]
             } else {
                 &COMMANDS[..]
             };
-            let shape = shapes[dice.roll(shapes.len() as u64) as usize];
+            let shape = shapes[dice.below(shapes.len() as u64) as usize];
             let mut words = shape.split(' ').map(|word| {
-                let filled = word.replace('#', &dice.roll(4).to_string());
-                let filled = filled.replace('%', &dice.roll(4).to_string());
+                let filled = word.replace('#', &dice.below(4).to_string());
+                let filled = filled.replace('%', &dice.below(4).to_string());
                 // A lone ~ in XADD belongs to MAXLEN.
                 if filled == "~" && shape.starts_with("XADD") {
                     filled
                 } else {
-                    filled.replace('~', &dice.roll(500).to_string())
+                    filled.replace('~', &dice.below(500).to_string())
                 }
             });
             let mut command = redis::cmd(&words.next().unwrap());
@@ -208,20 +208,20 @@ fn command(dice: &mut Dice, fields: bool) -> redis::Cmd {
 
 /// Sends random commands until `stop` is set, some of them in transactions. `fields` adds commands that make hash fields expire. Returns
 /// the number of commands.
-pub(crate) async fn write(
+pub(crate) async fn write_random_commands(
     mut conn: MultiplexedConnection,
     seed: u64,
     fields: bool,
     stop: std::sync::Arc<std::sync::atomic::AtomicBool>,
 ) -> u64 {
-    let mut dice = Dice::new(seed, 0);
+    let mut dice = Random::new(seed, 0);
     let mut sent = 0;
     while !stop.load(std::sync::atomic::Ordering::Relaxed) {
         let mut pipe = redis::pipe();
-        if dice.roll(4) == 0 {
+        if dice.below(4) == 0 {
             pipe.atomic();
         }
-        for _ in 0..=dice.roll(30) {
+        for _ in 0..=dice.below(30) {
             pipe.add_command(command(&mut dice, fields));
             sent += 1;
         }
@@ -232,21 +232,21 @@ pub(crate) async fn write(
 }
 
 /// Makes the master notice expired keys and fields, so that it writes their deletion to its stream.
-pub(crate) async fn let_short_times_end(conn: &mut MultiplexedConnection) {
+pub(crate) async fn expire_short_ttls(conn: &mut MultiplexedConnection) {
     tokio::time::sleep(Duration::from_millis(300)).await;
     for db in 0..4 {
         exec(conn, ("SELECT", db)).await;
         let keys: Vec<Vec<u8>> = query(conn, ("KEYS", "*")).await;
         for key in keys {
             exec(conn, ("TTL", &key)).await;
-            fields_end(conn, &key).await;
+            wait_for_field_expiry(conn, &key).await;
         }
     }
     exec(conn, ("SELECT", 0)).await;
 }
 
 /// Waits until the server has removed a hash's expired fields. Until then, HLEN counts them but HKEYS hides them.
-async fn fields_end(conn: &mut MultiplexedConnection, key: &[u8]) {
+async fn wait_for_field_expiry(conn: &mut MultiplexedConnection, key: &[u8]) {
     let kind: String = query(conn, ("TYPE", key)).await;
     if kind != "hash" {
         return;
@@ -268,7 +268,9 @@ async fn fields_end(conn: &mut MultiplexedConnection, key: &[u8]) {
 }
 
 /// Returns the fields of each hash with their expiry times, by database and key.
-pub(crate) async fn field_times(conn: &mut MultiplexedConnection) -> Vec<(i64, String, Vec<(Vec<u8>, i64)>)> {
+pub(crate) async fn field_expiry_times(
+    conn: &mut MultiplexedConnection,
+) -> Vec<(i64, String, Vec<(Vec<u8>, i64)>)> {
     let mut found = Vec::new();
     for db in 0..4 {
         exec(conn, ("SELECT", db)).await;
@@ -277,9 +279,9 @@ pub(crate) async fn field_times(conn: &mut MultiplexedConnection) -> Vec<(i64, S
         for key in keys {
             let mut fields: Vec<Vec<u8>> = query(conn, ("HKEYS", &key)).await;
             fields.sort_unstable();
-            let mut ask = redis::cmd("HPEXPIRETIME");
-            ask.arg(&key).arg("FIELDS").arg(fields.len()).arg(&fields);
-            let times: Vec<i64> = ask.query_async(conn).await.unwrap();
+            let mut query = redis::cmd("HPEXPIRETIME");
+            query.arg(&key).arg("FIELDS").arg(fields.len()).arg(&fields);
+            let times: Vec<i64> = query.query_async(conn).await.unwrap();
             found.push((db, key, fields.into_iter().zip(times).collect()));
         }
     }

@@ -1,6 +1,6 @@
 //! Generates commands of many kinds, and records which effect each reply depends on.
 
-use super::wire::put;
+use super::wire::encode_args;
 use bytes::BytesMut;
 
 /// An effect, identified by a command name and a token in its arguments. Some effects have different names in different versions.
@@ -14,9 +14,9 @@ pub struct Effect {
 
 /// The kind of reply that reveals a command's effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum RevealingReply {
     /// Any reply except an error.
-    Done,
+    Success,
     /// An error from a script that fails after its write.
     Error,
     /// A null reply, because the key has expired.
@@ -25,9 +25,9 @@ pub enum When {
 
 /// A command and the effect that its reply reveals.
 #[derive(Debug)]
-pub struct Expected {
+pub struct ExpectedReply {
     /// The effect, if there is one.
-    pub effect: Option<(When, Effect)>,
+    pub effect: Option<(RevealingReply, Effect)>,
     /// The command's text, for failure messages.
     pub command: String,
 }
@@ -38,11 +38,11 @@ pub struct Batch {
     /// The encoded commands.
     pub bytes: BytesMut,
     /// One expectation per reply.
-    pub answers: Vec<Expected>,
+    pub replies: Vec<ExpectedReply>,
 }
 
 /// The effects that delete a key after it has expired or lost its last element.
-pub const GONE: &[&str] = &["DEL", "UNLINK"];
+pub const DELETE_EFFECTS: &[&str] = &["DEL", "UNLINK"];
 
 const KINDS: u64 = 16;
 const TWO_WRITES: &str = "redis.call('SET', KEYS[1], 1) redis.call('RPUSH', KEYS[2], ARGV[1]) return 1";
@@ -50,28 +50,34 @@ const FAILS_HALFWAY: &str = "redis.call('SET', KEYS[1], 1) return redis.error_re
 
 impl Batch {
     /// Adds a command whose reply reveals no effect.
-    fn plain(&mut self, args: &[&str]) {
-        put(args, &mut self.bytes);
-        self.answers.push(Expected {
+    fn add_without_effect(&mut self, args: &[&str]) {
+        encode_args(args, &mut self.bytes);
+        self.replies.push(ExpectedReply {
             effect: None,
             command: args.join(" "),
         });
     }
 
-    fn with(&mut self, args: &[&str], when: When, names: &'static [&'static str], token: &str) {
-        put(args, &mut self.bytes);
+    fn add_with_effect(
+        &mut self,
+        args: &[&str],
+        when: RevealingReply,
+        names: &'static [&'static str],
+        token: &str,
+    ) {
+        encode_args(args, &mut self.bytes);
         let effect = Effect {
             names,
             token: token.to_owned(),
         };
-        self.answers.push(Expected {
+        self.replies.push(ExpectedReply {
             effect: Some((when, effect)),
             command: args.join(" "),
         });
     }
 
-    fn does(&mut self, args: &[&str], names: &'static [&'static str], token: &str) {
-        self.with(args, When::Done, names, token);
+    fn add_write(&mut self, args: &[&str], names: &'static [&'static str], token: &str) {
+        self.add_with_effect(args, RevealingReply::Success, names, token);
     }
 
     /// Adds the commands of the `n`th kind, with `token` in everything that they write. `old` is the token of an expiring key that was
@@ -81,80 +87,90 @@ impl Batch {
         let (a, b) = (key("a"), key("b"));
         let (a, b) = (a.as_str(), b.as_str());
         match n % KINDS {
-            0 => self.does(&["SET", a, "v"], &["SET"], token),
+            0 => self.add_write(&["SET", a, "v"], &["SET"], token),
             1 => {
-                self.does(&["SET", &key("ttl"), "v", "PX", "1"], &["SET"], token);
+                self.add_write(&["SET", &key("ttl"), "v", "PX", "1"], &["SET"], token);
                 if let Some(old) = old {
-                    self.with(&["GET", &format!("ttl:{old}")], When::Nil, GONE, old);
+                    self.add_with_effect(
+                        &["GET", &format!("ttl:{old}")],
+                        RevealingReply::Nil,
+                        DELETE_EFFECTS,
+                        old,
+                    );
                 }
             }
-            2 => self.does(&["EVAL", TWO_WRITES, "2", a, b, "v"], &["RPUSH"], token),
-            3 => self.with(&["EVAL", FAILS_HALFWAY, "1", a], When::Error, &["SET"], token),
+            2 => self.add_write(&["EVAL", TWO_WRITES, "2", a, b, "v"], &["RPUSH"], token),
+            3 => self.add_with_effect(
+                &["EVAL", FAILS_HALFWAY, "1", a],
+                RevealingReply::Error,
+                &["SET"],
+                token,
+            ),
             4 => {
-                self.plain(&["MULTI"]);
+                self.add_without_effect(&["MULTI"]);
                 for command in [
                     &["SET", a, "1"][..],
                     &["HSET", b, "f", "v"],
                     &["PUBLISH", "news", token],
                 ] {
-                    self.plain(command);
+                    self.add_without_effect(command);
                 }
-                self.does(&["EXEC"], &["HSET"], token);
+                self.add_write(&["EXEC"], &["HSET"], token);
             }
-            // A blocked client waits for this element. `waits` builds that client's command.
-            5 => self.does(&["RPUSH", &key("queue"), "v"], &["RPUSH"], token),
+            // A blocked client waits for this element. `blocking_pop` builds that client's command.
+            5 => self.add_write(&["RPUSH", &key("queue"), "v"], &["RPUSH"], token),
             6 => {
-                self.does(&["XADD", a, "*", "f", "v"], &["XADD"], token);
-                self.does(&["XGROUP", "CREATE", a, "g", "0"], &["XGROUP"], token);
-                self.does(
+                self.add_write(&["XADD", a, "*", "f", "v"], &["XADD"], token);
+                self.add_write(&["XGROUP", "CREATE", a, "g", "0"], &["XGROUP"], token);
+                self.add_write(
                     &["XREADGROUP", "GROUP", "g", "c", "STREAMS", a, ">"],
                     &["XCLAIM"],
                     token,
                 );
             }
             7 => {
-                self.does(&["SADD", a, "one", "two"], &["SADD"], token);
-                self.does(&["SPOP", a], &["SREM", "SPOP"], token);
+                self.add_write(&["SADD", a, "one", "two"], &["SADD"], token);
+                self.add_write(&["SPOP", a], &["SREM", "SPOP"], token);
             }
             8 => {
-                self.does(&["ZADD", a, "1", "one", "2", "two"], &["ZADD"], token);
-                self.does(&["ZPOPMIN", a], &["ZPOPMIN", "ZREM"], token);
+                self.add_write(&["ZADD", a, "1", "one", "2", "two"], &["ZADD"], token);
+                self.add_write(&["ZPOPMIN", a], &["ZPOPMIN", "ZREM"], token);
             }
             9 => {
-                self.does(&["INCRBYFLOAT", a, "1.5"], &["SET"], token);
-                self.does(&["GETDEL", a], &["DEL", "UNLINK", "GETDEL"], token);
+                self.add_write(&["INCRBYFLOAT", a, "1.5"], &["SET"], token);
+                self.add_write(&["GETDEL", a], &["DEL", "UNLINK", "GETDEL"], token);
             }
             10 => {
-                self.does(&["RPUSH", a, "one"], &["RPUSH"], token);
-                self.does(&["LMOVE", a, b, "LEFT", "RIGHT"], &["LMOVE"], token);
+                self.add_write(&["RPUSH", a, "one"], &["RPUSH"], token);
+                self.add_write(&["LMOVE", a, b, "LEFT", "RIGHT"], &["LMOVE"], token);
             }
             11 => {
-                self.does(&["HINCRBYFLOAT", a, "f", "1.5"], &["HSET", "HSETEX"], token);
-                self.does(&["EXPIRE", a, "1000"], &["PEXPIREAT"], token);
-                self.does(&["PERSIST", a], &["PERSIST"], token);
+                self.add_write(&["HINCRBYFLOAT", a, "f", "1.5"], &["HSET", "HSETEX"], token);
+                self.add_write(&["EXPIRE", a, "1000"], &["PEXPIREAT"], token);
+                self.add_write(&["PERSIST", a], &["PERSIST"], token);
             }
             12 => {
-                self.does(&["SETBIT", a, "7", "1"], &["SETBIT"], token);
-                self.does(&["COPY", a, b], &["COPY"], token);
-                self.does(&["RENAME", b, &key("c")], &["RENAME"], token);
+                self.add_write(&["SETBIT", a, "7", "1"], &["SETBIT"], token);
+                self.add_write(&["COPY", a, b], &["COPY"], token);
+                self.add_write(&["RENAME", b, &key("c")], &["RENAME"], token);
             }
-            13 => self.does(&["FCALL", "put", "1", a], &["SET"], token),
+            13 => self.add_write(&["FCALL", "put", "1", a], &["SET"], token),
             14 => {
-                self.does(&["PFADD", a, "one"], &["PFADD"], token);
-                self.does(
+                self.add_write(&["PFADD", a, "one"], &["PFADD"], token);
+                self.add_write(
                     &["GEOADD", b, "13.3", "52.5", "berlin"],
                     &["GEOADD", "ZADD"],
                     token,
                 );
             }
-            _ => self.does(&["PUBLISH", "news", token], &["PUBLISH"], token),
+            _ => self.add_write(&["PUBLISH", "news", token], &["PUBLISH"], token),
         }
     }
 
     /// Returns a command and its effect. The command blocks until the command of kind 5 pushes an element for `token`.
-    pub fn waits(token: &str) -> (BytesMut, Effect) {
+    pub fn blocking_pop(token: &str) -> (BytesMut, Effect) {
         let mut bytes = BytesMut::new();
-        put(&["BLPOP", &format!("queue:{token}"), "0"], &mut bytes);
+        encode_args(&["BLPOP", &format!("queue:{token}"), "0"], &mut bytes);
         let names = &["LPOP", "BLPOP"];
         (
             bytes,

@@ -13,9 +13,9 @@ mod load;
 pub mod wire;
 
 use bytes::BytesMut;
-use load::{Batch, Effect, When};
+use load::{Batch, Effect, RevealingReply};
 use redoubt_env::planted;
-use redoubt_resp::info::{FenceAnswer, fence_of, parse_info};
+use redoubt_resp::info::{BarrierReply, classify_barrier_reply, parse_info};
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::{StreamScanner, commands};
 use redoubt_tests::{Server, words_of};
@@ -26,30 +26,30 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use wire::{Stream, Wire};
+use wire::{ReplicationStream, RespConnection};
 
 /// The minimum number of replies that get a barrier.
 const REPLIES: usize = 100_000;
 /// Enough clients to make every version use its I/O threads.
 const CLIENTS: u64 = 64;
 /// A timeout that is long enough for any machine.
-const IN_TIME: Duration = Duration::from_secs(120);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The effects that replies have revealed. Each effect first waits for a barrier, and is then stored with that barrier's offset.
 #[derive(Default)]
-struct Notes {
-    told: Mutex<Vec<Effect>>,
-    fenced: Mutex<Vec<(Effect, Offset)>>,
+struct RevealedEffects {
+    awaiting_barrier: Mutex<Vec<Effect>>,
+    with_barrier: Mutex<Vec<(Effect, Offset)>>,
     count: AtomicUsize,
-    more: Notify,
+    new_effect: Notify,
     done: AtomicBool,
 }
 
-impl Notes {
+impl RevealedEffects {
     fn add(&self, effect: Effect) {
-        self.told.lock().unwrap().push(effect);
+        self.awaiting_barrier.lock().unwrap().push(effect);
         self.count.fetch_add(1, Ordering::SeqCst);
-        self.more.notify_one();
+        self.new_effect.notify_one();
     }
 }
 
@@ -57,50 +57,54 @@ impl Notes {
 ///
 /// # Panics
 /// When a barrier's offset is too low, or the server did not use its threads.
-pub async fn holds(program: &Path) {
+pub async fn assert_barriers_cover_replies(program: &Path) {
     let args =
         words_of("--io-threads 4 --repl-backlog-size 1gb --repl-backlog-ttl 0 --repl-diskless-sync-delay 0");
     let server = Server::start_program(program, &args).await;
-    let mut control = Wire::connect(server.port).await;
+    let mut control = RespConnection::connect(server.port).await;
     let limit = ["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"];
     control.call(&limit).await;
     let library =
         "#!lua name=lib\nredis.register_function('put', function(k) return redis.call('SET', k[1], 1) end)";
     control.call(&["FUNCTION", "LOAD", library]).await;
-    let stream = Stream::attach(server.port, &mut control).await;
+    let stream = ReplicationStream::attach(server.port, &mut control).await;
     let (replid, _) = control.position().await;
 
-    let (began, notes) = (Instant::now(), Arc::new(Notes::default()));
-    let fences = tokio::spawn(fences(server.port, replid, Arc::clone(&notes)));
-    let mut news = Wire::connect(server.port).await;
-    news.call(&["SUBSCRIBE", "news"]).await;
-    let news = tokio::spawn(messages(news, Arc::clone(&notes)));
-    let clients = (0..CLIENTS).map(|n| tokio::spawn(client(server.port, n, Arc::clone(&notes))));
+    let (began, revealed) = (Instant::now(), Arc::new(RevealedEffects::default()));
+    let barrier_task = tokio::spawn(send_barriers(server.port, replid, Arc::clone(&revealed)));
+    let mut subscriber = RespConnection::connect(server.port).await;
+    subscriber.call(&["SUBSCRIBE", "news"]).await;
+    let subscriber = tokio::spawn(record_messages(subscriber, Arc::clone(&revealed)));
+    let clients = (0..CLIENTS).map(|n| tokio::spawn(client(server.port, n, Arc::clone(&revealed))));
     let clients: Vec<_> = clients.collect();
     for client in clients {
-        let ended = tokio::time::timeout(IN_TIME, client).await;
+        let ended = tokio::time::timeout(CLIENT_TIMEOUT, client).await;
         ended.expect("the clients end in time").expect("no panic");
     }
-    notes.done.store(true, Ordering::SeqCst);
-    notes.more.notify_one();
-    fences.await.expect("no panic");
-    news.abort();
+    revealed.done.store(true, Ordering::SeqCst);
+    revealed.new_effect.notify_one();
+    barrier_task.await.expect("no panic");
+    subscriber.abort();
 
     let (_, end) = control.position().await;
-    let bytes = stream.until(end).await;
+    let bytes = stream.bytes_until(end).await;
     let stats = control.call(&["INFO", "stats"]).await;
     let written = parse_info(stats.as_bytes().unwrap()).number("io_threaded_writes_processed");
     let written = written.expect("the server counts what its threads write");
-    let fenced = std::mem::take(&mut *notes.fenced.lock().unwrap());
-    let tight = check(&bytes, stream.from, &fenced);
+    let with_barrier = std::mem::take(&mut *revealed.with_barrier.lock().unwrap());
+    let exact_matches = check_effects(&bytes, stream.from, &with_barrier);
     println!(
-        "{} replies fenced, {tight} of them without a byte of slack; {written} writes by I/O threads; {} bytes of \
+        "{} replies fenced, {exact_matches} of them without a byte of slack; {written} writes by I/O threads; {} bytes of \
          stream; {:?}",
-        fenced.len(),
+        with_barrier.len(),
         bytes.len(),
         began.elapsed()
     );
-    assert!(fenced.len() >= REPLIES, "only {} replies", fenced.len());
+    assert!(
+        with_barrier.len() >= REPLIES,
+        "only {} replies",
+        with_barrier.len()
+    );
     assert!(
         written >= 1000,
         "{written} writes by I/O threads: they were hardly used"
@@ -111,62 +115,66 @@ pub async fn holds(program: &Path) {
 ///
 /// # Panics
 /// When the busy server returns an offset.
-pub async fn not_while_busy(program: &Path) {
+pub async fn assert_no_offset_while_busy(program: &Path) {
     let server = Server::start_program(program, &["--lua-time-limit", "20"]).await;
-    let mut scripts = Wire::connect(server.port).await;
+    let mut scripts = RespConnection::connect(server.port).await;
     let mut bytes = BytesMut::new();
-    wire::put(&["EVAL", "while true do end", "0"], &mut bytes);
-    let mut control = Wire::connect(server.port).await;
+    wire::encode_args(&["EVAL", "while true do end", "0"], &mut bytes);
+    let mut control = RespConnection::connect(server.port).await;
     control.call(&["PING"]).await;
     scripts.send(&bytes).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let answer = control.ask(&["INFO", "replication"]).await;
-    assert_eq!(fence_of(&answer), FenceAnswer::Busy, "{answer:?}");
+    let reply = control.try_call(&["INFO", "replication"]).await;
+    assert_eq!(classify_barrier_reply(&reply), BarrierReply::Busy, "{reply:?}");
     control.call(&["SCRIPT", "KILL"]).await;
-    assert!(scripts.answer().await.as_error().is_some());
-    let answer = control.ask(&["INFO", "replication"]).await;
+    assert!(scripts.read_reply().await.as_error().is_some());
+    let reply = control.try_call(&["INFO", "replication"]).await;
     assert!(
-        matches!(fence_of(&answer), FenceAnswer::Master { .. }),
-        "{answer:?}"
+        matches!(classify_barrier_reply(&reply), BarrierReply::Master { .. }),
+        "{reply:?}"
     );
 }
 
 /// Sends barriers, one at a time, whenever recorded effects wait for a barrier.
-async fn fences(port: u16, replid: ReplId, notes: Arc<Notes>) {
-    let mut wire = Wire::connect(port).await;
+async fn send_barriers(port: u16, replid: ReplId, revealed: Arc<RevealedEffects>) {
+    let mut wire = RespConnection::connect(port).await;
     let (_, mut last) = wire.position().await;
     loop {
         // A barrier covers only the effects that were recorded before it was sent.
-        let told = std::mem::take(&mut *notes.told.lock().unwrap());
-        if told.is_empty() {
-            if notes.done.load(Ordering::SeqCst) {
+        let awaiting_barrier = std::mem::take(&mut *revealed.awaiting_barrier.lock().unwrap());
+        if awaiting_barrier.is_empty() {
+            if revealed.done.load(Ordering::SeqCst) {
                 return;
             }
-            notes.more.notified().await;
+            revealed.new_effect.notified().await;
             continue;
         }
-        let answer = wire.ask(&["INFO", "replication"]).await;
-        let FenceAnswer::Master { replid: now, offset } = fence_of(&answer) else {
-            panic!("{answer:?} is no fence");
+        let reply = wire.try_call(&["INFO", "replication"]).await;
+        let BarrierReply::Master { replid: now, offset } = classify_barrier_reply(&reply) else {
+            panic!("{reply:?} is no fence");
         };
         assert_eq!(now, replid);
-        let fence = if planted::on("fence_from_before_the_reply") {
+        let barrier_offset = if planted::on("fence_from_before_the_reply") {
             last
         } else {
             offset
         };
         last = offset;
-        let mut fenced = notes.fenced.lock().unwrap();
-        fenced.extend(told.into_iter().map(|effect| (effect, fence)));
+        let mut with_barrier = revealed.with_barrier.lock().unwrap();
+        with_barrier.extend(
+            awaiting_barrier
+                .into_iter()
+                .map(|effect| (effect, barrier_offset)),
+        );
     }
 }
 
 /// Records each published message when it arrives.
-async fn messages(mut wire: Wire, notes: Arc<Notes>) {
+async fn record_messages(mut wire: RespConnection, revealed: Arc<RevealedEffects>) {
     loop {
-        let message = wire.answer().await;
+        let message = wire.read_reply().await;
         let token = message.as_array().and_then(|m| m.get(2)?.as_str());
-        notes.add(Effect {
+        revealed.add(Effect {
             names: &["PUBLISH"],
             token: token.expect("a message").to_owned(),
         });
@@ -174,21 +182,21 @@ async fn messages(mut wire: Wire, notes: Arc<Notes>) {
 }
 
 /// Sends batches of a few commands until all clients together have recorded enough replies.
-async fn client(port: u16, number: u64, notes: Arc<Notes>) {
-    let mut wire = Wire::connect(port).await;
-    let waiting = Wire::connect(port).await;
-    let (waits, expected) = tokio::sync::mpsc::unbounded_channel();
-    let popping = tokio::spawn(pops(waiting, expected, Arc::clone(&notes)));
+async fn client(port: u16, number: u64, revealed: Arc<RevealedEffects>) {
+    let mut wire = RespConnection::connect(port).await;
+    let waiting = RespConnection::connect(port).await;
+    let (awaited_tokens, expected) = tokio::sync::mpsc::unbounded_channel();
+    let popping = tokio::spawn(pop_elements(waiting, expected, Arc::clone(&revealed)));
     let (mut n, mut batches) = (number, 0);
     let mut expiring = VecDeque::new();
-    while notes.count.load(Ordering::SeqCst) < REPLIES + 1000 {
+    while revealed.count.load(Ordering::SeqCst) < REPLIES + 1000 {
         batches += 1;
         let mut batch = Batch::default();
         for _ in 0..1 + (number + batches) % 4 {
             n += 1;
             let token = format!("<{number}.{n}>");
             if Batch::is_awaited(n) {
-                waits.send(token.clone()).expect("it is read");
+                awaited_tokens.send(token.clone()).expect("it is read");
             }
             let old = (Batch::expires(n) && expiring.len() > 2)
                 .then(|| expiring.pop_front())
@@ -199,32 +207,36 @@ async fn client(port: u16, number: u64, notes: Arc<Notes>) {
             }
         }
         wire.send(&batch.bytes).await;
-        for expected in batch.answers {
-            let answer = wire.answer().await;
+        for expected in batch.replies {
+            let reply = wire.read_reply().await;
             let when = expected.effect.as_ref().map(|(when, _)| *when);
-            let is = match (&answer, when) {
-                (Value::Error(_), Some(When::Error)) => true,
-                (Value::Error(_), _) => panic!("{}: {answer:?}", expected.command),
-                (Value::Null, Some(When::Nil)) | (_, Some(When::Done)) => true,
+            let reveals_effect = match (&reply, when) {
+                (Value::Error(_), Some(RevealingReply::Error)) => true,
+                (Value::Error(_), _) => panic!("{}: {reply:?}", expected.command),
+                (Value::Null, Some(RevealingReply::Nil)) | (_, Some(RevealingReply::Success)) => true,
                 _ => false,
             };
-            if let (true, Some((_, effect))) = (is, expected.effect) {
-                notes.add(effect);
+            if let (true, Some((_, effect))) = (reveals_effect, expected.effect) {
+                revealed.add(effect);
             }
         }
     }
-    drop(waits);
+    drop(awaited_tokens);
     popping.await.expect("no panic");
 }
 
 /// Pops the element that the client pushes for each token.
-async fn pops(mut wire: Wire, mut tokens: tokio::sync::mpsc::UnboundedReceiver<String>, notes: Arc<Notes>) {
+async fn pop_elements(
+    mut wire: RespConnection,
+    mut tokens: tokio::sync::mpsc::UnboundedReceiver<String>,
+    revealed: Arc<RevealedEffects>,
+) {
     while let Some(token) = tokens.recv().await {
-        let (bytes, effect) = Batch::waits(&token);
+        let (bytes, effect) = Batch::blocking_pop(&token);
         wire.send(&bytes).await;
-        let answer = wire.answer().await;
-        assert!(answer.as_array().is_some_and(|a| a.len() == 2), "{answer:?}");
-        notes.add(effect);
+        let reply = wire.read_reply().await;
+        assert!(reply.as_array().is_some_and(|a| a.len() == 2), "{reply:?}");
+        revealed.add(effect);
     }
 }
 
@@ -232,12 +244,12 @@ async fn pops(mut wire: Wire, mut tokens: tokio::sync::mpsc::UnboundedReceiver<S
 ///
 /// # Panics
 /// When an effect is missing, or ends after its barrier's offset.
-fn check(stream: &[u8], from: Offset, fenced: &[(Effect, Offset)]) -> usize {
+fn check_effects(stream: &[u8], from: Offset, with_barrier: &[(Effect, Offset)]) -> usize {
     let (mut ends, mut begin) = (BTreeMap::new(), 0);
-    let mut groups = Vec::new();
-    let scanned = StreamScanner::default().scan(stream, |group| groups.push(group.end));
+    let mut transaction_ends = Vec::new();
+    let scanned = StreamScanner::default().scan(stream, |transaction| transaction_ends.push(transaction.end));
     scanned.expect("a replication stream");
-    for end in groups {
+    for end in transaction_ends {
         for command in commands(&stream[begin..end]) {
             let command = command.expect("a command");
             let name = String::from_utf8_lossy(command.name()).to_ascii_uppercase();
@@ -247,8 +259,8 @@ fn check(stream: &[u8], from: Offset, fenced: &[(Effect, Offset)]) -> usize {
         }
         begin = end;
     }
-    let mut tight = 0;
-    for (effect, fence) in fenced {
+    let mut exact_matches = 0;
+    for (effect, barrier_offset) in with_barrier {
         let end = effect
             .names
             .iter()
@@ -256,12 +268,12 @@ fn check(stream: &[u8], from: Offset, fenced: &[(Effect, Offset)]) -> usize {
             .max();
         let end = *end.unwrap_or_else(|| panic!("{effect:?} is not in the stream"));
         assert!(
-            end <= *fence,
-            "{effect:?} ends at {end}, and the fence that was asked for after its reply is {fence}"
+            end <= *barrier_offset,
+            "{effect:?} ends at {end}, and the fence that was asked for after its reply is {barrier_offset}"
         );
-        tight += usize::from(end == *fence);
+        exact_matches += usize::from(end == *barrier_offset);
     }
-    tight
+    exact_matches
 }
 
 /// Returns the token in an argument.

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 const SOON: Duration = Duration::from_secs(20);
 
 /// A RESP connection.
-pub struct Wire {
+pub struct RespConnection {
     stream: TcpStream,
     input: BytesMut,
     /// The number of input bytes that the scanner has seen.
@@ -22,13 +22,13 @@ pub struct Wire {
     scanner: ReplyScanner,
 }
 
-impl Wire {
-    pub async fn connect(port: u16) -> Wire {
+impl RespConnection {
+    pub async fn connect(port: u16) -> RespConnection {
         let stream = TcpStream::connect(("127.0.0.1", port))
             .await
             .expect("the server listens");
         stream.set_nodelay(true).expect("a socket takes its options");
-        Wire {
+        RespConnection {
             stream,
             input: BytesMut::new(),
             scanned: 0,
@@ -41,7 +41,7 @@ impl Wire {
     }
 
     /// Returns the next reply.
-    pub async fn answer(&mut self) -> Value {
+    pub async fn read_reply(&mut self) -> Value {
         loop {
             // A master sends newlines to its replica until the full sync begins.
             while self.scanned == 0 && self.input.first() == Some(&b'\n') {
@@ -68,17 +68,17 @@ impl Wire {
 
     /// Sends one command and returns its reply, which must not be an error.
     pub async fn call(&mut self, args: &[&str]) -> Value {
-        let answer = self.ask(args).await;
-        assert!(answer.as_error().is_none(), "{args:?}: {answer:?}");
-        answer
+        let reply = self.try_call(args).await;
+        assert!(reply.as_error().is_none(), "{args:?}: {reply:?}");
+        reply
     }
 
     /// Sends one command and returns its reply.
-    pub async fn ask(&mut self, args: &[&str]) -> Value {
+    pub async fn try_call(&mut self, args: &[&str]) -> Value {
         let mut bytes = BytesMut::new();
-        put(args, &mut bytes);
+        encode_args(args, &mut bytes);
         self.send(&bytes).await;
-        self.answer().await
+        self.read_reply().await
     }
 
     /// Returns the server's replid and offset.
@@ -89,49 +89,49 @@ impl Wire {
     }
 }
 
-/// Encodes a command and appends it to `to`.
-pub fn put(args: &[&str], to: &mut BytesMut) {
+/// Encodes a command and appends it to `out`.
+pub fn encode_args(args: &[&str], out: &mut BytesMut) {
     let args: Vec<&[u8]> = args.iter().map(|a| a.as_bytes()).collect();
-    encode_command(&args, to);
+    encode_command(&args, out);
 }
 
 /// The bytes received so far from a server's stream.
 #[derive(Clone)]
-pub struct Stream {
+pub struct ReplicationStream {
     bytes: Arc<Mutex<Vec<u8>>>,
     /// The offset before the first byte.
     pub from: Offset,
 }
 
-impl Stream {
+impl ReplicationStream {
     /// Attaches as a replica to the server on `port`. `control` is a connection to the same server.
-    pub async fn attach(port: u16, control: &mut Wire) -> Stream {
+    pub async fn attach(port: u16, control: &mut RespConnection) -> ReplicationStream {
         // A server counts offsets only after a replica has requested a full sync.
-        let mut first = Wire::connect(port).await;
+        let mut first = RespConnection::connect(port).await;
         first.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await;
-        let answer = first.call(&["PSYNC", "?", "-1"]).await;
+        let reply = first.call(&["PSYNC", "?", "-1"]).await;
         assert!(
-            answer.as_str().is_some_and(|a| a.starts_with("FULLRESYNC")),
-            "{answer:?}"
+            reply.as_str().is_some_and(|a| a.starts_with("FULLRESYNC")),
+            "{reply:?}"
         );
         drop(first);
         let (replid, from) = control.position().await;
-        let mut replica = Wire::connect(port).await;
+        let mut replica = RespConnection::connect(port).await;
         replica.call(&["REPLCONF", "capa", "psync2"]).await;
-        let answer = replica
+        let reply = replica
             .call(&["PSYNC", replid.as_str(), &from.psync().to_string()])
             .await;
         assert!(
-            answer.as_str().is_some_and(|a| a.starts_with("CONTINUE")),
-            "{answer:?}"
+            reply.as_str().is_some_and(|a| a.starts_with("CONTINUE")),
+            "{reply:?}"
         );
         let bytes = Arc::new(Mutex::new(Vec::with_capacity(64 << 20)));
-        let stream = Stream {
+        let stream = ReplicationStream {
             bytes: Arc::clone(&bytes),
             from,
         };
         tokio::spawn(async move {
-            let Wire {
+            let RespConnection {
                 stream: mut socket,
                 mut input,
                 ..
@@ -151,11 +151,14 @@ impl Stream {
     ///
     /// # Panics
     /// When they do not arrive.
-    pub async fn until(&self, end: Offset) -> Vec<u8> {
+    pub async fn bytes_until(&self, end: Offset) -> Vec<u8> {
         let length = usize::try_from(end.since(self.from).expect("further on")).expect("it fits");
         redoubt_tests::eventually("the end of the stream", SOON, || {
-            let have = self.bytes.lock().unwrap().len();
-            std::future::ready(ensure(have >= length, format!("{have} of {length} bytes")))
+            let received = self.bytes.lock().unwrap().len();
+            std::future::ready(ensure(
+                received >= length,
+                format!("{received} of {length} bytes"),
+            ))
         })
         .await;
         self.bytes.lock().unwrap()[..length].to_vec()

@@ -46,7 +46,7 @@ impl Host {
         format!("10.77.0.{}", self.number)
     }
 
-    fn inside(self, command: &str) -> Result<(), String> {
+    fn run_inside(self, command: &str) -> Result<(), String> {
         run(&format!("{IP} netns exec {} {command}", self.name))
     }
 
@@ -56,14 +56,14 @@ impl Host {
     }
 
     /// Drops this host's packets to `other`. Packets from `other` still arrive.
-    pub(super) fn is_not_heard_by(self, other: Host) {
-        self.inside(&format!("{IP} route replace blackhole {}/32", other.address()))
+    pub(super) fn drop_packets_to(self, other: Host) {
+        self.run_inside(&format!("{IP} route replace blackhole {}/32", other.address()))
             .unwrap();
     }
 
     /// Delays this host's outgoing packets and drops some of them.
     pub(super) fn slow_down(self) -> Result<(), String> {
-        self.inside("tc qdisc add dev eth0 root netem delay 40ms 20ms loss 2%")
+        self.run_inside("tc qdisc add dev eth0 root netem delay 40ms 20ms loss 2%")
     }
 
     /// Removes all network faults of this host.
@@ -71,9 +71,9 @@ impl Host {
         run(&format!("{IP} link set v{} up", self.name)).unwrap();
         for other in all() {
             // The route exists only if this path was cut.
-            let _ = self.inside(&format!("{IP} route del blackhole {}/32", other.address()));
+            let _ = self.run_inside(&format!("{IP} route del blackhole {}/32", other.address()));
         }
-        let _ = self.inside("tc qdisc del dev eth0 root");
+        let _ = self.run_inside("tc qdisc del dev eth0 root");
     }
 }
 

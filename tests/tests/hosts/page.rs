@@ -1,8 +1,8 @@
 //! Follows docs/high-availability.md word for word on five hosts, and kills the host that serves.
 
 use super::net::{self, CELLS, Host, IP, NODES, all};
-use super::programs::are_well;
-use redoubt_tests::{Program, binary, eventually, redoubt_in};
+use super::programs::wait_until_healthy;
+use redoubt_tests::{Program, binary, eventually, redoubt_with_env};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(60);
 
 /// Returns the page's command that begins with `words`, without its comment and with the test's addresses.
-fn said(words: &str, change: &[(&str, &str)]) -> String {
+fn page_command(words: &str, change: &[(&str, &str)]) -> String {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/high-availability.md");
     let page = std::fs::read_to_string(page).unwrap();
     let mut commands = page.lines().filter_map(|line| line.strip_prefix("    "));
@@ -28,7 +28,7 @@ fn said(words: &str, change: &[(&str, &str)]) -> String {
 }
 
 /// Runs a command on a host, with a private /var/lib.
-fn type_on(host: Host, endpoints: &str, command: &str, log: &Path) -> Program {
+fn run_on(host: Host, endpoints: &str, command: &str, log: &Path) -> Program {
     let programs = binary("redoubt");
     let programs = programs.parent().unwrap().display();
     let typed = format!(
@@ -55,13 +55,13 @@ fn redis_cli(line: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
+async fn the_documented_setup_survives_a_killed_host() {
     if !redoubt_tests::in_private_network() {
         return;
     }
     net::build();
     let logs = tempfile::tempdir().unwrap();
-    let export = said("export REDOUBT_ENDPOINTS=", &[]);
+    let export = page_command("export REDOUBT_ENDPOINTS=", &[]);
     let endpoints = export.split_once('=').unwrap().1;
     let mut nodes = Vec::new();
     for (number, node) in NODES.into_iter().enumerate() {
@@ -69,13 +69,13 @@ async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
             format!("journal-{}", number + 1),
             format!("10.0.0.{}", number + 3),
         );
-        let command = said("redoubt-journal", &[("journal-1", &name), ("10.0.0.3", &address)]);
-        nodes.push(type_on(node, endpoints, &command, &logs.path().join(name)));
+        let command = page_command("redoubt-journal", &[("journal-1", &name), ("10.0.0.3", &address)]);
+        nodes.push(run_on(node, endpoints, &command, &logs.path().join(name)));
     }
     let typed = async |command: &str| {
-        let line = said(command, &[]);
+        let line = page_command(command, &[]);
         let words: Vec<_> = line.split_whitespace().skip(1).collect();
-        let (code, out, err) = redoubt_in(&[("REDOUBT_ENDPOINTS", endpoints.to_owned())], &words).await;
+        let (code, out, err) = redoubt_with_env(&[("REDOUBT_ENDPOINTS", endpoints.to_owned())], &words).await;
         assert_eq!(code, 0, "{line}: {out}{err}");
         out
     };
@@ -85,28 +85,28 @@ async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
     for (cell, address) in CELLS.into_iter().zip(["10.0.0.1", "10.0.0.2"]) {
         let (replay, name) = (format!("replay-{}", cell.name), format!("--name {} ", cell.name));
         let commands = [
-            said("redoubt-replay", &[("replay-a", &replay)]),
-            said("redis-server", &[]),
-            said("redoubt-proxy", &[("--name a ", &name), ("10.0.0.1", address)]),
+            page_command("redoubt-replay", &[("replay-a", &replay)]),
+            page_command("redis-server", &[]),
+            page_command("redoubt-proxy", &[("--name a ", &name), ("10.0.0.1", address)]),
         ];
         let typed = commands.iter().enumerate().map(|(n, command)| {
             let log = logs.path().join(format!("{}-{n}", cell.name));
-            type_on(cell, endpoints, command, &log)
+            run_on(cell, endpoints, command, &log)
         });
         cells.push((cell, typed.collect::<Vec<_>>()));
     }
-    let set = said("redis-cli -h 10.0.0.2 set", &[]);
+    let set = page_command("redis-cli -h 10.0.0.2 set", &[]);
     eventually("an acknowledged write", SOON, || async {
         match redis_cli(&set) {
             ok if ok == "OK" => Ok(()),
-            said => Err(said),
+            output => Err(output),
         }
     })
     .await;
 
-    are_well().await;
+    wait_until_healthy().await;
     let handed_over = typed("redoubt failover").await;
-    are_well().await;
+    wait_until_healthy().await;
     let events = typed("redoubt events").await;
     assert!(events.contains("epoch 2"), "{handed_over}{events}");
 
@@ -119,11 +119,11 @@ async fn what_the_page_says_is_typed_and_a_killed_host_is_survived() {
             program.kill().await;
         }
     }
-    let get = said("redis-cli -h 10.0.0.2 get", &[("10.0.0.2", &left[0].0.address())]);
+    let get = page_command("redis-cli -h 10.0.0.2 get", &[("10.0.0.2", &left[0].0.address())]);
     eventually("the other host's answer", SOON, || async {
         match redis_cli(&get) {
-            said if said == "hello" => Ok(()),
-            said => Err(said),
+            output if output == "hello" => Ok(()),
+            output => Err(output),
         }
     })
     .await;

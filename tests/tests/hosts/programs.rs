@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 const SOON: Duration = Duration::from_secs(60);
 /// The ports of a cell's server and of its replay.
-pub(super) const SERVER: u16 = 7201;
-const REPLAY: u16 = 7301;
+pub(super) const SERVER_PORT: u16 = 7201;
+const REPLAY_PORT: u16 = 7301;
 
 /// One program on one host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name {
+pub(super) struct ProgramId {
     pub(super) host: &'static str,
     pub(super) program: &'static str,
 }
 
-struct Started {
+struct RunningProgram {
     program: Program,
     command: Vec<String>,
 }
@@ -27,14 +27,14 @@ struct Started {
 /// The programs on all hosts.
 pub(super) struct Programs {
     dir: tempfile::TempDir,
-    running: BTreeMap<Name, Started>,
+    running: BTreeMap<ProgramId, RunningProgram>,
 }
 
 pub(super) fn endpoints() -> String {
     NODES.map(|node| format!("{}:7100", node.address())).join(",")
 }
 
-fn start(dir: &Path, name: &Name, command: &[String]) -> Program {
+fn start(dir: &Path, name: &ProgramId, command: &[String]) -> Program {
     let log = dir.join(format!("{}-{}.log", name.host, name.program));
     let args: Vec<&str> = ["netns", "exec", name.host]
         .into_iter()
@@ -53,7 +53,7 @@ impl Programs {
         for node in NODES {
             let listen = format!("{}:7100", node.address());
             let data = programs.folder(node, "data");
-            programs.begin(
+            programs.start_program(
                 node,
                 "redoubt-journal",
                 &["--name", node.name, "--listen", &listen, "--dir", &data],
@@ -63,9 +63,12 @@ impl Programs {
         succeeded(redoubt(&["bootstrap", "--endpoints", &endpoints]).await);
         for cell in CELLS {
             let (address, folder) = (cell.address(), programs.folder(cell, "server"));
-            let (replay, server) = (format!("127.0.0.1:{REPLAY}"), format!("127.0.0.1:{SERVER}"));
-            let folds = programs.folder(cell, "folds");
-            programs.begin(
+            let (replay, server) = (
+                format!("127.0.0.1:{REPLAY_PORT}"),
+                format!("127.0.0.1:{SERVER_PORT}"),
+            );
+            let compact_dir = programs.folder(cell, "folds");
+            programs.start_program(
                 cell,
                 "redoubt-replay",
                 &[
@@ -76,11 +79,11 @@ impl Programs {
                     "--endpoints",
                     &endpoints,
                     "--fold-dir",
-                    &folds,
+                    &compact_dir,
                 ],
             );
-            let (port, replay_port) = (SERVER.to_string(), REPLAY.to_string());
-            programs.begin(
+            let (port, replay_port) = (SERVER_PORT.to_string(), REPLAY_PORT.to_string());
+            programs.start_program(
                 cell,
                 REDIS_SERVER,
                 &[
@@ -106,7 +109,7 @@ impl Programs {
             );
             let listen = format!("{address}:6379");
             let aside = programs.folder(cell, "aside");
-            programs.begin(
+            programs.start_program(
                 cell,
                 "redoubt-proxy",
                 &[
@@ -128,14 +131,14 @@ impl Programs {
         programs
     }
 
-    fn folder(&self, host: Host, what: &str) -> String {
-        let folder = self.dir.path().join(host.name).join(what);
+    fn folder(&self, host: Host, name: &str) -> String {
+        let folder = self.dir.path().join(host.name).join(name);
         std::fs::create_dir_all(&folder).unwrap();
         folder.to_string_lossy().into_owned()
     }
 
-    fn begin(&mut self, host: Host, program: &'static str, args: &[&str]) {
-        let name = Name {
+    fn start_program(&mut self, host: Host, program: &'static str, args: &[&str]) {
+        let name = ProgramId {
             host: host.name,
             program,
         };
@@ -146,24 +149,24 @@ impl Programs {
             .chain(args.iter().map(|a| (*a).to_owned()))
             .collect();
         let program = start(self.dir.path(), &name, &command);
-        self.running.insert(name, Started { program, command });
+        self.running.insert(name, RunningProgram { program, command });
     }
 
-    pub(super) fn names(&self) -> Vec<Name> {
+    pub(super) fn names(&self) -> Vec<ProgramId> {
         self.running.keys().cloned().collect()
     }
 
-    pub(super) fn signal(&self, name: &Name, signal: rustix::process::Signal) {
+    pub(super) fn signal(&self, name: &ProgramId, signal: rustix::process::Signal) {
         self.running[name].program.signal(signal);
     }
 
     /// Lets the programs of a host run for only 10 ms out of every 50.
-    pub(super) fn stutter(&self, host: &str, lasting: Duration) {
+    pub(super) fn stutter(&self, host: &str, duration: Duration) {
         let of_host = self.running.iter().filter(|(name, _)| name.host == host);
         let pids = of_host.filter_map(|(_, started)| Pid::from_raw(started.program.pid() as i32));
         let pids: Vec<_> = pids.collect();
         std::thread::spawn(move || {
-            let until = Instant::now() + lasting;
+            let until = Instant::now() + duration;
             while Instant::now() < until {
                 for (signal, pause) in [(Signal::STOP, 40), (Signal::CONT, 10)] {
                     for pid in &pids {
@@ -177,7 +180,7 @@ impl Programs {
     }
 
     /// Restarts the programs that have exited.
-    pub(super) fn revive(&mut self) {
+    pub(super) fn restart_exited(&mut self) {
         for (name, started) in &mut self.running {
             if started.program.has_ended() {
                 started.program = start(self.dir.path(), name, &started.command);
@@ -187,7 +190,7 @@ impl Programs {
 
     /// Returns the end of each program's log, for a failure message.
     pub(super) fn logs(&self) -> String {
-        let end = |(name, started): (&Name, &Started)| {
+        let end = |(name, started): (&ProgramId, &RunningProgram)| {
             let log = started.program.log();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(25)..].join("\n");
@@ -198,7 +201,7 @@ impl Programs {
 }
 
 /// Waits until every node is healthy, one cell serves, and the other cell could take over.
-pub(super) async fn are_well() {
+pub(super) async fn wait_until_healthy() {
     let endpoints = endpoints();
     eventually("all hosts to be well", SOON, || async {
         let (_, out, err) = redoubt(&["status", "--endpoints", &endpoints, "--output", "json"]).await;

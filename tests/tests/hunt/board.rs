@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 /// One register.
 #[derive(Debug)]
-pub struct Slot {
+pub struct Register {
     /// The register's number, which appears in its key names.
     pub id: usize,
     /// The register's data type and write pattern.
@@ -26,7 +26,7 @@ pub struct Slot {
     floor: AtomicU64,
 }
 
-impl Slot {
+impl Register {
     /// Returns the name of the register's key `part`.
     pub fn key(&self, part: &str) -> String {
         format!("hunt:{}:{part}", self.id)
@@ -58,12 +58,12 @@ impl Slot {
         self.issued.load(Ordering::SeqCst)
     }
 
-    /// Checks a read whose reply showed `claim`. `low` is the floor at the time when the read began. Raises the floor to the earliest
+    /// Checks a read whose reply showed `claim`. `floor_before` is the floor at the time when the read began. Raises the floor to the earliest
     /// version that fits the claim, and returns that version.
     ///
     /// # Errors
-    /// When no version from `low` up to the last sent version fits the claim.
-    pub fn saw(&self, claim: Claim, low: u64) -> Result<u64, String> {
+    /// When no version from `floor_before` up to the last sent version fits the claim.
+    pub fn check_read(&self, claim: Claim, floor_before: u64) -> Result<u64, String> {
         let issued = self.issued();
         let found = match claim {
             Claim::Is(n) if n > issued => {
@@ -71,12 +71,13 @@ impl Slot {
                     "version {n} was seen before it was written ({issued} is the last)"
                 ));
             }
-            Claim::Is(n) if n < low => None,
+            Claim::Is(n) if n < floor_before => None,
             Claim::Is(n) => Some(n).filter(|n| !self.shape.is_absent(*n)),
-            other => (low..=issued.min(low + super::shapes::PERIOD_MAX)).find(|n| self.shape.fits(other, *n)),
+            other => (floor_before..=issued.min(floor_before + super::shapes::PERIOD_MAX))
+                .find(|n| self.shape.fits(other, *n)),
         };
         let n = found.ok_or_else(|| {
-            format!("it shows {claim:?}, although version {low} was known before (and {issued} is the last that was sent)")
+            format!("it shows {claim:?}, although version {floor_before} was known before (and {issued} is the last that was sent)")
         })?;
         self.floor.fetch_max(n, Ordering::SeqCst);
         Ok(n)
@@ -85,22 +86,22 @@ impl Slot {
 
 /// The state that all clients share.
 #[derive(Debug)]
-pub struct Board {
-    slots: RwLock<Vec<Arc<Slot>>>,
+pub struct SharedState {
+    registers: RwLock<Vec<Arc<Register>>>,
     /// The numbers of the registers that are currently written.
     current: RwLock<Vec<usize>>,
     databases: AtomicU64,
     /// The register that a calm writer wrote last, and the register that a busy writer wrote last. Only calm writers pause between writes.
-    fresh: [AtomicU64; 2],
+    last_written: [AtomicU64; 2],
     written: [Notify; 2],
     stop: AtomicBool,
     failure: Mutex<Option<String>>,
     /// The number of read commands that got a reply.
     pub reads: AtomicU64,
     /// The number of register versions that those replies showed.
-    pub shown: AtomicU64,
+    pub versions_shown: AtomicU64,
     /// The number of messages and notifications received.
-    pub heard: AtomicU64,
+    pub messages: AtomicU64,
     /// The number of acknowledged versions.
     pub writes: AtomicU64,
     /// The number of closed connections.
@@ -109,21 +110,21 @@ pub struct Board {
     pub ended: Mutex<std::collections::BTreeSet<(usize, u64)>>,
 }
 
-impl Board {
+impl SharedState {
     /// Returns the state before any register exists.
-    pub fn new() -> Board {
-        Board {
-            slots: RwLock::default(),
+    pub fn new() -> SharedState {
+        SharedState {
+            registers: RwLock::default(),
             current: RwLock::default(),
             // Databases 0 and 1 are shared.
             databases: AtomicU64::new(2),
-            fresh: [const { AtomicU64::new(0) }; 2],
+            last_written: [const { AtomicU64::new(0) }; 2],
             written: [const { Notify::const_new() }; 2],
             stop: AtomicBool::new(false),
             failure: Mutex::default(),
             reads: AtomicU64::new(0),
-            shown: AtomicU64::new(0),
-            heard: AtomicU64::new(0),
+            versions_shown: AtomicU64::new(0),
+            messages: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             closed: AtomicU64::new(0),
             ended: Mutex::default(),
@@ -131,13 +132,13 @@ impl Board {
     }
 
     /// Creates a register. If `old` is given, the new register replaces it among the current registers.
-    pub fn open(&self, shape: Shape, old: Option<&Slot>) -> Arc<Slot> {
+    pub fn open_register(&self, shape: Shape, old: Option<&Register>) -> Arc<Register> {
         let count = shape.databases();
         let db = self.databases.fetch_add(count, Ordering::SeqCst);
         assert!(db + count <= super::DATABASES, "no databases are left");
-        let mut slots = self.slots.write().unwrap();
-        let id = slots.len();
-        let slot = Arc::new(Slot {
+        let mut registers = self.registers.write().unwrap();
+        let id = registers.len();
+        let register = Arc::new(Register {
             id,
             shape,
             dbs: [db, db + count.saturating_sub(1)],
@@ -145,53 +146,53 @@ impl Board {
             acked: AtomicU64::new(0),
             floor: AtomicU64::new(0),
         });
-        slots.push(Arc::clone(&slot));
+        registers.push(Arc::clone(&register));
         let mut current = self.current.write().unwrap();
         let place = old.and_then(|old| current.iter().position(|id| *id == old.id));
         match place {
             Some(place) => current[place] = id,
             None => current.push(id),
         }
-        slot
+        register
     }
 
     /// Returns the register with this number, if it exists.
-    pub fn slot(&self, id: usize) -> Option<Arc<Slot>> {
-        self.slots.read().unwrap().get(id).cloned()
+    pub fn register(&self, id: usize) -> Option<Arc<Register>> {
+        self.registers.read().unwrap().get(id).cloned()
     }
 
     /// Returns all registers, including abandoned ones.
-    pub fn all(&self) -> Vec<Arc<Slot>> {
-        self.slots.read().unwrap().clone()
+    pub fn all(&self) -> Vec<Arc<Register>> {
+        self.registers.read().unwrap().clone()
     }
 
     /// Returns the registers that are currently written.
-    pub fn current(&self) -> Vec<Arc<Slot>> {
-        let slots = self.slots.read().unwrap();
+    pub fn current(&self) -> Vec<Arc<Register>> {
+        let registers = self.registers.read().unwrap();
         self.current
             .read()
             .unwrap()
             .iter()
-            .map(|id| Arc::clone(&slots[*id]))
+            .map(|id| Arc::clone(&registers[*id]))
             .collect()
     }
 
-    /// Announces that a write to `slot` is in flight. `busily` says whether a busy writer sent it.
-    pub fn sent(&self, slot: &Slot, busily: bool) {
-        self.fresh[usize::from(busily)].store(slot.id as u64, Ordering::SeqCst);
-        self.written[usize::from(busily)].notify_waiters();
+    /// Announces that a write to `register` is in flight. `is_busy_writer` says whether a busy writer sent it.
+    pub fn announce_write(&self, register: &Register, is_busy_writer: bool) {
+        self.last_written[usize::from(is_busy_writer)].store(register.id as u64, Ordering::SeqCst);
+        self.written[usize::from(is_busy_writer)].notify_waiters();
     }
 
     /// Waits for the next write of a busy or a calm writer, and returns its register. Cancel-safe.
-    pub async fn just_written(&self, busily: bool) -> Option<Arc<Slot>> {
-        self.written[usize::from(busily)].notified().await;
-        self.slot(self.fresh[usize::from(busily)].load(Ordering::SeqCst) as usize)
+    pub async fn next_write(&self, is_busy_writer: bool) -> Option<Arc<Register>> {
+        self.written[usize::from(is_busy_writer)].notified().await;
+        self.register(self.last_written[usize::from(is_busy_writer)].load(Ordering::SeqCst) as usize)
     }
 
     /// Records a failure and stops all clients. Only the first failure is kept.
-    pub fn fail(&self, why: String) {
-        self.failure.lock().unwrap().get_or_insert(why);
-        self.end();
+    pub fn fail(&self, reason: String) {
+        self.failure.lock().unwrap().get_or_insert(reason);
+        self.stop_clients();
     }
 
     /// Returns the first failure, if there was one.
@@ -200,7 +201,7 @@ impl Board {
     }
 
     /// Asks all clients to stop.
-    pub fn end(&self) {
+    pub fn stop_clients(&self) {
         self.stop.store(true, Ordering::SeqCst);
         // Wake the clients that wait for a write.
         self.written.iter().for_each(Notify::notify_waiters);
@@ -213,25 +214,25 @@ impl Board {
 }
 
 /// Increments a counter.
-pub fn count(to: &AtomicU64) {
-    to.fetch_add(1, Ordering::Relaxed);
+pub fn count(counter: &AtomicU64) {
+    counter.fetch_add(1, Ordering::Relaxed);
 }
 
 #[test]
-fn what_is_older_than_known_or_newer_than_sent_is_not_let_pass() {
-    let board = Board::new();
-    let slot = board.open(Shape::List, None);
-    slot.issue(20);
-    slot.ack(9);
-    assert_eq!(slot.saw(Claim::Is(12), slot.floor()), Ok(12));
-    assert_eq!(slot.floor(), 12);
+fn a_read_older_than_the_floor_or_newer_than_sent_is_rejected() {
+    let state = SharedState::new();
+    let register = state.open_register(Shape::List, None);
+    register.issue(20);
+    register.ack(9);
+    assert_eq!(register.check_read(Claim::Is(12), register.floor()), Ok(12));
+    assert_eq!(register.floor(), 12);
     for wrong in [Claim::Is(11), Claim::Is(21), Claim::Is(16)] {
-        assert!(slot.saw(wrong, 12).is_err(), "{wrong:?}");
+        assert!(register.check_read(wrong, 12).is_err(), "{wrong:?}");
     }
     // After version 12, the list has seven elements at 15, is empty at 16, and has two elements at 18. It next has seven at 23.
-    assert_eq!(slot.saw(Claim::Len(7), 12), Ok(15));
-    assert_eq!(slot.saw(Claim::Absent, 12), Ok(16));
-    assert_eq!(slot.saw(Claim::Len(2), 16), Ok(18));
-    assert!(slot.saw(Claim::Len(7), 18).is_err());
-    assert!(slot.saw(Claim::Absent, 18).is_err());
+    assert_eq!(register.check_read(Claim::Len(7), 12), Ok(15));
+    assert_eq!(register.check_read(Claim::Absent, 12), Ok(16));
+    assert_eq!(register.check_read(Claim::Len(2), 16), Ok(18));
+    assert!(register.check_read(Claim::Len(7), 18).is_err());
+    assert!(register.check_read(Claim::Absent, 18).is_err());
 }

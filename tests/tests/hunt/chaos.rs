@@ -1,13 +1,13 @@
 //! Injects faults into the cluster during the search for dirty reads. The seed determines each fault.
 
 use redoubt_tests::DevCluster;
-use redoubt_tests::Dice;
+use redoubt_tests::Random;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Blow {
+pub enum Fault {
     /// Two nodes are suspended while the master keeps writing. Then those nodes, the master and the proxy are killed.
     Disaster,
     /// Two nodes are suspended while the master keeps writing. Then only the master is killed.
@@ -27,35 +27,35 @@ pub enum Blow {
 }
 
 /// The first faults of every run. `Disaster` comes first, because it reveals at once whether a client read data too early.
-const BEGINNING: [Blow; 2] = [Blow::Disaster, Blow::NodesPaused];
-const LATER: [Blow; 12] = [
-    Blow::Disaster,
-    Blow::MasterAhead,
-    Blow::NodesKilled,
-    Blow::NodesKilled,
-    Blow::NodesPaused,
-    Blow::NodesPaused,
-    Blow::NodesPaused,
-    Blow::MasterKilled,
-    Blow::MasterKilled,
-    Blow::ProxyKilled,
-    Blow::ProxyPaused,
-    Blow::MasterPaused,
+const FIRST_FAULTS: [Fault; 2] = [Fault::Disaster, Fault::NodesPaused];
+const LATER_FAULTS: [Fault; 12] = [
+    Fault::Disaster,
+    Fault::MasterAhead,
+    Fault::NodesKilled,
+    Fault::NodesKilled,
+    Fault::NodesPaused,
+    Fault::NodesPaused,
+    Fault::NodesPaused,
+    Fault::MasterKilled,
+    Fault::MasterKilled,
+    Fault::ProxyKilled,
+    Fault::ProxyPaused,
+    Fault::MasterPaused,
 ];
 
 /// Chooses faults, and counts the faults chosen so far.
 pub struct Chaos {
-    dice: Dice,
-    done: BTreeMap<Blow, u64>,
+    dice: Random,
+    counts_by_kind: BTreeMap<Fault, u64>,
     count: u64,
 }
 
 impl Chaos {
     /// Starts with no faults.
-    pub fn new(dice: Dice) -> Chaos {
+    pub fn new(dice: Random) -> Chaos {
         Chaos {
             dice,
-            done: BTreeMap::new(),
+            counts_by_kind: BTreeMap::new(),
             count: 0,
         }
     }
@@ -66,29 +66,29 @@ impl Chaos {
     }
 
     /// Returns the number of faults of each kind.
-    pub fn done(&self) -> &BTreeMap<Blow, u64> {
-        &self.done
+    pub fn counts_by_kind(&self) -> &BTreeMap<Fault, u64> {
+        &self.counts_by_kind
     }
 
     /// Chooses the next fault.
-    pub fn next(&mut self) -> Blow {
-        let begins = BEGINNING.get(self.count as usize).copied();
-        let blow = begins.unwrap_or_else(|| self.dice.pick(&LATER));
+    pub fn next(&mut self) -> Fault {
+        let fixed_fault = FIRST_FAULTS.get(self.count as usize).copied();
+        let fault = fixed_fault.unwrap_or_else(|| self.dice.pick(&LATER_FAULTS));
         self.count += 1;
-        *self.done.entry(blow).or_default() += 1;
-        blow
+        *self.counts_by_kind.entry(fault).or_default() += 1;
+        fault
     }
 
     /// Injects a fault and resumes the suspended processes. The supervisor restarts the killed ones.
-    pub async fn strike(&mut self, blow: Blow, cluster: &DevCluster) {
-        match blow {
-            Blow::Disaster | Blow::MasterAhead => {
+    pub async fn inject(&mut self, fault: Fault, cluster: &DevCluster) {
+        match fault {
+            Fault::Disaster | Fault::MasterAhead => {
                 let (leader, other) = self.leader_and_another(cluster).await;
                 for node in [&leader, &other] {
                     cluster.signal(node, Signal::STOP);
                 }
                 self.dice.pause(200, 1500).await;
-                if blow == Blow::Disaster {
+                if fault == Fault::Disaster {
                     let all = ["master-1", "proxy-1", &*leader, &*other];
                     cluster.kill_all(&all).await;
                 } else {
@@ -96,26 +96,32 @@ impl Chaos {
                     for node in [&leader, &other] {
                         cluster.signal(node, Signal::CONT);
                     }
-                    cluster.restarted("master-1", killed).await;
+                    cluster.wait_for_restart("master-1", killed).await;
                 }
             }
-            Blow::NodesKilled => {
+            Fault::NodesKilled => {
                 let nodes = self.nodes();
                 let nodes: Vec<&str> = nodes.iter().map(|node| &**node).collect();
                 cluster.kill_all(&nodes).await;
             }
-            Blow::NodesPaused => {
+            Fault::NodesPaused => {
                 let nodes = self.nodes();
-                self.stopped(cluster, &nodes, 2500).await;
+                self.suspend_for_a_while(cluster, &nodes, 2500).await;
             }
-            Blow::MasterKilled => cluster.kill_all(&["master-1"]).await,
-            Blow::ProxyKilled => cluster.kill_all(&["proxy-1"]).await,
-            Blow::ProxyPaused => self.stopped(cluster, &["proxy-1".to_owned()], 4000).await,
-            Blow::MasterPaused => self.stopped(cluster, &["master-1".to_owned()], 2000).await,
+            Fault::MasterKilled => cluster.kill_all(&["master-1"]).await,
+            Fault::ProxyKilled => cluster.kill_all(&["proxy-1"]).await,
+            Fault::ProxyPaused => {
+                self.suspend_for_a_while(cluster, &["proxy-1".to_owned()], 4000)
+                    .await
+            }
+            Fault::MasterPaused => {
+                self.suspend_for_a_while(cluster, &["master-1".to_owned()], 2000)
+                    .await
+            }
         }
     }
 
-    async fn stopped(&mut self, cluster: &DevCluster, names: &[String], ms_max: u64) {
+    async fn suspend_for_a_while(&mut self, cluster: &DevCluster, names: &[String], ms_max: u64) {
         for name in names {
             cluster.signal(name, Signal::STOP);
         }
@@ -127,8 +133,8 @@ impl Chaos {
 
     /// Picks one or two nodes.
     fn nodes(&mut self) -> Vec<String> {
-        let first = self.dice.roll(3);
-        (0..=self.dice.roll(2))
+        let first = self.dice.below(3);
+        (0..=self.dice.below(2))
             .map(|n| format!("journal-{}", 1 + (first + n) % 3))
             .collect()
     }

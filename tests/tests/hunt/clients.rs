@@ -1,116 +1,129 @@
 //! The writers and readers that search for dirty reads. A *register* is a key, or several keys that are written together, with numbered
 //! versions.
 
-use super::board::{Board, Slot, count};
-use super::reads::{Ask, Asking};
+use super::board::{Register, SharedState, count};
+use super::reads::{ReadBuilder, SentRead};
 use super::shapes::Shape;
-use super::wire::{Answer, Closed, Line, put};
+use super::wire::{Closed, Connection, Reply, encode_args};
 use bytes::BytesMut;
-use redoubt_tests::Dice;
+use redoubt_tests::Random;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How long a client waits before it tries to connect again.
-const AGAIN: Duration = Duration::from_millis(20);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
 /// One client of the search for dirty reads.
 pub struct Client {
-    pub board: Arc<Board>,
+    pub state: Arc<SharedState>,
     pub port: u16,
-    pub dice: Dice,
+    pub dice: Random,
     pub name: String,
 }
 
 impl Client {
     /// Retries until it has a connection. Returns `None` when the run has ended.
-    pub async fn connect(&mut self) -> Option<Line> {
-        while !self.board.ended() {
-            if let Ok(line) = Line::open(self.port).await {
-                return Some(line);
+    pub async fn connect(&mut self) -> Option<Connection> {
+        while !self.state.ended() {
+            if let Ok(conn) = Connection::open(self.port).await {
+                return Some(conn);
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
         None
     }
 
     /// Counts a closed connection and waits a moment.
-    pub async fn closed(&self) {
-        count(&self.board.closed);
-        tokio::time::sleep(AGAIN).await;
+    pub async fn on_closed(&self) {
+        count(&self.state.closed);
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 
-    fn wrong(&self, slot: &Slot, what: &str, why: &str) {
-        let (id, shape) = (slot.id, slot.shape);
-        self.board
-            .fail(format!("{}, {what} (register {id}, {shape:?}): {why}", self.name));
+    fn report_failure(&self, register: &Register, action: &str, reason: &str) {
+        let (id, shape) = (register.id, register.shape);
+        self.state.fail(format!(
+            "{}, {action} (register {id}, {shape:?}): {reason}",
+            self.name
+        ));
     }
 
     /// Writes registers of these shapes, with a pause of up to `pause_ms_max` between writes. A *busy* writer passes 0 and never pauses.
     pub async fn write(mut self, shapes: Vec<Shape>, pause_ms_max: u64) {
-        let open = |board: &Board| shapes.iter().map(|shape| board.open(*shape, None)).collect();
-        let mut slots: Vec<Arc<Slot>> = open(&self.board);
-        while let Some(mut line) = self.connect().await {
-            if self.write_on(&mut line, &slots, pause_ms_max).await.is_ok() {
+        let open = |state: &SharedState| {
+            shapes
+                .iter()
+                .map(|shape| state.open_register(*shape, None))
+                .collect()
+        };
+        let mut registers: Vec<Arc<Register>> = open(&self.state);
+        while let Some(mut conn) = self.connect().await {
+            if self.write_on(&mut conn, &registers, pause_ms_max).await.is_ok() {
                 return;
             }
-            self.closed().await;
+            self.on_closed().await;
             // Writes in flight may still be executed, so abandon these registers.
-            let anew = slots.iter().map(|old| self.board.open(old.shape, Some(old)));
-            slots = anew.collect();
+            let replacements = registers
+                .iter()
+                .map(|old| self.state.open_register(old.shape, Some(old)));
+            registers = replacements.collect();
         }
     }
 
     /// Writes on one connection until the run ends.
     async fn write_on(
         &mut self,
-        line: &mut Line,
-        slots: &[Arc<Slot>],
+        conn: &mut Connection,
+        registers: &[Arc<Register>],
         pause_ms_max: u64,
     ) -> Result<(), Closed> {
         let mut out = BytesMut::new();
-        let mut answers: usize = slots.iter().map(|slot| slot.prepare(&mut out)).sum();
-        let mut versions = vec![0; slots.len()];
-        let busily = pause_ms_max == 0;
+        let mut reply_count: usize = registers.iter().map(|register| register.prepare(&mut out)).sum();
+        let mut versions = vec![0; registers.len()];
+        let is_busy_writer = pause_ms_max == 0;
         // For each version, the number of replies after which it is acknowledged.
         let mut sent: Vec<(usize, u64)> = Vec::new();
-        let mut answer = Answer::default();
-        while !self.board.ended() {
-            let which = self.dice.roll(slots.len() as u64) as usize;
-            let slot = &slots[which];
-            let several = if busily { 1 + self.dice.roll(12) } else { 1 };
+        let mut reply = Reply::default();
+        while !self.state.ended() {
+            let index = self.dice.below(registers.len() as u64) as usize;
+            let register = &registers[index];
+            let write_count = if is_busy_writer {
+                1 + self.dice.below(12)
+            } else {
+                1
+            };
             let mut expiring = false;
-            for _ in 0..several {
-                versions[which] += 1;
-                let n = versions[which];
-                answers += slot.write(n, &mut out);
-                sent.push((answers, n));
-                expiring = slot.shape.expires(n);
+            for _ in 0..write_count {
+                versions[index] += 1;
+                let n = versions[index];
+                reply_count += register.write(n, &mut out);
+                sent.push((reply_count, n));
+                expiring = register.shape.expires(n);
                 // The key's expiry counts as the next version, although no client writes it.
-                slot.issue(n + u64::from(expiring));
+                register.issue(n + u64::from(expiring));
                 if expiring {
                     break;
                 }
             }
-            line.send(&mut out).await?;
-            self.board.sent(slot, busily);
+            conn.send(&mut out).await?;
+            self.state.announce_write(register, is_busy_writer);
             let mut ended = sent.drain(..).peekable();
-            for answered in 1..=answers {
-                line.answer(&mut answer).await?;
-                if let Some(error) = &answer.error {
-                    self.wrong(slot, "a write", error);
+            for reply_number in 1..=reply_count {
+                conn.read_reply(&mut reply).await?;
+                if let Some(error) = &reply.error {
+                    self.report_failure(register, "a write", error);
                     return Ok(());
                 }
-                while let Some((_, n)) = ended.next_if(|(end, _)| *end == answered) {
-                    slot.ack(n);
-                    count(&self.board.writes);
+                while let Some((_, n)) = ended.next_if(|(end, _)| *end == reply_number) {
+                    register.ack(n);
+                    count(&self.state.writes);
                 }
             }
             drop(ended);
-            answers = 0;
+            reply_count = 0;
             if expiring {
-                versions[which] += 1;
-                self.until_gone(line, slot, versions[which]).await?;
+                versions[index] += 1;
+                self.wait_for_expiry(conn, register, versions[index]).await?;
             }
             if pause_ms_max > 0 {
                 self.dice.pause(0, pause_ms_max).await;
@@ -120,174 +133,193 @@ impl Client {
     }
 
     /// Waits until the key has expired. The expiry counts as version `n`.
-    async fn until_gone(&mut self, line: &mut Line, slot: &Arc<Slot>, n: u64) -> Result<(), Closed> {
-        let (mut out, mut answer) = (BytesMut::new(), Answer::default());
-        while !self.board.ended() {
+    async fn wait_for_expiry(
+        &mut self,
+        conn: &mut Connection,
+        register: &Arc<Register>,
+        n: u64,
+    ) -> Result<(), Closed> {
+        let (mut out, mut reply) = (BytesMut::new(), Reply::default());
+        while !self.state.ended() {
             tokio::time::sleep(Duration::from_millis(10)).await;
-            put(&["GET", &slot.key("k")], &mut out);
-            line.send(&mut out).await?;
-            line.answer(&mut answer).await?;
-            if answer.error.is_none() && answer.leaf(0).is_none() {
-                slot.ack(n);
-                count(&self.board.writes);
+            encode_args(&["GET", &register.key("k")], &mut out);
+            conn.send(&mut out).await?;
+            conn.read_reply(&mut reply).await?;
+            if reply.error.is_none() && reply.leaf(0).is_none() {
+                register.ack(n);
+                count(&self.state.writes);
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// Reads without a pause, in pipelines of up to `at_once_max` commands.
-    pub async fn read(mut self, at_once_max: u64, resp3: bool) {
-        let mut known = Known::default();
-        while let Some(mut line) = self.connect().await {
-            if resp3 && hello(&mut line).await.is_err() {
-                self.closed().await;
+    /// Reads without a pause, in pipelines of up to `pipeline_len_max` commands.
+    pub async fn read(mut self, pipeline_len_max: u64, resp3: bool) {
+        let mut known = KnownVersions::default();
+        while let Some(mut conn) = self.connect().await {
+            if resp3 && hello(&mut conn).await.is_err() {
+                self.on_closed().await;
                 continue;
             }
-            while !self.board.ended() {
+            while !self.state.ended() {
                 // Most pipelines are short. In a long pipeline, a reply that the proxy could release early would wait behind a reply that
                 // it must hold.
-                let most = 1 + self.dice.roll(at_once_max);
-                let many = 1 + self.dice.roll(most);
-                let current = self.board.current();
-                let all = self.board.all();
+                let len_limit = 1 + self.dice.below(pipeline_len_max);
+                let pipeline_len = 1 + self.dice.below(len_limit);
+                let current = self.state.current();
+                let all = self.state.all();
                 let mut reads = Reads::default();
-                let mut asking = reads.asking();
-                for _ in 0..many {
-                    match self.dice.roll(16) {
+                let mut builder = reads.builder();
+                for _ in 0..pipeline_len {
+                    match self.dice.below(16) {
                         // An abandoned register may still advance, but never go back.
-                        0 => asking.read(&all[self.dice.roll(all.len() as u64) as usize], &mut self.dice),
-                        1 => self.together(&mut asking, &current),
-                        _ => asking.read(&self.dice.pick(&current), &mut self.dice),
+                        0 => builder.read(&all[self.dice.below(all.len() as u64) as usize], &mut self.dice),
+                        1 => self.read_several(&mut builder, &current),
+                        _ => builder.read(&self.dice.pick(&current), &mut self.dice),
                     }
                 }
-                if self.run(&mut line, &mut reads, &mut known).await.is_err() {
+                if self.run(&mut conn, &mut reads, &mut known).await.is_err() {
                     break;
                 }
                 // All clients share one thread, so let the others run.
                 tokio::task::yield_now().await;
             }
-            if self.board.ended() {
+            if self.state.ended() {
                 return;
             }
-            self.closed().await;
+            self.on_closed().await;
         }
     }
 
-    /// Reads each register right after another client has written it, before the write can be committed. With `plainly`, it uses only
+    /// Reads each register right after another client has written it, before the write can be committed. With `shareable_only`, it uses only
     /// commands that keep this client on a shared connection.
-    pub async fn read_at_once(mut self, busily: bool, plainly: bool) {
-        let mut known = Known::default();
-        while let Some(mut line) = self.connect().await {
-            while !self.board.ended() {
-                let Some(slot) = self.board.just_written(busily).await else {
+    pub async fn read_after_each_write(mut self, is_busy_writer: bool, shareable_only: bool) {
+        let mut known = KnownVersions::default();
+        while let Some(mut conn) = self.connect().await {
+            while !self.state.ended() {
+                let Some(register) = self.state.next_write(is_busy_writer).await else {
                     continue;
                 };
                 let mut reads = Reads::default();
-                let mut asking = reads.asking();
-                for _ in 0..=self.dice.roll(3) {
-                    if plainly {
-                        asking.plainly(&slot);
+                let mut builder = reads.builder();
+                for _ in 0..=self.dice.below(3) {
+                    if shareable_only {
+                        builder.read_shareable(&register);
                     } else {
-                        asking.read(&slot, &mut self.dice);
+                        builder.read(&register, &mut self.dice);
                     }
                 }
-                if self.run(&mut line, &mut reads, &mut known).await.is_err() {
+                if self.run(&mut conn, &mut reads, &mut known).await.is_err() {
                     break;
                 }
             }
-            if self.board.ended() {
+            if self.state.ended() {
                 return;
             }
-            self.closed().await;
+            self.on_closed().await;
         }
     }
 
     /// Reads several single-value registers atomically.
-    fn together(&mut self, asking: &mut Asking<'_>, current: &[Arc<Slot>]) {
-        let simple = |slot: &&Arc<Slot>| matches!(slot.shape, Shape::Text | Shape::Count | Shape::Away);
-        let simple: Vec<Arc<Slot>> = current.iter().filter(simple).cloned().collect();
-        let some: Vec<Arc<Slot>> = (0..=self.dice.roll(4)).map(|_| self.dice.pick(&simple)).collect();
-        let in_transaction = self.dice.roll(3) == 0;
-        asking.together(&some, in_transaction);
+    fn read_several(&mut self, builder: &mut ReadBuilder<'_>, current: &[Arc<Register>]) {
+        let simple =
+            |register: &&Arc<Register>| matches!(register.shape, Shape::Text | Shape::Count | Shape::Moved);
+        let simple: Vec<Arc<Register>> = current.iter().filter(simple).cloned().collect();
+        let chosen: Vec<Arc<Register>> = (0..=self.dice.below(4))
+            .map(|_| self.dice.pick(&simple))
+            .collect();
+        let in_transaction = self.dice.below(3) == 0;
+        builder.read_several(&chosen, in_transaction);
     }
 
-    async fn run(&self, line: &mut Line, reads: &mut Reads, known: &mut Known) -> Result<(), Closed> {
-        line.send(&mut reads.out).await?;
-        let mut answer = Answer::default();
-        for ask in &reads.asks {
-            for n in 0..=ask.before + ask.behind {
-                line.answer(&mut answer).await?;
-                if n == ask.before {
-                    self.check(ask, &answer, known);
-                } else if let Some(error) = &answer.error {
-                    self.board.fail(format!("{}, {ask}: {error}", self.name));
+    async fn run(
+        &self,
+        conn: &mut Connection,
+        reads: &mut Reads,
+        known: &mut KnownVersions,
+    ) -> Result<(), Closed> {
+        conn.send(&mut reads.out).await?;
+        let mut reply = Reply::default();
+        for sent_read in &reads.sent_reads {
+            for n in 0..=sent_read.before + sent_read.after {
+                conn.read_reply(&mut reply).await?;
+                if n == sent_read.before {
+                    self.check(sent_read, &reply, known);
+                } else if let Some(error) = &reply.error {
+                    self.state.fail(format!("{}, {sent_read}: {error}", self.name));
                 }
             }
-            count(&self.board.reads);
+            count(&self.state.reads);
         }
         Ok(())
     }
 
-    fn check(&self, ask: &Ask, answer: &Answer, known: &mut Known) {
-        let shown = match &answer.error {
+    fn check(&self, sent_read: &SentRead, reply: &Reply, known: &mut KnownVersions) {
+        let shown = match &reply.error {
             Some(error) => Err(error.clone()),
-            None => ask.shown(answer),
+            None => sent_read.observations(reply),
         };
         let shown = match shown {
             Ok(shown) => shown,
-            Err(why) => {
+            Err(reason) => {
                 return self
-                    .board
-                    .fail(format!("{}, {ask}: {why}: {}", self.name, answer.show()));
+                    .state
+                    .fail(format!("{}, {sent_read}: {reason}: {}", self.name, reply.show()));
             }
         };
         for seen in shown {
             // The server executes this client's commands in order, also across reconnections. So a read must not go back behind an earlier
             // read of this client.
-            let own = known.of(seen.slot.id);
-            match seen.slot.saw(seen.claim, seen.low.max(*own)) {
-                Ok(n) => *own = n,
-                Err(why) => {
-                    let own = *own;
-                    let why = format!("{why}; this client itself knew {own}: {}", answer.show());
-                    return self.wrong(&seen.slot, &ask.to_string(), &why);
+            let known_version = known.version_mut(seen.register.id);
+            match seen
+                .register
+                .check_read(seen.claim, seen.floor_before.max(*known_version))
+            {
+                Ok(n) => *known_version = n,
+                Err(reason) => {
+                    let known_version = *known_version;
+                    let reason = format!(
+                        "{reason}; this client itself knew {known_version}: {}",
+                        reply.show()
+                    );
+                    return self.report_failure(&seen.register, &sent_read.to_string(), &reason);
                 }
             }
-            self.board.shown.fetch_add(1, Ordering::Relaxed);
+            self.state.versions_shown.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-async fn hello(line: &mut Line) -> Result<(), Closed> {
-    let (mut out, mut answer) = (BytesMut::new(), Answer::default());
-    put(&["HELLO", "3"], &mut out);
-    line.send(&mut out).await?;
-    line.answer(&mut answer).await
+async fn hello(conn: &mut Connection) -> Result<(), Closed> {
+    let (mut out, mut reply) = (BytesMut::new(), Reply::default());
+    encode_args(&["HELLO", "3"], &mut out);
+    conn.send(&mut out).await?;
+    conn.read_reply(&mut reply).await
 }
 
 /// A pipeline of reads.
 #[derive(Default)]
 struct Reads {
     out: BytesMut,
-    asks: Vec<Ask>,
+    sent_reads: Vec<SentRead>,
 }
 
 impl Reads {
-    fn asking(&mut self) -> Asking<'_> {
-        Asking {
+    fn builder(&mut self) -> ReadBuilder<'_> {
+        ReadBuilder {
             out: &mut self.out,
-            asks: &mut self.asks,
+            sent_reads: &mut self.sent_reads,
         }
     }
 }
 
 /// The latest version that a client has read itself, by register.
 #[derive(Default)]
-struct Known(Vec<u64>);
+struct KnownVersions(Vec<u64>);
 
-impl Known {
-    fn of(&mut self, id: usize) -> &mut u64 {
+impl KnownVersions {
+    fn version_mut(&mut self, id: usize) -> &mut u64 {
         if self.0.len() <= id {
             self.0.resize(id + 1, 0);
         }

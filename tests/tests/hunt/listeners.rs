@@ -1,20 +1,20 @@
 //! The clients that wait for events: subscribers to messages and keyspace notifications, and blocked stream readers.
 
-use super::board::{Slot, count};
+use super::board::{Register, count};
 use super::clients::Client;
-use super::reads::of_entry;
+use super::reads::entry_version;
 use super::shapes::{Claim, Shape};
-use super::wire::{Answer, Closed, Line, put};
+use super::wire::{Closed, Connection, Reply, encode_args};
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a listener checks whether the run has ended.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Splits a name of the form `hunt:NUMBER:PART` into the register's number and the part.
-fn named(name: &[u8]) -> Option<(usize, &str)> {
+fn parse_key_name(name: &[u8]) -> Option<(usize, &str)> {
     let name = std::str::from_utf8(name).ok()?;
     let (id, part) = name.strip_prefix("hunt:")?.split_once(':')?;
     Some((id.parse().ok()?, part))
@@ -23,136 +23,139 @@ fn named(name: &[u8]) -> Option<(usize, &str)> {
 impl Client {
     /// Receives the messages that announce writes, and the server's keyspace notifications.
     pub async fn listen(mut self, resp3: bool) {
-        while let Some(mut line) = self.connect().await {
-            match self.listen_on(&mut line, resp3).await {
+        while let Some(mut conn) = self.connect().await {
+            match self.listen_on(&mut conn, resp3).await {
                 Ok(()) => return,
-                Err(Closed) => self.closed().await,
+                Err(Closed) => self.on_closed().await,
             }
         }
     }
 
-    async fn listen_on(&mut self, line: &mut Line, resp3: bool) -> Result<(), Closed> {
+    async fn listen_on(&mut self, conn: &mut Connection, resp3: bool) -> Result<(), Closed> {
         let mut out = BytesMut::new();
         if resp3 {
-            put(&["HELLO", "3"], &mut out);
+            encode_args(&["HELLO", "3"], &mut out);
         }
-        put(
+        encode_args(
             &["PSUBSCRIBE", "hunt:*:news", "__keyspace@0__:hunt:*:n*"],
             &mut out,
         );
-        line.send(&mut out).await?;
+        conn.send(&mut out).await?;
         // The last version received on this connection, by register and by whether it was a notification.
         let mut last = BTreeMap::new();
-        let mut answer = Answer::default();
-        while !self.board.ended() {
-            match tokio::time::timeout(LOOK_EVERY, line.next(&mut answer)).await {
-                Ok(came) => came?,
+        let mut reply = Reply::default();
+        while !self.state.ended() {
+            match tokio::time::timeout(STOP_CHECK_INTERVAL, conn.read_without_timeout(&mut reply)).await {
+                Ok(result) => result?,
                 Err(_) => continue,
             }
-            if let Some(error) = &answer.error {
-                self.board.fail(format!("{}: {error}", self.name));
+            if let Some(error) = &reply.error {
+                self.state.fail(format!("{}: {error}", self.name));
             }
-            if answer.len() != 4 || answer.leaf(0) != Some(b"pmessage") {
+            if reply.len() != 4 || reply.leaf(0) != Some(b"pmessage") {
                 continue;
             }
-            count(&self.board.heard);
-            if let Err(why) = self.heard(&answer, &mut last) {
-                self.board
-                    .fail(format!("{} hears {}: {why}", self.name, answer.show()));
+            count(&self.state.messages);
+            if let Err(reason) = self.check_message(&reply, &mut last) {
+                self.state
+                    .fail(format!("{} hears {}: {reason}", self.name, reply.show()));
             }
         }
         Ok(())
     }
 
-    fn heard(&self, answer: &Answer, last: &mut BTreeMap<(usize, bool), u64>) -> Result<(), String> {
+    fn check_message(&self, reply: &Reply, last: &mut BTreeMap<(usize, bool), u64>) -> Result<(), String> {
         let (channel, text) = (
-            answer.leaf(2).unwrap_or_default(),
-            answer.leaf(3).unwrap_or_default(),
+            reply.leaf(2).unwrap_or_default(),
+            reply.leaf(3).unwrap_or_default(),
         );
-        let of_key = channel.strip_prefix(b"__keyspace@0__:");
-        let (id, part) = named(of_key.unwrap_or(channel)).ok_or("it names no register")?;
-        let slot = self.board.slot(id).ok_or("there is no such register")?;
-        let number = match of_key {
+        let notified_key = channel.strip_prefix(b"__keyspace@0__:");
+        let (id, part) = parse_key_name(notified_key.unwrap_or(channel)).ok_or("it names no register")?;
+        let register = self.state.register(id).ok_or("there is no such register")?;
+        let number = match notified_key {
             Some(_) => part.strip_prefix('n'),
             None => std::str::from_utf8(text).ok(),
         };
         let n: u64 = number.and_then(|n| n.parse().ok()).ok_or("it tells no version")?;
-        if of_key.is_some() && text == b"expired" {
-            self.board.ended.lock().unwrap().insert((id, n));
+        if notified_key.is_some() && text == b"expired" {
+            self.state.ended.lock().unwrap().insert((id, n));
             return Ok(());
         }
-        if of_key.is_some() && text != b"set" {
+        if notified_key.is_some() && text != b"set" {
             return Ok(());
         }
-        let before = last.insert((id, of_key.is_some()), n);
+        let before = last.insert((id, notified_key.is_some()), n);
         if before.is_some_and(|before| n <= before) {
             return Err(format!("{before:?} came before"));
         }
         // A message proves that the write is durable, but a newer version may already be known. So pass 0 as the lowest allowed version.
-        slot.saw(Claim::Is(n), 0).map(drop)
+        register.check_read(Claim::Is(n), 0).map(drop)
     }
 
     /// Blocks for new entries of the streams.
-    pub async fn wait(mut self) {
-        while let Some(mut line) = self.connect().await {
-            match self.wait_on(&mut line).await {
+    pub async fn wait_for_entries(mut self) {
+        while let Some(mut conn) = self.connect().await {
+            match self.wait_for_entries_on(&mut conn).await {
                 Ok(()) => return,
-                Err(Closed) => self.closed().await,
+                Err(Closed) => self.on_closed().await,
             }
         }
     }
 
-    async fn wait_on(&mut self, line: &mut Line) -> Result<(), Closed> {
-        let (mut out, mut answer) = (BytesMut::new(), Answer::default());
+    async fn wait_for_entries_on(&mut self, conn: &mut Connection) -> Result<(), Closed> {
+        let (mut out, mut reply) = (BytesMut::new(), Reply::default());
         let mut last: BTreeMap<usize, u64> = BTreeMap::new();
-        while !self.board.ended() {
-            let mut streams: Vec<Arc<Slot>> = self.board.current();
-            streams.retain(|slot| slot.shape == Shape::Stream);
-            let keys: Vec<String> = streams.iter().map(|slot| slot.key("k")).collect();
+        while !self.state.ended() {
+            let mut streams: Vec<Arc<Register>> = self.state.current();
+            streams.retain(|register| register.shape == Shape::Stream);
+            let keys: Vec<String> = streams.iter().map(|register| register.key("k")).collect();
             let after: Vec<String> = streams
                 .iter()
-                .map(|slot| format!("{}-1", last.get(&slot.id).unwrap_or(&0)))
+                .map(|register| format!("{}-1", last.get(&register.id).unwrap_or(&0)))
                 .collect();
             let mut args = vec!["XREAD", "BLOCK", "100", "STREAMS"];
             args.extend(keys.iter().chain(&after).map(|arg| &**arg));
-            put(&args, &mut out);
-            let lows: BTreeMap<usize, u64> = streams.iter().map(|slot| (slot.id, slot.floor())).collect();
-            line.send(&mut out).await?;
-            line.answer(&mut answer).await?;
-            count(&self.board.reads);
-            if let Err(why) = self.came(&answer, &lows, &mut last) {
-                self.board.fail(format!(
-                    "{} waits for entries: {why}: {}",
+            encode_args(&args, &mut out);
+            let floors: BTreeMap<usize, u64> = streams
+                .iter()
+                .map(|register| (register.id, register.floor()))
+                .collect();
+            conn.send(&mut out).await?;
+            conn.read_reply(&mut reply).await?;
+            count(&self.state.reads);
+            if let Err(reason) = self.check_entries(&reply, &floors, &mut last) {
+                self.state.fail(format!(
+                    "{} waits for entries: {reason}: {}",
                     self.name,
-                    answer.show()
+                    reply.show()
                 ));
             }
         }
         Ok(())
     }
 
-    fn came(
+    fn check_entries(
         &self,
-        answer: &Answer,
-        lows: &BTreeMap<usize, u64>,
+        reply: &Reply,
+        floors: &BTreeMap<usize, u64>,
         last: &mut BTreeMap<usize, u64>,
     ) -> Result<(), String> {
-        if let Some(error) = &answer.error {
+        if let Some(error) = &reply.error {
             return Err(error.clone());
         }
         let mut newest = BTreeMap::new();
-        let (mut at, mut of) = (0, None);
-        while at < answer.len() {
-            if let Some((id, _)) = answer.leaf(at).and_then(named) {
-                of = Some(id);
+        let (mut at, mut current_register) = (0, None);
+        while at < reply.len() {
+            if let Some((id, _)) = reply.leaf(at).and_then(parse_key_name) {
+                current_register = Some(id);
                 at += 1;
                 continue;
             }
-            let Some(id) = of else {
+            let Some(id) = current_register else {
                 // The read timed out.
                 return Ok(());
             };
-            let n = of_entry(answer.leaf(at))?;
+            let n = entry_version(reply.leaf(at))?;
             if n <= *last.get(&id).unwrap_or(&0) {
                 return Err(format!("{n} of register {id} came before"));
             }
@@ -161,8 +164,8 @@ impl Client {
             at += 3;
         }
         for (id, n) in newest {
-            let slot = self.board.slot(id).ok_or("there is no such register")?;
-            slot.saw(Claim::Is(n), *lows.get(&id).unwrap_or(&0))?;
+            let register = self.state.register(id).ok_or("there is no such register")?;
+            register.check_read(Claim::Is(n), *floors.get(&id).unwrap_or(&0))?;
         }
         Ok(())
     }

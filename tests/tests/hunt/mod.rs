@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `shapes` | Defines the registers and their writes |
 //! | `reads` | Defines the ways to read a register |
-//! | `board` | Decides which versions a read may return |
+//! | `state` | Decides which versions a read may return |
 //! | `clients`, `listeners`, `wire` | Write, read and subscribe |
 //! | `chaos` | Injects faults |
 //! | `journal` | Checks the final journal |
@@ -27,10 +27,10 @@ mod reads;
 mod shapes;
 mod wire;
 
-use board::Board;
+use board::SharedState;
 use chaos::Chaos;
 use clients::Client;
-use redoubt_tests::{DevCluster, Dice, Options, ensure, eventually};
+use redoubt_tests::{DevCluster, Options, Random, ensure, eventually};
 use shapes::Shape;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,24 +40,24 @@ use tokio::task::JoinHandle;
 /// The number of databases on each server. A register that is flushed or swapped gets its own databases, which are never reused.
 const DATABASES: u64 = 4096;
 /// The time allowed for an outage, a failover and a few thousand operations on two shared cores.
-const AGAIN: Duration = Duration::from_secs(90);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of reads that must be answered between two faults.
-const READS_BETWEEN: u64 = 8_000;
+const READS_BETWEEN_FAULTS: u64 = 8_000;
 /// The registers of each busy writer. Busy writers never pause.
-const BUSY: [&[Shape]; 6] = [
+const BUSY_WRITERS: [&[Shape]; 6] = [
     &[Shape::Text, Shape::Text],
     &[Shape::Hash, Shape::Sorted],
     &[Shape::List, Shape::Set],
     &[Shape::Stream, Shape::Count],
-    &[Shape::Many, Shape::Deadline],
-    &[Shape::Flush, Shape::Swap, Shape::Away],
+    &[Shape::MultiKey, Shape::Deadline],
+    &[Shape::Flush, Shape::Swap, Shape::Moved],
 ];
 /// The registers of each calm writer. Calm writers pause, so their keys stay unchanged for a while.
-const CALM: [&[Shape]; 4] = [
+const CALM_WRITERS: [&[Shape]; 4] = [
     &[Shape::Text, Shape::Hash, Shape::List, Shape::Set, Shape::Sorted],
-    &[Shape::Stream, Shape::Count, Shape::Many, Shape::Deadline],
-    &[Shape::Flush, Shape::Swap, Shape::Away],
-    &[Shape::Note, Shape::Many],
+    &[Shape::Stream, Shape::Count, Shape::MultiKey, Shape::Deadline],
+    &[Shape::Flush, Shape::Swap, Shape::Moved],
+    &[Shape::Notification, Shape::MultiKey],
 ];
 
 /// The settings of a hunt.
@@ -68,11 +68,11 @@ pub struct Plan {
     /// The minimum number of reads.
     pub reads: u64,
     /// The minimum number of faults.
-    pub blows: u64,
+    pub faults: u64,
     /// Whether clients share connections to the server.
     pub shared: bool,
     /// Whether some writes may touch any key, as FLUSHDB does. The proxy then holds every read until a commit.
-    pub unclear: bool,
+    pub has_whole_db_writes: bool,
 }
 
 /// Runs a hunt and prints its statistics.
@@ -102,113 +102,113 @@ pub async fn hunt(plan: Plan) {
         ..Options::default()
     })
     .await;
-    let board = Arc::new(Board::new());
-    let clients = start(&board, cluster.port("proxy-1"), plan);
-    let mut chaos = Chaos::new(Dice::new(plan.seed, 0));
+    let state = Arc::new(SharedState::new());
+    let clients = start(&state, cluster.port("proxy-1"), plan);
+    let mut chaos = Chaos::new(Random::new(plan.seed, 0));
     let begun = Instant::now();
-    progress(&board, &clients, READS_BETWEEN).await;
-    while chaos.count() < plan.blows || board.reads.load(Ordering::SeqCst) < plan.reads {
-        let blow = chaos.next();
+    progress(&state, &clients, READS_BETWEEN_FAULTS).await;
+    while chaos.count() < plan.faults || state.reads.load(Ordering::SeqCst) < plan.reads {
+        let fault = chaos.next();
         let at = Instant::now();
-        chaos.strike(blow, &cluster).await;
-        progress(&board, &clients, READS_BETWEEN).await;
+        chaos.inject(fault, &cluster).await;
+        progress(&state, &clients, READS_BETWEEN_FAULTS).await;
         if plan.reads > 1_000_000 {
-            let reads = board.reads.load(Ordering::SeqCst);
+            let reads = state.reads.load(Ordering::SeqCst);
             eprintln!(
-                "{:.0?}: {reads} reads; {blow:?}, for {:.1?}",
+                "{:.0?}: {reads} reads; {fault:?}, for {:.1?}",
                 begun.elapsed(),
                 at.elapsed()
             );
         }
     }
-    board.end();
+    state.stop_clients();
     for client in clients {
-        let ended = tokio::time::timeout(AGAIN * 2, client).await;
+        let ended = tokio::time::timeout(RECOVERY_TIMEOUT * 2, client).await;
         ended.expect("a client ends").expect("no panic");
     }
     let took = begun.elapsed();
-    assert_eq!(board.failure(), None);
-    let held = journal::holds_all(&cluster.journal(), &board).await;
-    let of = |count: &std::sync::atomic::AtomicU64| count.load(Ordering::SeqCst);
+    assert_eq!(state.failure(), None);
+    let held = journal::assert_holds_all(&cluster.journal(), &state).await;
+    let load = |count: &std::sync::atomic::AtomicU64| count.load(Ordering::SeqCst);
     println!(
         "{} reads in {took:.0?} ({:.0} a second), which showed {} versions; {} messages and notifications; {} versions \
          acknowledged, {held} in the journal; {} connections closed; {:?}",
-        of(&board.reads),
-        of(&board.reads) as f64 / took.as_secs_f64(),
-        of(&board.shown),
-        of(&board.heard),
-        of(&board.writes),
-        of(&board.closed),
-        chaos.done(),
+        load(&state.reads),
+        load(&state.reads) as f64 / took.as_secs_f64(),
+        load(&state.versions_shown),
+        load(&state.messages),
+        load(&state.writes),
+        load(&state.closed),
+        chaos.counts_by_kind(),
     );
-    assert!(of(&board.heard) > 0, "nobody was told of anything");
+    assert!(load(&state.messages) > 0, "nobody was told of anything");
     cluster.down().await;
 }
 
-fn start(board: &Arc<Board>, port: u16, plan: Plan) -> Vec<JoinHandle<()>> {
+fn start(state: &Arc<SharedState>, port: u16, plan: Plan) -> Vec<JoinHandle<()>> {
     let mut tasks = Vec::new();
-    let mut party = 0;
+    let mut client_number = 0;
     let mut client = |name: String| {
-        party += 1;
+        client_number += 1;
         Client {
-            board: Arc::clone(board),
+            state: Arc::clone(state),
             port,
-            dice: Dice::new(plan.seed, party),
+            dice: Random::new(plan.seed, client_number),
             name,
         }
     };
     let wanted = |shapes: &[Shape]| -> Vec<Shape> {
-        let unclear = |shape: &Shape| matches!(shape, Shape::Flush | Shape::Swap);
+        let affects_whole_db = |shape: &Shape| matches!(shape, Shape::Flush | Shape::Swap);
         shapes
             .iter()
-            .filter(|s| plan.unclear || !unclear(s))
+            .filter(|s| plan.has_whole_db_writes || !affects_whole_db(s))
             .copied()
             .collect()
     };
-    for shapes in BUSY {
+    for shapes in BUSY_WRITERS {
         let writer = client(format!("busy writer of {shapes:?}"));
         tasks.push(tokio::spawn(writer.write(wanted(shapes), 0)));
     }
-    for shapes in CALM {
+    for shapes in CALM_WRITERS {
         let writer = client(format!("calm writer of {shapes:?}"));
         tasks.push(tokio::spawn(writer.write(wanted(shapes), 30)));
     }
     for n in 0..10u64 {
         // A few readers send one command at a time. Most use deep pipelines, which keep the proxy busy.
-        let at_once = if n < 3 { 1 } else { 120 };
+        let pipeline_len_max = if n < 3 { 1 } else { 120 };
         let reader = client(format!("reader {n}"));
-        tasks.push(tokio::spawn(reader.read(at_once, n % 3 == 0)));
+        tasks.push(tokio::spawn(reader.read(pipeline_len_max, n % 3 == 0)));
     }
     for n in 0..6 {
         let reader = client(format!("reader at once {n}"));
-        tasks.push(tokio::spawn(reader.read_at_once(n < 2, false)));
+        tasks.push(tokio::spawn(reader.read_after_each_write(n < 2, false)));
         let plain = client(format!("plain reader at once {n}"));
-        tasks.push(tokio::spawn(plain.read_at_once(n < 2, true)));
+        tasks.push(tokio::spawn(plain.read_after_each_write(n < 2, true)));
     }
     for resp3 in [false, true] {
         let listener = client(format!("listener, RESP3 {resp3}"));
         tasks.push(tokio::spawn(listener.listen(resp3)));
     }
-    tasks.push(tokio::spawn(client("waiter".to_owned()).wait()));
+    tasks.push(tokio::spawn(client("waiter".to_owned()).wait_for_entries()));
     tasks
 }
 
 /// Waits until both reads and writes have made progress.
-async fn progress(board: &Board, clients: &[JoinHandle<()>], more: u64) {
-    let now = || [&board.reads, &board.writes].map(|count| count.load(Ordering::SeqCst));
+async fn progress(state: &SharedState, clients: &[JoinHandle<()>], more: u64) {
+    let now = || [&state.reads, &state.writes].map(|count| count.load(Ordering::SeqCst));
     let from = now();
-    eventually("service", AGAIN, || {
-        if let Some(why) = board.failure() {
-            panic!("{why}");
+    eventually("service", RECOVERY_TIMEOUT, || {
+        if let Some(reason) = state.failure() {
+            panic!("{reason}");
         }
         assert!(
             !clients.iter().any(JoinHandle::is_finished),
             "a client has panicked"
         );
         let [reads, writes] = now();
-        let on = reads >= from[0] + more && writes >= from[1] + 300;
+        let has_progressed = reads >= from[0] + more && writes >= from[1] + 300;
         std::future::ready(ensure(
-            on,
+            has_progressed,
             format!("{reads} reads and {writes} writes after {from:?}"),
         ))
     })

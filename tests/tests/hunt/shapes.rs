@@ -4,18 +4,18 @@
 //! Each version is one command, script or transaction on the register's keys, and adds one transaction to the journal. So the journal's nth
 //! transaction on a register is its version n. That transaction contains the number n, if the command has an argument that can carry it.
 
-use super::board::Slot;
-use super::wire::put;
+use super::board::Register;
+use super::wire::encode_args;
 use bytes::BytesMut;
 
 /// A time later than any run, in milliseconds since 1970. Expiry times count from here.
-pub const FAR: u64 = 4_000_000_000_000;
+pub const EXPIRY_BASE_MS: u64 = 4_000_000_000_000;
 /// The longest period, in versions, after which a shape's pattern repeats.
 pub const PERIOD_MAX: u64 = 48;
 /// The time to live of a key that must expire.
-const LIFE_MS: &str = "25";
+const SHORT_TTL_MS: &str = "25";
 /// The time to live of a key that must not expire during the run. Readers return to old registers until the run ends.
-const LONG_LIFE_SECONDS: &str = "31536000";
+const LONG_TTL_SECONDS: &str = "31536000";
 
 /// A kind of register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,15 +37,15 @@ pub enum Shape {
     /// An expiry time.
     Deadline,
     /// Three keys that are written atomically. Most writes also publish a message.
-    Many,
+    MultiKey,
     /// A key in its own database, which is flushed.
     Flush,
     /// A key in a database that is swapped with another.
     Swap,
     /// A key that is moved or copied from another database.
-    Away,
+    Moved,
     /// One expiring key per version, for keyspace notifications.
-    Note,
+    Notification,
 }
 
 /// The state of a register that a read shows.
@@ -88,9 +88,9 @@ impl Shape {
             Shape::Set => matches!(n % 6, 0 | 2 | 4),
             Shape::Sorted => n.is_multiple_of(7),
             Shape::Stream => n.is_multiple_of(9),
-            Shape::Many => n.is_multiple_of(10),
-            Shape::Flush | Shape::Away => n.is_multiple_of(2),
-            Shape::Count | Shape::Deadline | Shape::Swap | Shape::Note => false,
+            Shape::MultiKey => n.is_multiple_of(10),
+            Shape::Flush | Shape::Moved => n.is_multiple_of(2),
+            Shape::Count | Shape::Deadline | Shape::Swap | Shape::Notification => false,
         }
     }
 
@@ -118,7 +118,7 @@ impl Shape {
         match self {
             Shape::Count => None,
             _ if self.is_absent(n) => None,
-            Shape::Deadline => Some((FAR + n).to_string()),
+            Shape::Deadline => Some((EXPIRY_BASE_MS + n).to_string()),
             _ => Some(n.to_string()),
         }
     }
@@ -127,13 +127,13 @@ impl Shape {
 /// A buffer of commands, with the number of their replies.
 struct Commands<'a> {
     out: &'a mut BytesMut,
-    answers: usize,
+    reply_count: usize,
 }
 
 impl Commands<'_> {
     fn put(&mut self, args: &[&str]) {
-        put(args, self.out);
-        self.answers += 1;
+        encode_args(args, self.out);
+        self.reply_count += 1;
     }
 }
 
@@ -145,17 +145,17 @@ const INCR: &str = "return redis.call('INCR', KEYS[1])";
 const MANY: &str = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('HSET', KEYS[3], 'f', ARGV[1]) \
                     return redis.call('SET', KEYS[2], ARGV[1])";
 
-impl Slot {
+impl Register {
     /// Encodes the setup that precedes the first version. Returns the number of replies.
     pub fn prepare(&self, out: &mut BytesMut) -> usize {
-        put(&["RPUSH", &self.key("s"), &self.id.to_string()], out);
+        encode_args(&["RPUSH", &self.key("s"), &self.id.to_string()], out);
         1
     }
 
     /// Encodes the commands that turn the previous version into version `n`. Returns the number of replies.
     pub fn write(&self, n: u64, out: &mut BytesMut) -> usize {
         let (k, t, v) = (&*self.key("k"), &*self.key("t"), &*n.to_string());
-        let mut c = Commands { out, answers: 0 };
+        let mut c = Commands { out, reply_count: 0 };
         match self.shape {
             Shape::Text => self.write_text(n, &mut c),
             Shape::Hash => match n % 6 {
@@ -214,18 +214,18 @@ impl Slot {
                 _ => c.put(&["INCR", k]),
             },
             Shape::Deadline => {
-                let at = &*(FAR + n).to_string();
+                let at = &*(EXPIRY_BASE_MS + n).to_string();
                 match n % 4 {
                     _ if n == 1 => c.put(&["SET", k, "x", "PXAT", at]),
                     0 => c.put(&["GETEX", k, "PXAT", at]),
                     _ => c.put(&["PEXPIREAT", k, at]),
                 }
             }
-            Shape::Many => self.write_many(n, &mut c),
-            Shape::Flush | Shape::Swap | Shape::Away => self.write_elsewhere(n, &mut c),
-            Shape::Note => c.put(&["SET", &self.key(&format!("n{n}")), v, "PX", LIFE_MS]),
+            Shape::MultiKey => self.write_many(n, &mut c),
+            Shape::Flush | Shape::Swap | Shape::Moved => self.write_across_databases(n, &mut c),
+            Shape::Notification => c.put(&["SET", &self.key(&format!("n{n}")), v, "PX", SHORT_TTL_MS]),
         }
-        c.answers
+        c.reply_count
     }
 
     fn write_text(&self, n: u64, c: &mut Commands<'_>) {
@@ -239,8 +239,8 @@ impl Slot {
                 c.put(&["RENAME", t, k]);
             }
             5 => c.put(&["GETDEL", k]),
-            6 if self.shape.expires(n) => c.put(&["SET", k, v, "PX", LIFE_MS]),
-            8 => c.put(&["SET", k, v, "EX", LONG_LIFE_SECONDS]),
+            6 if self.shape.expires(n) => c.put(&["SET", k, v, "PX", SHORT_TTL_MS]),
+            8 => c.put(&["SET", k, v, "EX", LONG_TTL_SECONDS]),
             9 => {
                 c.put(&["SET", t, v]);
                 c.put(&["COPY", t, k, "REPLACE"]);
@@ -272,7 +272,7 @@ impl Slot {
         }
     }
 
-    fn write_elsewhere(&self, n: u64, c: &mut Commands<'_>) {
+    fn write_across_databases(&self, n: u64, c: &mut Commands<'_>) {
         let (k, v) = (&*self.key("k"), &*n.to_string());
         let [a, b] = self.dbs.map(|db| db.to_string());
         let (a, b) = (&*a, &*b);

@@ -1,6 +1,6 @@
 //! A pipelining connection. It flattens each reply to the leaves of its tree, because the checks don't depend on the nesting.
 
-pub use crate::fence::wire::put;
+pub use crate::fence::wire::encode_args;
 use bytes::{Buf, BytesMut};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -8,11 +8,11 @@ use tokio::net::TcpStream;
 
 /// A timeout that only a hanging proxy can reach. A working proxy replies or closes the connection within its much shorter release
 /// deadline.
-const NEVER: Duration = Duration::from_secs(90);
+const HANG_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// One reply or push.
 #[derive(Debug, Default)]
-pub struct Answer {
+pub struct Reply {
     /// The byte range of each leaf, or `None` for a null.
     leaves: Vec<Option<(usize, usize)>>,
     bytes: BytesMut,
@@ -22,7 +22,7 @@ pub struct Answer {
     pub error: Option<String>,
 }
 
-impl Answer {
+impl Reply {
     /// Returns the number of leaves.
     pub fn len(&self) -> usize {
         self.leaves.len()
@@ -46,7 +46,7 @@ impl Answer {
     }
 
     /// Moves the first reply out of `input`. Returns false if it is incomplete.
-    fn take(&mut self, input: &mut BytesMut) -> bool {
+    fn parse_from(&mut self, input: &mut BytesMut) -> bool {
         self.leaves.clear();
         self.error = None;
         let (mut at, mut missing) = (0, 1usize);
@@ -97,19 +97,19 @@ impl Answer {
 pub struct Closed;
 
 /// A connection to the proxy.
-pub struct Line {
+pub struct Connection {
     stream: TcpStream,
     input: BytesMut,
 }
 
-impl Line {
+impl Connection {
     /// Connects to a port on loopback.
-    pub async fn open(port: u16) -> Result<Line, Closed> {
+    pub async fn open(port: u16) -> Result<Connection, Closed> {
         let stream = TcpStream::connect(("127.0.0.1", port))
             .await
             .map_err(|_| Closed)?;
         stream.set_nodelay(true).map_err(|_| Closed)?;
-        Ok(Line {
+        Ok(Connection {
             stream,
             input: BytesMut::new(),
         })
@@ -118,7 +118,7 @@ impl Line {
     /// Sends all of `bytes`, and empties it.
     pub async fn send(&mut self, bytes: &mut BytesMut) -> Result<(), Closed> {
         while bytes.has_remaining() {
-            let sent = tokio::time::timeout(NEVER, self.stream.write_buf(bytes)).await;
+            let sent = tokio::time::timeout(HANG_TIMEOUT, self.stream.write_buf(bytes)).await;
             match sent.expect("the proxy reads or closes") {
                 Ok(1..) => {}
                 _ => return Err(Closed),
@@ -127,16 +127,16 @@ impl Line {
         Ok(())
     }
 
-    /// Reads the next reply into `answer`. The proxy must send it or close the connection in time.
-    pub async fn answer(&mut self, answer: &mut Answer) -> Result<(), Closed> {
-        tokio::time::timeout(NEVER, self.next(answer))
+    /// Reads the next reply into `reply`. The proxy must send it or close the connection in time.
+    pub async fn read_reply(&mut self, reply: &mut Reply) -> Result<(), Closed> {
+        tokio::time::timeout(HANG_TIMEOUT, self.read_without_timeout(reply))
             .await
             .expect("the proxy answers or closes")
     }
 
-    /// Reads the next reply or push into `answer`, without a timeout. Cancel-safe.
-    pub async fn next(&mut self, answer: &mut Answer) -> Result<(), Closed> {
-        while !answer.take(&mut self.input) {
+    /// Reads the next reply or push into `reply`, without a timeout. Cancel-safe.
+    pub async fn read_without_timeout(&mut self, reply: &mut Reply) -> Result<(), Closed> {
+        while !reply.parse_from(&mut self.input) {
             self.input.reserve(16 * 1024);
             match self.stream.read_buf(&mut self.input).await {
                 Ok(1..) => {}

@@ -2,10 +2,10 @@
 
 use super::ledger::payload;
 use super::load::{append, new_writer};
-use super::{SMALL, SOON};
+use super::{SMALL_FILES, SOON};
 use redoubt_client::{Reason, WriterError};
 use redoubt_proto::v1::{self, append_response::Outcome, journal_client::JournalClient};
-use redoubt_tests::{NodeSet, eventually, served};
+use redoubt_tests::{NodeSet, eventually, read_journal_bytes};
 use redoubt_types::{ClusterId, JournalName, WallTime, payload_crc};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ async fn assert_every_node_holds(nodes: &NodeSet, journal: &str, sequences: &[u6
     let expected: Vec<u8> = sequences.iter().flat_map(|n| payload(journal, *n, 0)).collect();
     for node in 0..3 {
         assert_eq!(
-            served(&nodes.client_at(node, journal)).await,
+            read_journal_bytes(&nodes.client_at(node, journal)).await,
             expected,
             "{journal} on node {node}"
         );
@@ -44,8 +44,8 @@ async fn assert_appends_are_refused(nodes: &NodeSet, journal: &str, cluster: Clu
         let mut client = JournalClient::connect(format!("http://{}", nodes.address(node)))
             .await
             .unwrap();
-        let answers = client.append(futures_util::stream::iter([request.clone()])).await;
-        match answers
+        let responses = client.append(futures_util::stream::iter([request.clone()])).await;
+        match responses
             .unwrap()
             .into_inner()
             .message()
@@ -60,9 +60,9 @@ async fn assert_appends_are_refused(nodes: &NodeSet, journal: &str, cluster: Clu
     }
 }
 
-async fn incarnation(nodes: &NodeSet, node: usize, journal: &str) -> u64 {
+async fn node_id_of_copy(nodes: &NodeSet, node: usize, journal: &str) -> u64 {
     eventually("an open copy", SOON, || async {
-        let listed = nodes.listed(node, journal).await?;
+        let listed = nodes.listed_journal(node, journal).await?;
         listed.copy.map(|copy| copy.node_id).ok_or(listed.trouble)
     })
     .await
@@ -70,7 +70,7 @@ async fn incarnation(nodes: &NodeSet, node: usize, journal: &str) -> u64 {
 
 #[tokio::test]
 async fn journals_are_created_and_deleted_while_a_node_is_down() {
-    let mut nodes = NodeSet::start(SMALL).await;
+    let mut nodes = NodeSet::start(SMALL_FILES).await;
     nodes.create(&["gone", "again"]).await;
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;
     let old_client = nodes.client("again");
@@ -90,7 +90,7 @@ async fn journals_are_created_and_deleted_while_a_node_is_down() {
     for journal in ["gone", "again"] {
         let (name, number) = (
             JournalName::parse(journal).unwrap(),
-            nodes.listed(0, journal).await.unwrap().number,
+            nodes.listed_journal(0, journal).await.unwrap().number,
         );
         nodes
             .client("default")
@@ -149,12 +149,12 @@ async fn journals_are_created_and_deleted_while_a_node_is_down() {
 
 #[tokio::test]
 async fn a_removed_copy_is_rebuilt_and_never_votes_as_its_predecessor() {
-    let mut nodes = NodeSet::start(SMALL).await;
+    let mut nodes = NodeSet::start(SMALL_FILES).await;
     nodes.create(&["shop"]).await;
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;
     let (dir, old) = (
         nodes.copy_dir(1, "shop").await,
-        incarnation(&nodes, 1, "shop").await,
+        node_id_of_copy(&nodes, 1, "shop").await,
     );
 
     // Only nodes 0 and 1 get this write, and node 1 then loses it.
@@ -170,7 +170,7 @@ async fn a_removed_copy_is_rebuilt_and_never_votes_as_its_predecessor() {
     nodes.start_node(1);
     nodes.start_node(2);
     nodes.client("default").describe(SOON).await.unwrap();
-    assert_ne!(incarnation(&nodes, 1, "shop").await, old);
+    assert_ne!(node_id_of_copy(&nodes, 1, "shop").await, old);
     let described = nodes.client("shop").describe(Duration::from_secs(5)).await;
     assert!(
         !described.as_ref().is_ok_and(|found| found.confirmed),

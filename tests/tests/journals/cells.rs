@@ -1,17 +1,17 @@
 //! Cells of several journals share hosts. A client of one journal never reaches the master of another journal.
 
-use super::{SMALL, SOON};
-use redoubt_tests::{Cell, NodeSet, Raw, ensure, eventually};
+use super::{SMALL_FILES, SOON};
+use redoubt_tests::{Cell, NodeSet, RawClient, ensure, eventually};
 use redoubt_types::HolderId;
 
 #[tokio::test]
 async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_address() {
-    let nodes = NodeSet::start(SMALL).await;
+    let nodes = NodeSet::start(SMALL_FILES).await;
     nodes.create(&["orders", "order"]).await;
     let serving = Cell::start(&nodes, "orders").await;
-    serving.serves().await;
+    serving.wait_until_serving().await;
     let standby = Cell::start(&nodes, "orders").await;
-    standby.serves().await;
+    standby.wait_until_serving().await;
 
     for journal in ["order", "default"] {
         // Simulate a dead writer of an earlier release. Its recorded address is the address at which `orders` now serves.
@@ -26,7 +26,7 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
             tokio::net::TcpStream::connect(("127.0.0.1", stranger.port))
         })
         .await;
-        let mut client = Raw::connect(stranger.port).await;
+        let mut client = RawClient::connect(stranger.port).await;
         client.send(&[b"SET", b"stray", b"1"]).await;
         eventually("a refusal by the other cell", SOON, || async {
             // Renew the lease, because a standby connects to a writer of an earlier release only while that writer renews its lease.
@@ -36,6 +36,6 @@ async fn h18_a_standby_passes_no_client_to_another_journal_at_its_writers_addres
         })
         .await;
     }
-    let mut client = Raw::connect(standby.port).await;
+    let mut client = RawClient::connect(standby.port).await;
     client.exchange(&[b"DBSIZE"], ":0\r\n", SOON).await;
 }

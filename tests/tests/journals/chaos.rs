@@ -1,10 +1,11 @@
 //! Nodes are killed, paused and replaced while every journal is written to. `make journals` runs this at full size.
 
-use super::load::{Load, Pace};
+use super::load::{Load, WriteSettings};
 use super::{SOON, names};
 use futures_util::future::join_all;
 use redoubt_tests::{
-    Cell, Dice, NodeSet, Program, Server, Tokens, ensure, eventually, query, redoubt, wait_equal, words_of,
+    Cell, NodeSet, Program, Random, Server, TokenWriters, ensure, eventually, query, redoubt, wait_equal,
+    words_of,
 };
 use rustix::process::Signal;
 use std::path::Path;
@@ -38,7 +39,7 @@ const FAULTS: [Fault; 5] = [
 /// A journal that Redis clients write to through a real cell.
 struct CellLoad {
     journal: String,
-    tokens: Tokens,
+    tokens: TokenWriters,
     replica: Server,
     cell: Cell,
 }
@@ -46,11 +47,11 @@ struct CellLoad {
 impl CellLoad {
     async fn start(nodes: &NodeSet, journal: &str) -> CellLoad {
         let cell = Cell::start(nodes, journal).await;
-        let replica = cell.replica().await;
-        cell.serves().await;
+        let replica = cell.start_replica().await;
+        cell.wait_until_serving().await;
         CellLoad {
             journal: journal.to_owned(),
-            tokens: Tokens::start(cell.port, 1, journal),
+            tokens: TokenWriters::start(cell.port, 1, journal),
             replica,
             cell,
         }
@@ -134,9 +135,9 @@ struct Trial {
     loads: Vec<Load>,
     cells: Vec<CellLoad>,
     nodes: NodeSet,
-    dice: Dice,
+    dice: Random,
     /// Only this node changes its address, because the clients keep the endpoints that they started with.
-    mover: usize,
+    moving_node: usize,
 }
 
 impl Trial {
@@ -151,37 +152,42 @@ impl Trial {
         let cells = join_all(with_cells.iter().map(|journal| CellLoad::start(&nodes, journal))).await;
         // Half of the writers retry a write that gets no response. The others abandon it. If a reader received such a write before its
         // commit, the final check then finds that write missing.
-        let patiences = [Duration::MAX, Duration::from_secs(1)].into_iter().cycle();
+        let give_up_times = [Duration::MAX, Duration::from_secs(1)].into_iter().cycle();
         let pause = Duration::from_millis(50 + 4 * journals);
-        let start = |(journal, patience): (&String, _)| {
+        let start = |(journal, give_up_after): (&String, _)| {
             Load::start(
                 &nodes,
                 journal,
-                Pace {
+                WriteSettings {
                     pause,
-                    patience,
-                    ..Pace::STEADY
+                    give_up_after,
+                    ..WriteSettings::STEADY
                 },
             )
         };
-        let loads = plain.iter().zip(patiences).map(start).collect();
-        let mut dice = Dice::new(seed, 0);
+        let loads = plain.iter().zip(give_up_times).map(start).collect();
+        let mut dice = Random::new(seed, 0);
         Trial {
             loads,
             cells,
             nodes,
-            mover: dice.roll(3) as usize,
+            moving_node: dice.below(3) as usize,
             dice,
         }
     }
 
     async fn progress(&self) {
         join_all(self.loads.iter().map(Load::progress)).await;
-        join_all(self.cells.iter().map(|cell| cell.tokens.progress(5, SOON))).await;
+        join_all(
+            self.cells
+                .iter()
+                .map(|cell| cell.tokens.wait_for_progress(5, SOON)),
+        )
+        .await;
     }
 
     async fn inject(&mut self, fault: Fault) {
-        let node = self.dice.roll(3) as usize;
+        let node = self.dice.below(3) as usize;
         match fault {
             Fault::Kill => {
                 self.nodes.kill(node).await;
@@ -201,7 +207,7 @@ impl Trial {
                 }
             }
             Fault::ReplaceInPlace => self.replace(node, false).await,
-            Fault::ReplaceElsewhere => self.replace(self.mover, true).await,
+            Fault::ReplaceElsewhere => self.replace(self.moving_node, true).await,
         }
     }
 
@@ -224,7 +230,7 @@ impl Trial {
             &[&replace[..], &["--endpoints", &endpoints]].concat(),
             &log,
         );
-        let done = self.dice.roll((self.loads.len() + self.cells.len()) as u64) as usize;
+        let done = self.dice.below((self.loads.len() + self.cells.len()) as u64) as usize;
         eventually(&format!("{done} journals on the new node"), SOON, || async {
             let listed = self.nodes.list(node).await.unwrap_or_default();
             let joined = listed
@@ -235,7 +241,7 @@ impl Trial {
         })
         .await;
         self.dice.pause(0, 200).await;
-        let victim = self.dice.roll(3) as usize;
+        let victim = self.dice.below(3) as usize;
         println!(
             "  node {node} has joined {done} journals or more; node {victim} and the command are killed"
         );
@@ -282,7 +288,7 @@ async fn every_journal_keeps_its_own_writes_while_nodes_are_killed_and_replaced(
         if deck.is_empty() {
             deck.extend(FAULTS);
         }
-        let fault = deck.swap_remove(trial.dice.roll(deck.len() as u64) as usize);
+        let fault = deck.swap_remove(trial.dice.below(deck.len() as u64) as usize);
         println!("round {round} at {:.0?}: {fault:?}", began.elapsed());
         trial.inject(fault).await;
         trial.progress().await;

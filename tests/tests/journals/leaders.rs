@@ -1,17 +1,17 @@
 //! Tests which nodes lead the named journals, and the activity and cost of idle journals.
 
-use super::load::{Load, Pace, append, new_writer};
-use super::{SMALL, SOON, names};
+use super::load::{Load, WriteSettings, append, new_writer};
+use super::{SMALL_FILES, SOON, names};
 use futures_util::future::join_all;
 use redoubt_tests::{NodeSet, Scrape, Usage, ensure, eventually};
 use std::time::Duration;
 
 /// As long as many election timeouts. A journal that mistook idleness for a dead leader would hold an election in this time.
-const REST: Duration = Duration::from_secs(6);
+const IDLE_TIME: Duration = Duration::from_secs(6);
 
 #[tokio::test]
 async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies() {
-    let mut nodes = NodeSet::start(SMALL).await;
+    let mut nodes = NodeSet::start(SMALL_FILES).await;
     let journals = names(0..6);
     nodes.create(&journals).await;
     let mut writers = Vec::new();
@@ -20,9 +20,9 @@ async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies(
         append(&mut writer, journal, 0).await.unwrap();
         writers.push(writer);
     }
-    let before = nodes.spread().await;
+    let before = nodes.wait_for_spread_leaders().await;
     for node in 0..3 {
-        let metrics = Scrape::of(&nodes.metrics_address(node)).await.unwrap();
+        let metrics = Scrape::fetch(&nodes.metrics_address(node)).await.unwrap();
         let leads = |journal| {
             metrics.value(&format!(
                 r#"redoubt_journal_role{{journal="{journal}",role="leader"}}"#
@@ -35,7 +35,7 @@ async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies(
         );
     }
 
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(IDLE_TIME).await;
     assert_eq!(
         nodes.leaders().await.as_ref(),
         Ok(&before),
@@ -46,7 +46,7 @@ async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies(
     nodes.kill(0).await;
     eventually("new leaders", SOON, || nodes.leaders()).await;
     nodes.start_node(0);
-    let after = nodes.spread().await;
+    let after = nodes.wait_for_spread_leaders().await;
     for (journal, led) in before.iter().filter(|(_, (leader, _))| *leader != 0) {
         assert_eq!(
             after[journal], *led,
@@ -61,13 +61,13 @@ async fn idle_journals_spread_their_leaders_and_elect_only_when_the_leader_dies(
 
 #[tokio::test]
 async fn leaders_leave_a_slow_disk_and_return_when_it_is_well() {
-    let nodes = NodeSet::start(SMALL).await;
+    let nodes = NodeSet::start(SMALL_FILES).await;
     let journals = names(0..6);
     nodes.create(&journals).await;
-    nodes.spread().await;
+    nodes.wait_for_spread_leaders().await;
     let loads: Vec<Load> = journals
         .iter()
-        .map(|journal| Load::start(&nodes, journal, Pace::STEADY))
+        .map(|journal| Load::start(&nodes, journal, WriteSettings::STEADY))
         .collect();
     join_all(loads.iter().map(Load::progress)).await;
 
@@ -83,16 +83,16 @@ async fn leaders_leave_a_slow_disk_and_return_when_it_is_well() {
     join_all(loads.iter().map(Load::progress)).await;
 
     nodes.set_slow_disk(None);
-    nodes.spread().await;
+    nodes.wait_for_spread_leaders().await;
     join_all(loads.into_iter().map(|load| load.assert_kept(&nodes))).await;
 }
 
 #[tokio::test]
 async fn idle_journals_hold_no_threads_and_no_open_files() {
     const MORE: u64 = 24;
-    let nodes = NodeSet::start(&format!("{SMALL} --named-editlog-bytes 64KiB")).await;
+    let nodes = NodeSet::start(&format!("{SMALL_FILES} --named-editlog-bytes 64KiB")).await;
     nodes.create(&names(0..3)).await;
-    let usage = || [0, 1, 2].map(|node| Usage::of(&[nodes.program(node).pid()]));
+    let usage = || [0, 1, 2].map(|node| Usage::of_processes(&[nodes.program(node).pid()]));
     let before = usage();
 
     let journals = names(3..3 + MORE);
@@ -107,11 +107,11 @@ async fn idle_journals_hold_no_threads_and_no_open_files() {
     let (more_threads, more_files) = (12, 6);
     eventually("nodes at rest", SOON, || async {
         let now = usage();
-        let is_level = |(now, before): (&Usage, &Usage)| {
+        let is_within_limits = |(now, before): (&Usage, &Usage)| {
             now.threads <= before.threads + more_threads && now.open_files <= before.open_files + more_files
         };
         ensure(
-            now.iter().zip(&before).all(is_level),
+            now.iter().zip(&before).all(is_within_limits),
             format!("{before:?} became {now:?}"),
         )
     })

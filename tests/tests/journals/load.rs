@@ -4,7 +4,7 @@ use super::SOON;
 use super::ledger::{Ledger, payload};
 use redoubt_client::{AppendStart, Appender, Client, Session, TailEvent};
 use redoubt_env::Env;
-use redoubt_tests::{NodeSet, ensure, eventually, served};
+use redoubt_tests::{NodeSet, ensure, eventually, read_journal_bytes};
 use redoubt_types::{HolderId, Offset, RunId, WallTime};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,24 +14,24 @@ use tokio::task::JoinHandle;
 const BURST: u64 = 2;
 
 #[derive(Clone, Copy)]
-pub(super) struct Pace {
+pub(super) struct WriteSettings {
     /// The time between two bursts.
     pub(super) pause: Duration,
     pub(super) padding_bytes: usize,
     /// After this long without a response, the writer gives up on its burst and takes a new epoch.
-    pub(super) patience: Duration,
+    pub(super) give_up_after: Duration,
 }
 
-impl Pace {
-    pub(super) const STEADY: Pace = Pace {
+impl WriteSettings {
+    pub(super) const STEADY: WriteSettings = WriteSettings {
         pause: Duration::from_millis(100),
         padding_bytes: 200,
-        patience: Duration::MAX,
+        give_up_after: Duration::MAX,
     };
-    pub(super) const FLOOD: Pace = Pace {
+    pub(super) const FLOOD: WriteSettings = WriteSettings {
         pause: Duration::ZERO,
         padding_bytes: 60_000,
-        patience: Duration::MAX,
+        give_up_after: Duration::MAX,
     };
 }
 
@@ -43,13 +43,13 @@ pub(super) struct Load {
 
 impl Load {
     /// Starts the writer and the tail. The journal must be empty.
-    pub(super) fn start(nodes: &NodeSet, journal: &str, pace: Pace) -> Load {
+    pub(super) fn start(nodes: &NodeSet, journal: &str, settings: WriteSettings) -> Load {
         let (client, ledger) = (nodes.client(journal), Arc::default());
         let tasks = [
             tokio::spawn(write(
                 client.clone(),
                 journal.to_owned(),
-                pace,
+                settings,
                 Arc::clone(&ledger),
             )),
             tokio::spawn(follow(client, journal.to_owned(), Arc::clone(&ledger))),
@@ -100,7 +100,7 @@ impl Load {
         drop(self);
         assert!(!ledger.acknowledged.is_empty(), "{journal} took no write");
         for node in 0..3 {
-            let stream = served(&nodes.client_at(node, &journal)).await;
+            let stream = read_journal_bytes(&nodes.client_at(node, &journal)).await;
             assert_eq!(
                 ledger.check(&journal, &stream),
                 Ok(()),
@@ -147,13 +147,13 @@ pub(super) async fn append(
     sequence: u64,
 ) -> Result<(), redoubt_client::AppendError> {
     writer.push(payload(journal, sequence, 0), WallTime::from_ms(1));
-    let answer = tokio::time::timeout(SOON, writer.next()).await;
-    answer
+    let response = tokio::time::timeout(SOON, writer.next()).await;
+    response
         .unwrap_or_else(|_| panic!("{journal} does not answer write {sequence}"))
         .map(drop)
 }
 
-async fn write(client: Client, journal: String, pace: Pace, ledger: Arc<Mutex<Ledger>>) {
+async fn write(client: Client, journal: String, settings: WriteSettings, ledger: Arc<Mutex<Ledger>>) {
     let mut next = 0;
     'epochs: loop {
         let mut writer = new_writer(&client).await;
@@ -162,18 +162,18 @@ async fn write(client: Client, journal: String, pace: Pace, ledger: Arc<Mutex<Le
             next = burst.end;
             for sequence in burst.clone() {
                 writer.push(
-                    payload(&journal, sequence, pace.padding_bytes),
+                    payload(&journal, sequence, settings.padding_bytes),
                     WallTime::from_ms(1),
                 );
             }
             for sequence in burst {
-                match tokio::time::timeout(pace.patience, writer.next()).await {
+                match tokio::time::timeout(settings.give_up_after, writer.next()).await {
                     Ok(Ok(_)) => ledger.lock().unwrap().acknowledged.push(sequence),
                     Ok(Err(e)) => panic!("{journal} refused write {sequence}: {e}"),
                     Err(_) => continue 'epochs,
                 }
             }
-            tokio::time::sleep(pace.pause).await;
+            tokio::time::sleep(settings.pause).await;
         }
     }
 }

@@ -1,9 +1,11 @@
 //! A journal in trouble delays no other journal.
 
-use super::load::{Load, Pace};
-use super::{SMALL, SOON};
+use super::load::{Load, WriteSettings};
+use super::{SMALL_FILES, SOON};
 use redoubt_proto::v1::{self, journal_client::JournalClient, tail_response::Event};
-use redoubt_tests::{Cell, NodeSet, Tokens, ensure, eventually, flip, place_in, redoubt, tail_of};
+use redoubt_tests::{
+    Cell, NodeSet, TokenWriters, ensure, eventually, find_in_dir, flip_bit, redoubt, tail_of,
+};
 use redoubt_types::Quota;
 use std::time::{Duration, Instant};
 use tonic::Streaming;
@@ -19,10 +21,10 @@ struct Bystander {
 
 impl Bystander {
     async fn start(nodes: &NodeSet) -> Bystander {
-        let load = Load::start(nodes, BYSTANDER, Pace::STEADY);
+        let load = Load::start(nodes, BYSTANDER, WriteSettings::STEADY);
         Bystander {
             load,
-            tails: bare_tails(nodes, BYSTANDER).await,
+            tails: raw_tail_streams(nodes, BYSTANDER).await,
         }
     }
 
@@ -48,7 +50,7 @@ impl Bystander {
 }
 
 /// Opens a tail at each node, and reads only its first event.
-async fn bare_tails(nodes: &NodeSet, journal: &str) -> Vec<Streaming<v1::TailResponse>> {
+async fn raw_tail_streams(nodes: &NodeSet, journal: &str) -> Vec<Streaming<v1::TailResponse>> {
     let open = |node| async move {
         let client = JournalClient::connect(format!("http://{}", nodes.address(node))).await;
         let request = v1::TailRequest {
@@ -76,17 +78,21 @@ async fn next_event(tail: &mut Streaming<v1::TailResponse>) -> Result<Event, Str
 }
 
 /// Waits until `flood` has stopped at the disk quota.
-async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64) {
+async fn wait_until_full(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64) {
     eventually("a journal at its quota", SOON, || async {
         let before = flood.acknowledged();
-        let written = (before * Pace::FLOOD.padding_bytes) as u64;
+        let written = (before * WriteSettings::FLOOD.padding_bytes) as u64;
         // The append that reaches the quota is still accepted.
         assert!(
-            written < quota_bytes + Pace::FLOOD.padding_bytes as u64,
+            written < quota_bytes + WriteSettings::FLOOD.padding_bytes as u64,
             "{written} bytes passed a quota of {quota_bytes}"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let copy = nodes.listed(1, journal).await?.copy.ok_or("the copy is closed")?;
+        let copy = nodes
+            .listed_journal(1, journal)
+            .await?
+            .copy
+            .ok_or("the copy is closed")?;
         let is_full = copy.disk_bytes >= quota_bytes && flood.acknowledged() == before;
         is_full.then_some(()).ok_or(format!("{copy:?}"))
     })
@@ -95,7 +101,7 @@ async fn fills_up(nodes: &NodeSet, journal: &str, flood: &Load, quota_bytes: u64
 
 #[tokio::test]
 async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
-    let nodes = NodeSet::start(SMALL).await;
+    let nodes = NodeSet::start(SMALL_FILES).await;
     // Node 1 leads the first, the fourth and the seventh of these journals.
     nodes
         .create(&[BYSTANDER, "b", "c", "full", "e", "f", "limited"])
@@ -103,15 +109,15 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     let (disk, rate) = (Quota::DISK_BYTES_MIN, Quota::BYTES_PER_SECOND_MIN);
     nodes.set_quota("full", Some(disk), None).await;
     nodes.set_quota("limited", None, Some(rate)).await;
-    nodes.spread().await;
+    nodes.wait_for_spread_leaders().await;
     let mut bystander = Bystander::start(&nodes).await;
 
     let began = Instant::now();
-    let limited = Load::start(&nodes, "limited", Pace::FLOOD);
+    let limited = Load::start(&nodes, "limited", WriteSettings::FLOOD);
     // These readers never read, and the writes are far larger than their flow control windows.
-    let _stalled = bare_tails(&nodes, "full").await;
-    let flood = Load::start(&nodes, "full", Pace::FLOOD);
-    fills_up(&nodes, "full", &flood, disk).await;
+    let _stalled = raw_tail_streams(&nodes, "full").await;
+    let flood = Load::start(&nodes, "full", WriteSettings::FLOOD);
+    wait_until_full(&nodes, "full", &flood, disk).await;
     bystander.assert_undisturbed(&nodes).await;
 
     eventually("the trouble in the list", SOON, || async {
@@ -123,15 +129,15 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     let raised = disk + disk / 4;
     nodes.set_quota("full", Some(raised), None).await;
     flood.progress().await;
-    fills_up(&nodes, "full", &flood, raised).await;
+    wait_until_full(&nodes, "full", &flood, raised).await;
     flood.assert_kept(&nodes).await;
 
     // A cell with a replica can compact. It must do so because of the quota alone: no command requests a compaction, and the default
     // retention would keep everything.
     let cell = Cell::start(&nodes, "full").await;
-    let _replica = cell.replica().await;
-    let tokens = Tokens::start(cell.port, 1, "full");
-    tokens.progress(20, SOON).await;
+    let _replica = cell.start_replica().await;
+    let tokens = TokenWriters::start(cell.port, 1, "full");
+    tokens.wait_for_progress(20, SOON).await;
     tokens.stop().await;
     eventually("a base", SOON, || async {
         nodes
@@ -146,7 +152,7 @@ async fn quotas_and_stalled_readers_hold_up_only_their_own_journal() {
     bystander.assert_undisturbed(&nodes).await;
 
     // A slow machine writes less, so it can't fail this check. The extra seconds allow for the first burst.
-    let written = (limited.acknowledged() * Pace::FLOOD.padding_bytes) as u64;
+    let written = (limited.acknowledged() * WriteSettings::FLOOD.padding_bytes) as u64;
     let allowed = rate * (began.elapsed().as_secs() + 10);
     assert!(
         written <= allowed,
@@ -162,7 +168,7 @@ async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
     let mut nodes = NodeSet::start(flags).await;
     nodes.create(&[BYSTANDER, "rotten", "closed"]).await;
     eventually("all copies", SOON, || nodes.all_copies_vote()).await;
-    let closed = Load::start(&nodes, "closed", Pace::STEADY);
+    let closed = Load::start(&nodes, "closed", WriteSettings::STEADY);
     closed.progress().await;
 
     // A directory in the place of its identity file keeps one copy from opening.
@@ -175,7 +181,7 @@ async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
     std::fs::create_dir(&identity).unwrap();
     nodes.start_node(1);
     eventually("a copy in trouble", SOON, || async {
-        let listed = nodes.listed(1, "closed").await?;
+        let listed = nodes.listed_journal(1, "closed").await?;
         ensure(
             listed.copy.is_none() && listed.trouble.contains("identity"),
             format!("{listed:?}"),
@@ -190,22 +196,26 @@ async fn a_rotten_or_unopenable_journal_holds_up_no_other() {
         let load = Load::start(
             &nodes,
             journal,
-            Pace {
+            WriteSettings {
                 padding_bytes: 10_000,
-                ..Pace::STEADY
+                ..WriteSettings::STEADY
             },
         );
         let client = nodes.client_at(1, journal);
         eventually("sealed editlogs", SOON, || async {
-            let tail = nodes.listed(1, journal).await?.copy.map_or(0, |copy| copy.tail);
+            let tail = nodes
+                .listed_journal(1, journal)
+                .await?
+                .copy
+                .map_or(0, |copy| copy.tail);
             ensure(tail > 200_000, format!("the tail is {tail}"))
         })
         .await;
-        let (file, at) = place_in(
+        let (file, at) = find_in_dir(
             &nodes.copy_dir(1, journal).await,
             format!("{journal}#1#").as_bytes(),
         );
-        flip(&file, at + 100);
+        flip_bit(&file, at + 100);
         eventually(&format!("the repair of {journal}"), SOON, || async {
             match client.status().await.remove(0).1 {
                 Ok(status) if status.disk.ranges_repaired > 0 => Ok(()),

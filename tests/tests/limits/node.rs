@@ -1,7 +1,7 @@
 //! Readers and unauthenticated clients may fill a node's port, but they can't lock out the writer or other nodes.
 
 use super::open;
-use crate::services::{LOCAL, SOON, Service, certs, logs, words};
+use crate::services::{LOCAL, SOON, Service, certs, wait_for_program_log, words};
 use redoubt_proto::v1::ListBasesRequest;
 use redoubt_proto::v1::journal_client::JournalClient;
 use redoubt_security::limits::LOBBY_MAX;
@@ -45,7 +45,7 @@ async fn assert_writes_after_restarts(cluster: &DevCluster) {
     cluster.dev("stop", "journal-3").await;
     let _strangers = open(LOCAL, &cluster.component("journal-1").address, LOBBY_MAX + 1).await;
     for name in ["journal-2", "proxy-1"] {
-        cluster.restarted(name, cluster.kill(name)).await;
+        cluster.wait_for_restart(name, cluster.kill(name)).await;
     }
     eventually("a write", SOON, || async {
         let mut client = try_connect(cluster.port("proxy-1")).await?;
@@ -64,7 +64,7 @@ async fn a_node_limits_readers_and_their_rate() {
         (20, Code::ResourceExhausted),
         "{refusal}"
     );
-    logs(&node.program, "the role reader is reached: 20 connections").await;
+    wait_for_program_log(&node.program, "the role reader is reached: 20 connections").await;
     drop(held);
     eventually("room for a reader", SOON, || reader(&node.listen)).await;
 
@@ -88,17 +88,17 @@ async fn without_tls_a_full_node_admits_peers_and_the_writer() {
 }
 
 #[tokio::test]
-async fn with_tls_a_cluster_works_with_no_room_for_any_reader() {
+async fn with_tls_a_cluster_works_with_a_reader_limit_of_zero() {
     let cluster = cluster(true, 0).await;
     let dir = cluster.dir.join("tls");
     certs(&dir, "--reader reports").await;
     let line = format!("status --endpoints {}", cluster.endpoints().join(","));
-    let status = Program::start_in(
+    let status = Program::start_with_env(
         &certificate(&dir, "reports").variables(),
         "redoubt",
         &words(&line),
         &dir.join("log"),
     );
-    logs(&status, "the limit for the role reader is reached").await;
+    wait_for_program_log(&status, "the limit for the role reader is reached").await;
     assert_writes_after_restarts(&cluster).await;
 }

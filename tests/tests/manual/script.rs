@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 /// Runs the script of `page`, which must succeed and run all of the page's commands.
-pub(super) fn follow(page: &Page) {
+pub(super) fn run_script(page: &Page) {
     let scratch = tempfile::tempdir().unwrap();
     let work = scratch.path();
     fs::write(work.join("commands"), page.commands.join("\n") + "\n").unwrap();

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 const BOOT_DEADLINE: Duration = Duration::from_secs(60);
 
 /// A script that creates a cgroup and starts the machine in it. $0 is the machine's root directory, and $1 is the cgroup's name.
-const OUTSIDE: &str = r#"
+const OUTER_SCRIPT: &str = r#"
 set -e
 mount -t cgroup2 cgroup2 "$0/mnt"
 group=$0/mnt/$1
@@ -24,7 +24,7 @@ find "$group" -depth -type d -exec rmdir {} +
 "#;
 
 /// A script that mounts the usual file systems, uses an overlay of $0 as the root directory, and starts systemd.
-const INSIDE: &str = r#"
+const INNER_SCRIPT: &str = r#"
 set -e
 umount "$0/mnt"
 mount -t tmpfs tmpfs "$0/mnt"
@@ -50,10 +50,10 @@ exec env -i container=redoubt PATH=/usr/sbin:/usr/bin:/sbin:/bin /lib/systemd/sy
 "#;
 
 /// Returns the path of a file that `make` has put into the target directory.
-pub(crate) fn made(name: &str, by: &str) -> PathBuf {
+pub(crate) fn find_artifact(name: &str, make_target: &str) -> PathBuf {
     let exe = std::env::current_exe().unwrap();
     let found = exe.ancestors().map(|dir| dir.join(name)).find(|p| p.exists());
-    found.unwrap_or_else(|| panic!("TARGET/{name} is not there: `make {by}` makes it"))
+    found.unwrap_or_else(|| panic!("TARGET/{name} is not there: `make {make_target}` makes it"))
 }
 
 /// The files of a clean Debian system. Several machines can share them, because each machine keeps its changes in memory.
@@ -64,7 +64,11 @@ impl System {
         let root = tempfile::tempdir().unwrap();
         let unpacked = Command::new("tar")
             .args(["--extract", "--exclude=./dev/*", "--directory"])
-            .args([root.path(), Path::new("--file"), &made("debian.tar", "debian")])
+            .args([
+                root.path(),
+                Path::new("--file"),
+                &find_artifact("debian.tar", "debian"),
+            ])
             .status();
         assert!(unpacked.unwrap().success());
         // A machine downloads nothing and has no name server.
@@ -85,9 +89,9 @@ impl System {
 
 /// A running machine. Dropping the handle destroys it.
 pub(crate) struct Machine {
-    outside: Child,
+    outer_script: Child,
     /// The process id of the machine's systemd, as the test sees it.
-    first: u32,
+    init_pid: u32,
     _system: Rc<TempDir>,
 }
 
@@ -99,22 +103,22 @@ impl Machine {
     pub(crate) fn boot(system: &System) -> Machine {
         static BOOTED: AtomicU32 = AtomicU32::new(0);
         let number = BOOTED.fetch_add(1, Ordering::Relaxed);
-        let group = format!("redoubt-test-{}-{number}", std::process::id());
+        let cgroup = format!("redoubt-test-{}-{number}", std::process::id());
         let outside = Command::new("unshare")
-            .args(["--mount", "--propagation", "private", "sh", "-c", OUTSIDE])
+            .args(["--mount", "--propagation", "private", "sh", "-c", OUTER_SCRIPT])
             .arg(system.0.path())
-            .args([&group, INSIDE])
+            .args([&cgroup, INNER_SCRIPT])
             .stdin(Stdio::null())
             .spawn()
             .unwrap();
         let mut machine = Machine {
-            outside,
-            first: 0,
+            outer_script: outside,
+            init_pid: 0,
             _system: Rc::clone(&system.0),
         };
         let end = Instant::now() + BOOT_DEADLINE;
         while !machine.is_up() {
-            let ended = machine.outside.try_wait().unwrap();
+            let ended = machine.outer_script.try_wait().unwrap();
             assert!(
                 ended.is_none() && Instant::now() < end,
                 "the system does not start"
@@ -125,10 +129,10 @@ impl Machine {
     }
 
     fn is_up(&mut self) -> bool {
-        let Some(first) = descendant(self.outside.id(), "systemd") else {
+        let Some(init_pid) = find_descendant(self.outer_script.id(), "systemd") else {
             return false;
         };
-        self.first = first;
+        self.init_pid = init_pid;
         self.command("systemctl is-system-running")
             .output()
             .is_ok_and(|o| o.status.success())
@@ -137,7 +141,7 @@ impl Machine {
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new("nsenter");
         command
-            .args(["--target", &self.first.to_string(), "--all", "--root", "--wd"])
+            .args(["--target", &self.init_pid.to_string(), "--all", "--root", "--wd"])
             .args([
                 "env",
                 "-i",
@@ -152,7 +156,7 @@ impl Machine {
     }
 
     /// Runs a shell line on the machine. Returns whether it succeeded, and all its output.
-    pub(crate) fn attempt(&self, line: &str) -> (bool, String) {
+    pub(crate) fn try_run(&self, line: &str) -> (bool, String) {
         let output = self.command(&format!("cd; {{ {line}\n}} 2>&1")).output().unwrap();
         (
             output.status.success(),
@@ -165,23 +169,23 @@ impl Machine {
     /// # Panics
     /// Panics if the line fails.
     pub(crate) fn run(&self, line: &str) -> String {
-        let (done, said) = self.attempt(line);
-        assert!(done, "{line}: {said}");
-        said
+        let (done, printed) = self.try_run(line);
+        assert!(done, "{line}: {printed}");
+        printed
     }
 
     /// Repeats an idempotent shell line until it prints `wanted`.
-    pub(crate) async fn until(&self, line: &str, wanted: &str) {
+    pub(crate) async fn wait_for_output(&self, line: &str, wanted: &str) {
         eventually(&format!("{wanted:?} from {line}"), super::SOON, || async {
-            let said = self.attempt(line).1;
-            if said == wanted { Ok(()) } else { Err(said) }
+            let printed = self.try_run(line).1;
+            if printed == wanted { Ok(()) } else { Err(printed) }
         })
         .await;
     }
 
     /// Returns the id of the machine's first process, which identifies its namespaces.
     pub(crate) fn pid(&self) -> u32 {
-        self.first
+        self.init_pid
     }
 
     /// Writes a file on the machine.
@@ -191,32 +195,32 @@ impl Machine {
 
     /// Returns the path by which the test reaches a file of the machine.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
-        Path::new(&format!("/proc/{}/root", self.first)).join(path.trim_start_matches('/'))
+        Path::new(&format!("/proc/{}/root", self.init_pid)).join(path.trim_start_matches('/'))
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        if std::thread::panicking() && self.first != 0 {
+        if std::thread::panicking() && self.init_pid != 0 {
             eprintln!(
                 "{}",
-                self.attempt("journalctl --no-pager --lines=80 -u 'red*' -u 'run-*'")
+                self.try_run("journalctl --no-pager --lines=80 -u 'red*' -u 'run-*'")
                     .1
             );
         }
         // Killing the first process ends all others. The outer script then removes the control group.
-        if let Some(first) = rustix::process::Pid::from_raw(self.first as i32) {
+        if let Some(first) = rustix::process::Pid::from_raw(self.init_pid as i32) {
             let _ = rustix::process::kill_process(first, rustix::process::Signal::KILL);
         } else {
-            let _ = self.outside.kill();
+            let _ = self.outer_script.kill();
         }
-        let _ = self.outside.wait();
+        let _ = self.outer_script.wait();
     }
 }
 
-/// Returns the first descendant of the process `of` that is called `name`.
-fn descendant(of: u32, name: &str) -> Option<u32> {
-    let children = std::fs::read_to_string(format!("/proc/{of}/task/{of}/children")).ok()?;
+/// Returns the first descendant of the process `parent` that is called `name`.
+fn find_descendant(parent: u32, name: &str) -> Option<u32> {
+    let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).ok()?;
     children
         .split_whitespace()
         .filter_map(|pid| pid.parse().ok())
@@ -225,7 +229,7 @@ fn descendant(of: u32, name: &str) -> Option<u32> {
             if called.trim() == name {
                 Some(pid)
             } else {
-                descendant(pid, name)
+                find_descendant(pid, name)
             }
         })
 }

@@ -1,7 +1,7 @@
 //! Tests the packaged systemd units of the agent and the operator, with the sample configuration and TLS.
 
 use super::machine::{Machine, System};
-use super::{output, package};
+use super::{build_package, run_command};
 use std::process::Command;
 
 const MEMBERS: &str = r#"
@@ -33,13 +33,13 @@ addresses = ["10.0.0.100/24"]
 /// Runs `ip` in the machine's network.
 fn ip(machine: &Machine, arguments: &str) -> String {
     let enter = ["--net", "--target", &machine.pid().to_string(), "ip"];
-    output(Command::new("nsenter").args(enter).args(arguments.split(' ')))
+    run_command(Command::new("nsenter").args(enter).args(arguments.split(' ')))
 }
 
 #[tokio::test]
 async fn the_units_run_an_instance_that_outlives_its_agent() {
     let system = System::unpack();
-    package(&system, "deb");
+    build_package(&system, "deb");
     let machine = Machine::boot(&system);
     ip(&machine, "link add eth0 up type veth peer name switch");
     ip(&machine, "link set switch up");
@@ -54,8 +54,10 @@ async fn the_units_run_an_instance_that_outlives_its_agent() {
     machine.write("/etc/redoubt/declaration.toml", DECLARATION);
     machine.run("systemctl start redoubt-agent redoubt-operator");
 
-    let at = |host, command| format!("timeout 5 redis-cli -h {host} -p 7000 {command}");
-    machine.until(&at("10.0.0.100", "set greeting hello"), "OK").await;
+    let cli_line = |host, command| format!("timeout 5 redis-cli -h {host} -p 7000 {command}");
+    machine
+        .wait_for_output(&cli_line("10.0.0.100", "set greeting hello"), "OK")
+        .await;
     let plan = machine.run("redoubt operator plan --config /etc/redoubt/redoubt.toml --output json");
     assert!(plan.contains("orders"), "{plan}");
     let proxy = machine.run("pidof redoubt-proxy");
@@ -65,16 +67,20 @@ async fn the_units_run_an_instance_that_outlives_its_agent() {
     // The watchdog replaces an agent that hangs.
     let show = |property| format!("systemctl show --value --property {property} redoubt-agent");
     machine.run(&format!("kill -STOP $({})", show("MainPID")));
-    machine.until(&show("NRestarts"), "1").await;
-    machine.until(&at("10.0.0.100", "get greeting"), "hello").await;
+    machine.wait_for_output(&show("NRestarts"), "1").await;
+    machine
+        .wait_for_output(&cli_line("10.0.0.100", "get greeting"), "hello")
+        .await;
 
     machine.run("systemctl reload redoubt-agent redoubt-operator");
     machine.run("systemctl stop redoubt-agent redoubt-operator");
     assert_eq!(machine.run(&show("Result")), "success");
     assert!(!ip(&machine, "address").contains("10.0.0.100"));
-    machine.until(&at("10.0.0.1", "get greeting"), "hello").await;
+    machine
+        .wait_for_output(&cli_line("10.0.0.1", "get greeting"), "hello")
+        .await;
     assert_eq!(machine.run("pidof redoubt-proxy"), proxy);
 
     machine.run("dpkg --remove redoubt");
-    machine.until("ps -o comm= -u redoubt", "").await;
+    machine.wait_for_output("ps -o comm= -u redoubt", "").await;
 }

@@ -58,12 +58,12 @@ impl Page {
 }
 
 impl Block {
-    /// Returns the block with `example` replaced by `own`, as a reader of the manual would fill in a real value.
-    pub(crate) fn with(&self, example: &str, own: &str) -> Block {
+    /// Returns the block with `example` replaced by `replacement`, as a reader of the manual would fill in a real value.
+    pub(crate) fn replace_example(&self, example: &str, replacement: &str) -> Block {
         assert!(self.text.contains(example), "no {example:?} in {}", self.text);
         Block {
             heading: self.heading.clone(),
-            text: self.text.replace(example, own),
+            text: self.text.replace(example, replacement),
         }
     }
 
@@ -76,7 +76,7 @@ impl Block {
     }
 
     /// Records why the block is not run. The block must hold exactly `commands`.
-    pub(crate) fn not_run(&self, commands: &[&str], reason: &str) {
+    pub(crate) fn skip(&self, commands: &[&str], reason: &str) {
         let lines: Vec<_> = self.text.lines().collect();
         assert_eq!(
             lines, commands,

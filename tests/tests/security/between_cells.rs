@@ -17,7 +17,7 @@ async fn ask(net: &dyn Net, address: &str, request: &str) -> io::Result<String> 
 }
 
 #[tokio::test]
-async fn clients_are_passed_on_over_tls_and_only_by_cells() {
+async fn only_cells_may_forward_clients_over_the_tls_peer_port() {
     let cluster = DevCluster::start(Options::default().tls(true).cells(2).replicas(0)).await;
     let hosts = ["127.0.0.2", "127.0.0.3"];
     let wanted = ["--cell", hosts[0], "--cell", hosts[1], "--reader", "reporting"];
@@ -39,14 +39,14 @@ async fn clients_are_passed_on_over_tls_and_only_by_cells() {
         let args: Vec<_> = line.split(' ').collect();
         let tls = cluster.certificate(&format!("cell-{host}")).variables();
         let log = cluster.dir.join(format!("proxy-{n}/with-peer-port.log"));
-        proxies.push(Program::start_in(&tls, "redoubt-proxy", &args, &log));
+        proxies.push(Program::start_with_env(&tls, "redoubt-proxy", &args, &log));
     }
     let env = Env::real();
     for host in hosts {
         let (address, request) = (format!("{host}:{port}"), format!("SET {host} written\r\n"));
         eventually("a write through this cell", SOON, || async {
             match ask(&**env.net(), &address, &request).await {
-                Ok(answer) if answer == "+OK" => Ok(()),
+                Ok(reply) if reply == "+OK" => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         })
@@ -54,12 +54,21 @@ async fn clients_are_passed_on_over_tls_and_only_by_cells() {
     }
 
     let address = format!("{}:{peer_port}", hosts[0]);
-    let showing = |whose: &str| cluster.certificate(whose).net(&env).unwrap().unwrap();
-    let strangers: [&dyn Net; 3] = [&showing("reporting"), &showing("node"), &**env.net()];
+    let net_with_certificate = |cert_name: &str| cluster.certificate(cert_name).net(&env).unwrap().unwrap();
+    let strangers: [&dyn Net; 3] = [
+        &net_with_certificate("reporting"),
+        &net_with_certificate("node"),
+        &**env.net(),
+    ];
     for net in strangers {
-        let answer = ask(net, &address, "PROXY UNKNOWN\r\nFLUSHALL\r\n").await;
-        assert_ne!(answer.unwrap_or_default(), "+OK");
+        let reply = ask(net, &address, "PROXY UNKNOWN\r\nFLUSHALL\r\n").await;
+        assert_ne!(reply.unwrap_or_default(), "+OK");
     }
-    let keys = ask(&showing("cell"), &address, "PROXY UNKNOWN\r\nDBSIZE\r\n").await;
+    let keys = ask(
+        &net_with_certificate("cell"),
+        &address,
+        "PROXY UNKNOWN\r\nDBSIZE\r\n",
+    )
+    .await;
     assert_eq!(keys.unwrap(), ":2");
 }

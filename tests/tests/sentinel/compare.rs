@@ -1,10 +1,10 @@
 //! Compares the shape of every reply and event (its text without numbers and run ids) with that of a stock Sentinel. A table in the manual
 //! lists the differences, and this test checks that the table is exact.
 
-use super::SILENCE;
+use super::TIMEOUT;
 use super::site::{HOSTS, STEPS, Site, Step};
 use super::stock::Stock;
-use super::talk::Talk;
+use super::talk::RespClient;
 use redoubt_tests::eventually;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 const MANUAL: &str = include_str!("../../../docs/high-availability.md");
 
 /// Commands whose replies change as the test goes through its steps.
-const OF_STATE: &str = "SENTINEL masters;SENTINEL master mymaster;SENTINEL replicas mymaster;SENTINEL slaves mymaster;\
+const STATE_COMMANDS: &str = "SENTINEL masters;SENTINEL master mymaster;SENTINEL replicas mymaster;SENTINEL slaves mymaster;\
     SENTINEL sentinels mymaster;SENTINEL get-master-addr-by-name mymaster;SENTINEL ckquorum mymaster;INFO sentinel;ROLE";
 /// Commands that each get a new connection.
-const SINGLE: &str = "PING;PING a;PING a b;ROLE x;GET a b;CONFIG GET x;INFO nothing;INFO;HELLO;HELLO 4;HELLO x;HELLO 2 x;AUTH;\
+const SINGLE_COMMANDS: &str = "PING;PING a;PING a b;ROLE x;GET a b;CONFIG GET x;INFO nothing;INFO;HELLO;HELLO 4;HELLO x;HELLO 2 x;AUTH;\
     AUTH default x;AUTH x;CLIENT;CLIENT ID;CLIENT ID x;CLIENT GETNAME;CLIENT x;CLIENT NO-EVICT on;CLIENT SETNAME é;CLIENT INFO;\
     CLIENT LIST;CLIENT KILL ID 999999;COMMAND;COMMAND COUNT;COMMAND DOCS x;ACL WHOAMI;PUBLISH a b;SELECT 0;READONLY;RESET;SENTINEL;\
     SENTINEL myid;SENTINEL master;SENTINEL master x;SENTINEL masters x;SENTINEL replicas x;SENTINEL sentinels x;SENTINEL ckquorum x;\
@@ -26,7 +26,7 @@ const DIALOGUE: &str = "1 CLIENT SETNAME app;1 CLIENT GETNAME;3 SUBSCRIBE a b a;
     1 SENTINEL myid;1 GET a;1 UNSUBSCRIBE a;1 UNSUBSCRIBE;1 UNSUBSCRIBE;1 PUNSUBSCRIBE;1 PING";
 
 /// Returns the prefixes of the events that both Sentinels must publish during `step`.
-fn events_of(step: Step) -> &'static [&'static str] {
+fn expected_events(step: Step) -> &'static [&'static str] {
     match step {
         Step::Start => &["+slave slave", "+sentinel sentinel"],
         Step::Handover => &["+switch-master", "+slave slave"],
@@ -43,17 +43,17 @@ fn events_of(step: Step) -> &'static [&'static str] {
 }
 
 /// Replaces each number by `#` and each run id by `ID`.
-fn mask(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let parts = text
         .split_inclusive(|c: char| !c.is_ascii_alphanumeric())
         .map(|part| {
             let word = part.trim_end_matches(|c: char| !c.is_ascii_alphanumeric());
-            let masked = match word {
+            let normalized = match word {
                 _ if word.len() == 40 && word.bytes().all(|b| b.is_ascii_hexdigit()) => "ID",
                 _ if word.parse::<u64>().is_ok() => "#",
                 _ => word,
             };
-            masked.to_owned() + &part[word.len()..]
+            normalized.to_owned() + &part[word.len()..]
         });
     parts.collect()
 }
@@ -74,14 +74,14 @@ fn shape(reply: &str) -> Vec<String> {
             _ if is_unknown => "ANY".to_owned(),
             Some('*' | '%' | '>') => line.to_owned(),
             Some(':') if reply.contains("subscribe") => line.to_owned(),
-            _ => mask(line),
+            _ => normalize(line),
         });
     }
     lines
 }
 
 /// The terms in the first column of the manual's table.
-fn listed() -> BTreeSet<&'static str> {
+fn documented_terms() -> BTreeSet<&'static str> {
     let (_, section) = MANUAL
         .split_once("### Differences from a stock Sentinel")
         .unwrap();
@@ -96,12 +96,12 @@ fn listed() -> BTreeSet<&'static str> {
 /// and `INFO`.
 fn term_for(command: &str) -> Option<&'static str> {
     let words: Vec<_> = command.split(' ').collect();
-    let is_it = |term: &&str| match *term {
+    let matches_command = |term: &&str| match *term {
         "AUTH password" => command == "AUTH x",
         "INFO" => command == "INFO",
         _ => words.starts_with(&term.split(' ').collect::<Vec<_>>()),
     };
-    listed().into_iter().find(is_it)
+    documented_terms().into_iter().find(matches_command)
 }
 
 struct Pair {
@@ -112,15 +112,15 @@ struct Pair {
 }
 
 impl Pair {
-    async fn connect(&self, resp: u8) -> [Talk; 2] {
-        let mut talks = [
-            Talk::connect(HOSTS[0], self.site.plain.sentinel).await,
-            self.stock.talk().await,
+    async fn connect(&self, resp: u8) -> [RespClient; 2] {
+        let mut clients = [
+            RespClient::connect(HOSTS[0], self.site.plain.sentinel).await,
+            self.stock.connect().await,
         ];
-        for talk in &mut talks {
-            talk.ask(&format!("HELLO {resp}")).await;
+        for client in &mut clients {
+            client.ask(&format!("HELLO {resp}")).await;
         }
-        talks
+        clients
     }
 
     /// Fails on a difference that the manual does not list.
@@ -153,14 +153,14 @@ impl Pair {
     }
 }
 
-/// Reads events until each of `wanted` has come, and adds their shapes to `heard`.
-async fn hear(subscriber: &mut Talk, wanted: &[&str], heard: &mut BTreeSet<String>) {
+/// Reads events until each of `wanted` has come, and adds their shapes to `shapes`.
+async fn collect_events(subscriber: &mut RespClient, wanted: &[&str], shapes: &mut BTreeSet<String>) {
     let mut missing = wanted.to_vec();
     while !missing.is_empty() {
-        let event = subscriber.event().await;
+        let event = subscriber.next_event().await;
         println!("{event}");
         missing.retain(|start| !event.starts_with(start));
-        heard.insert(mask(&event));
+        shapes.insert(normalize(&event));
     }
 }
 
@@ -182,21 +182,22 @@ async fn replies_and_events_have_the_shapes_of_a_stock_sentinel() {
     for step in STEPS {
         println!("--- {step:?}");
         tokio::join!(pair.site.step(step), pair.stock.step(step));
-        hear(&mut ours, events_of(step), &mut our_events).await;
-        hear(&mut stock, events_of(step), &mut stock_events).await;
+        collect_events(&mut ours, expected_events(step), &mut our_events).await;
+        collect_events(&mut stock, expected_events(step), &mut stock_events).await;
         if matches!(step, Step::Start | Step::Handover | Step::ReturningCell) {
             // The next event needs a replica that works.
-            for mut talk in pair.connect(2).await {
-                talk.ask_until("SENTINEL replicas mymaster", "master-link-status\r\n$2\r\nok")
+            for mut client in pair.connect(2).await {
+                client
+                    .ask_until("SENTINEL replicas mymaster", "master-link-status\r\n$2\r\nok")
                     .await;
             }
         }
-        eventually(&format!("equal replies after {step:?}"), SILENCE, || {
-            pair.compare(OF_STATE)
+        eventually(&format!("equal replies after {step:?}"), TIMEOUT, || {
+            pair.compare(STATE_COMMANDS)
         })
         .await;
     }
-    pair.compare(SINGLE)
+    pair.compare(SINGLE_COMMANDS)
         .await
         .unwrap_or_else(|difference| panic!("{difference}"));
     pair.compare_dialogue(2).await;
@@ -207,7 +208,7 @@ async fn replies_and_events_have_the_shapes_of_a_stock_sentinel() {
         foreign.is_empty(),
         "a stock Sentinel has not published {foreign:?}"
     );
-    let (channels, commands): (BTreeSet<_>, _) = listed()
+    let (channels, commands): (BTreeSet<_>, _) = documented_terms()
         .into_iter()
         .partition(|term| term.starts_with(['+', '-']));
     for event in stock_events.difference(&our_events) {

@@ -9,9 +9,9 @@
 //! | `HOST replica` | also reads the new value from a replica |
 //! | `down` | finds that the master is down, if its library reports that |
 
-use super::SILENCE;
+use super::TIMEOUT;
 use super::site::{HOSTS, STEPS, Site, Step};
-use super::talk::Talk;
+use super::talk::RespClient;
 use redoubt_tests::ClientProgram;
 
 /// `make sentinel-clients` names other programs in `SENTINEL_CLIENTS`.
@@ -23,7 +23,7 @@ const PROGRAMS: &str =
 async fn client_libraries_follow_the_master_and_the_replica() {
     let mut site = Site::start(|_| String::new()).await;
     site.step(Step::Start).await;
-    let mut sentinel = Talk::connect(HOSTS[0], site.plain.sentinel).await;
+    let mut sentinel = RespClient::connect(HOSTS[0], site.plain.sentinel).await;
     sentinel.ask_until("INFO sentinel", "slaves=1").await;
 
     let programs = std::env::var("SENTINEL_CLIENTS").unwrap_or(PROGRAMS.to_owned());
@@ -53,10 +53,10 @@ async fn client_libraries_follow_the_master_and_the_replica() {
             }
         };
         for client in &mut clients {
-            client.tell(&line).await;
+            client.input(&line).await;
         }
         for client in &mut clients {
-            client.until("ok", SILENCE).await;
+            client.wait_for_line("ok", TIMEOUT).await;
         }
     }
 }

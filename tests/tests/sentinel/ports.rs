@@ -1,7 +1,7 @@
 //! Tests the Sentinel ports while the journal does not answer, and over TLS.
 
 use super::site::{HOSTS, Site, Step};
-use super::talk::Talk;
+use super::talk::RespClient;
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity, TlsNet};
 use rustix::process::Signal;
@@ -12,13 +12,13 @@ const REPLICAS: &str = "SENTINEL replicas mymaster";
 const IS_UP: &str = "flags\r\n$5\r\nslave\r\n";
 
 /// Sends 100 queries, and asserts that the replies come quickly. A Sentinel that waited for a frozen node would need at least 100 s.
-async fn answers_at_once(talk: &mut Talk, stale_reads: u16) {
+async fn assert_prompt_replies(client: &mut RespClient, stale_reads: u16) {
     let began = Instant::now();
     for _ in 0..25 {
-        assert!(talk.ask(REPLICAS).await.contains(&stale_reads.to_string()));
-        assert!(talk.ask("SENTINEL masters").await.contains("mymaster"));
-        assert!(talk.ask("SENTINEL sentinels mymaster").await.contains(HOSTS[1]));
-        assert!(talk.ask("INFO").await.contains("slaves=1,sentinels=2"));
+        assert!(client.ask(REPLICAS).await.contains(&stale_reads.to_string()));
+        assert!(client.ask("SENTINEL masters").await.contains("mymaster"));
+        assert!(client.ask("SENTINEL sentinels mymaster").await.contains(HOSTS[1]));
+        assert!(client.ask("INFO").await.contains("slaves=1,sentinels=2"));
         assert!(began.elapsed() < Duration::from_secs(20));
     }
     println!("100 requests took {:?}", began.elapsed());
@@ -26,44 +26,45 @@ async fn answers_at_once(talk: &mut Talk, stale_reads: u16) {
 
 /// Takes about 10 s, because a cell waits 3 s for a quorum.
 #[tokio::test]
-async fn frozen_journal_nodes_delay_no_answer() {
+async fn frozen_journal_nodes_delay_no_reply() {
     let mut site = Site::start(|_| String::new()).await;
     site.step(Step::Start).await;
-    let mut talk = Talk::connect(HOSTS[0], site.plain.sentinel).await;
-    talk.ask_until(REPLICAS, IS_UP).await;
+    let mut client = RespClient::connect(HOSTS[0], site.plain.sentinel).await;
+    client.ask_until(REPLICAS, IS_UP).await;
 
     let leader = site
         .nodes
         .client("default")
-        .describe(super::SILENCE)
+        .describe(super::TIMEOUT)
         .await
         .unwrap()
         .leader;
     let leader = (0..3).find(|node| Some(site.nodes.address(*node)) == leader.as_deref());
     site.nodes.program(leader.unwrap()).signal(Signal::STOP);
-    answers_at_once(&mut talk, site.plain.stale_reads).await;
+    assert_prompt_replies(&mut client, site.plain.stale_reads).await;
     // The Sentinel can learn that the former master has caught up only by polling the new leader.
     site.step(Step::Handover).await;
-    talk.ask_until("INFO sentinel", &format!("status=ok,address={}", HOSTS[1]))
+    client
+        .ask_until("INFO sentinel", &format!("status=ok,address={}", HOSTS[1]))
         .await;
-    talk.ask_until(REPLICAS, IS_UP).await;
+    client.ask_until(REPLICAS, IS_UP).await;
 
     (0..3).for_each(|node| site.nodes.program(node).signal(Signal::STOP));
     let frozen = Instant::now();
-    answers_at_once(&mut talk, site.plain.stale_reads).await;
-    talk.ask_until("SENTINEL ckquorum mymaster", "-NOQUORUM").await;
-    talk.ask_until("INFO sentinel", "status=sdown").await;
+    assert_prompt_replies(&mut client, site.plain.stale_reads).await;
+    client.ask_until("SENTINEL ckquorum mymaster", "-NOQUORUM").await;
+    client.ask_until("INFO sentinel", "status=sdown").await;
     let waited = frozen.elapsed();
     assert!(
         waited < Duration::from_secs(6),
         "a whole poll was awaited: {waited:?}"
     );
     (0..3).for_each(|node| site.nodes.program(node).signal(Signal::CONT));
-    talk.ask_until("INFO sentinel", "status=ok").await;
+    client.ask_until("INFO sentinel", "status=ok").await;
 }
 
 #[tokio::test]
-async fn a_tls_client_needs_its_certificate_and_is_told_only_tls_ports() {
+async fn a_tls_client_needs_a_certificate_and_learns_only_tls_ports() {
     let mut site = Site::start(|authority| format!("--tls-client-ca={}", authority.ca())).await;
     let (env, tls, plain) = (Env::real(), site.tls, site.plain);
     let (cert, key) = site.authority.sign("application");
@@ -77,25 +78,25 @@ async fn a_tls_client_needs_its_certificate_and_is_told_only_tls_ports() {
         TlsNet::new(below, Arc::clone(env.files()), ClientFiles { ca, identity }, name).unwrap()
     });
     for port in [tls.sentinel, tls.stale_reads] {
-        let mut stranger = Talk::connect_over(&anonymous, HOSTS[0], port).await;
+        let mut stranger = RespClient::connect_over(&anonymous, HOSTS[0], port).await;
         assert_eq!(stranger.try_ask("PING").await, None);
     }
 
-    let mut subscriber = Talk::connect_over(&net, HOSTS[0], tls.sentinel).await;
+    let mut subscriber = RespClient::connect_over(&net, HOSTS[0], tls.sentinel).await;
     subscriber.ask("PSUBSCRIBE +switch-master").await;
     site.step(Step::Start).await;
-    let secure = Talk::connect_over(&net, HOSTS[0], tls.sentinel).await;
-    for (mut talk, ports) in [
+    let secure = RespClient::connect_over(&net, HOSTS[0], tls.sentinel).await;
+    for (mut client, ports) in [
         (secure, tls),
-        (Talk::connect(HOSTS[0], plain.sentinel).await, plain),
+        (RespClient::connect(HOSTS[0], plain.sentinel).await, plain),
     ] {
-        talk.ask_until(REPLICAS, IS_UP).await;
+        client.ask_until(REPLICAS, IS_UP).await;
         for (command, host, port) in [
             ("SENTINEL master mymaster", HOSTS[0], ports.clients),
             (REPLICAS, HOSTS[1], ports.stale_reads),
             ("SENTINEL sentinels mymaster", HOSTS[1], ports.sentinel),
         ] {
-            let reply = talk.ask(command).await;
+            let reply = client.ask(command).await;
             assert!(
                 reply.contains(&format!("{host}\r\n$4\r\nport\r\n$5\r\n{port}")),
                 "{reply}"
@@ -104,16 +105,16 @@ async fn a_tls_client_needs_its_certificate_and_is_told_only_tls_ports() {
     }
 
     // The value is larger than a socket's buffer.
-    let mut master = Talk::connect_over(&net, HOSTS[0], tls.clients).await;
+    let mut master = RespClient::connect_over(&net, HOSTS[0], tls.clients).await;
     master.ask_until("SETRANGE k 1000000 end", ":1000003").await;
-    let mut replica = Talk::connect_over(&net, HOSTS[1], tls.stale_reads).await;
+    let mut replica = RespClient::connect_over(&net, HOSTS[1], tls.stale_reads).await;
     replica.ask_until("GET k", "\0end\r\n").await;
     assert!(replica.ask("SET k v").await.contains("is no read"));
 
     site.step(Step::Handover).await;
     let [from, to] = HOSTS.map(|host| format!("{host} {}", tls.clients));
     assert_eq!(
-        subscriber.event().await,
+        subscriber.next_event().await,
         format!("+switch-master mymaster {from} {to}")
     );
 }

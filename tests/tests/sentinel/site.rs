@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use tokio::process::{Child, Command};
 
-use super::SILENCE;
+use super::TIMEOUT;
 
 /// The first cell's Sentinel survives every event.
 pub(super) const HOSTS: [&str; 2] = ["127.0.0.2", "127.0.0.3"];
@@ -70,7 +70,7 @@ pub(super) struct Site {
     /// More flags for the proxies.
     flags: String,
     /// The ports of each cell's server and replay.
-    inner: [(u16, u16); 2],
+    backend_ports: [(u16, u16); 2],
     servers: [Option<Child>; 2],
     programs: [Vec<Program>; 2],
     // This field must be dropped last, because the programs of a failed test print their logs from its directory.
@@ -88,15 +88,15 @@ impl Site {
             tls: Ports::free(),
             flags: format!("--tls-cert={cert} --tls-key={key} {}", flags(&authority)),
             authority,
-            inner: [(); 2].map(|()| (free_port(), free_port())),
+            backend_ports: [(); 2].map(|()| (free_port(), free_port())),
             servers: [None, None],
             programs: Default::default(),
             nodes,
         };
         site.start_cell(0);
         let journal = site.nodes.client("default");
-        eventually("a cell that serves", SILENCE, || async {
-            let described = journal.describe(SILENCE).await.map_err(|e| e.to_string())?;
+        eventually("a cell that serves", TIMEOUT, || async {
+            let described = journal.describe(TIMEOUT).await.map_err(|e| e.to_string())?;
             ensure(described.writer.serves(), "none does".to_owned())
         })
         .await;
@@ -104,7 +104,7 @@ impl Site {
     }
 
     fn start_server(&mut self, cell: usize) {
-        let (server, replay) = self.inner[cell];
+        let (server, replay) = self.backend_ports[cell];
         let args = format!(
             "--port {server} --bind 127.0.0.1 --dbfilename {cell}.rdb --replicaof 127.0.0.1 {replay}"
         );
@@ -112,7 +112,8 @@ impl Site {
     }
 
     fn start_cell(&mut self, cell: usize) {
-        let (host, (server, replay), plain, tls) = (HOSTS[cell], self.inner[cell], self.plain, self.tls);
+        let (host, (server, replay), plain, tls) =
+            (HOSTS[cell], self.backend_ports[cell], self.plain, self.tls);
         let proxy = format!(
             "--upstream=127.0.0.1:{server} --replay=127.0.0.1:{replay} --listen={host}:{} --tls-listen={host}:{} \
              --sentinel={host}:{} --sentinel-tls-listen={host}:{} --stale-reads={host}:{} --stale-reads-tls-listen={host}:{} {}",
@@ -147,8 +148,8 @@ impl Site {
             Step::Start | Step::ReturningCell => self.start_cell(1),
             Step::Handover => {
                 let journal = self.nodes.client("default");
-                eventually("a handover", SILENCE, || {
-                    journal.hand_over(Some("cell-1"), SILENCE)
+                eventually("a handover", TIMEOUT, || {
+                    journal.hand_over(Some("cell-1"), TIMEOUT)
                 })
                 .await;
             }

@@ -1,7 +1,7 @@
 //! Two stock servers with two stock Sentinels, which go through the same events as the cells.
 
 use super::site::{Step, redis_server};
-use super::talk::Talk;
+use super::talk::RespClient;
 use redoubt_tests::free_port;
 use tokio::process::Child;
 
@@ -40,8 +40,8 @@ impl Stock {
     }
 
     /// Connects to the Sentinel that survives every event.
-    pub(super) async fn talk(&self) -> Talk {
-        Talk::connect(HOST, self.sentinel_ports[0]).await
+    pub(super) async fn connect(&self) -> RespClient {
+        RespClient::connect(HOST, self.sentinel_ports[0]).await
     }
 
     async fn start_server(&mut self, cell: usize) {
@@ -52,7 +52,10 @@ impl Stock {
             args += &format!(" --replicaof {HOST} {}", self.server_ports[0]);
         }
         self.servers[cell] = Some(redis_server(self.dir.path(), &args));
-        Talk::connect(HOST, port).await.ask_until("PING", "PONG").await;
+        RespClient::connect(HOST, port)
+            .await
+            .ask_until("PING", "PONG")
+            .await;
     }
 
     async fn start_sentinel(&mut self, cell: usize) {
@@ -60,12 +63,12 @@ impl Stock {
         self.sentinels[cell] = Some(redis_server(self.dir.path(), &format!("{port}.conf --sentinel")));
         // By default a Sentinel looks for replicas every 10 s, and pauses for 30 s (its TILT mode) after the machine has stalled.
         let faster = "SENTINEL DEBUG info-period 300 publish-period 300 tilt-period 300";
-        assert_eq!(Talk::connect(HOST, port).await.ask(faster).await, "+OK\r\n");
+        assert_eq!(RespClient::connect(HOST, port).await.ask(faster).await, "+OK\r\n");
     }
 
     async fn wait_for_master(&self, cell: usize) {
         let address = format!("address={HOST}:{},", self.server_ports[cell]);
-        self.talk().await.ask_until("INFO sentinel", &address).await;
+        self.connect().await.ask_until("INFO sentinel", &address).await;
     }
 
     /// Causes an event. The caller waits for its effects.
@@ -76,7 +79,7 @@ impl Stock {
                 self.start_sentinel(1).await;
             }
             Step::Handover => {
-                self.talk()
+                self.connect()
                     .await
                     .ask_until("SENTINEL failover mymaster", "+OK")
                     .await;

@@ -1,6 +1,6 @@
 //! A client that keeps the RESP type of every reply.
 
-use super::SILENCE;
+use super::TIMEOUT;
 use bytes::BytesMut;
 use redoubt_env::Env;
 use redoubt_env::net::{Conn, Net};
@@ -8,21 +8,21 @@ use redoubt_resp::reply::{Value, parse_frame};
 use redoubt_tests::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-pub(super) struct Talk {
+pub(super) struct RespClient {
     conn: Box<dyn Conn>,
     input: BytesMut,
 }
 
-impl Talk {
+impl RespClient {
     /// Connects without TLS, as soon as the port is open.
-    pub(super) async fn connect(host: &str, port: u16) -> Talk {
-        Talk::connect_over(&**Env::real().net(), host, port).await
+    pub(super) async fn connect(host: &str, port: u16) -> RespClient {
+        RespClient::connect_over(&**Env::real().net(), host, port).await
     }
 
-    pub(super) async fn connect_over(net: &dyn Net, host: &str, port: u16) -> Talk {
+    pub(super) async fn connect_over(net: &dyn Net, host: &str, port: u16) -> RespClient {
         let address = format!("{host}:{port}");
-        Talk {
-            conn: eventually(&address, SILENCE, || net.connect(&address)).await,
+        RespClient {
+            conn: eventually(&address, TIMEOUT, || net.connect(&address)).await,
             input: BytesMut::new(),
         }
     }
@@ -36,7 +36,7 @@ impl Talk {
                     String::from_utf8_lossy(&self.input.split_to(end)).into_owned(),
                 ));
             }
-            let read = tokio::time::timeout(SILENCE, self.conn.read_buf(&mut self.input)).await;
+            let read = tokio::time::timeout(TIMEOUT, self.conn.read_buf(&mut self.input)).await;
             read.expect("a frame arrives").ok().filter(|bytes| *bytes > 0)?;
         }
     }
@@ -54,9 +54,9 @@ impl Talk {
 
     /// Repeats a command until its reply contains `wanted`.
     pub(super) async fn ask_until(&mut self, line: &str, wanted: &str) -> String {
-        let talk = tokio::sync::Mutex::new(self);
-        eventually(&format!("{wanted:?} in the reply to {line}"), SILENCE, || async {
-            let reply = talk.lock().await.ask(line).await;
+        let client = tokio::sync::Mutex::new(self);
+        eventually(&format!("{wanted:?} in the reply to {line}"), TIMEOUT, || async {
+            let reply = client.lock().await.ask(line).await;
             if reply.contains(wanted) {
                 Ok(reply)
             } else {
@@ -67,7 +67,7 @@ impl Talk {
     }
 
     /// Returns the next `pmessage`, formatted as `channel message`.
-    pub(super) async fn event(&mut self) -> String {
+    pub(super) async fn next_event(&mut self) -> String {
         let (frame, _) = self.read().await.expect("an event");
         let words = frame.as_array().unwrap()[2..].iter();
         words

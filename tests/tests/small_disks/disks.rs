@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The variable that names the file system type inside the mount namespace.
-const GIVEN: &str = "REDOUBT_SMALL_DISKS";
+const FILE_SYSTEM_VARIABLE: &str = "REDOUBT_SMALL_DISKS";
 /// The file that stands for other programs' data on a node's disk.
-const OTHERS: &str = "lost+found/others";
+const FILLER_FILE: &str = "lost+found/others";
 
 fn run(program: &str, args: &[&str]) -> Result<(), String> {
     let output = Command::new(program)
@@ -24,35 +24,41 @@ fn run(program: &str, args: &[&str]) -> Result<(), String> {
 
 /// Runs the calling test again in a private mount namespace, whose mounts vanish when it ends. Returns `true` only inside that second
 /// run. The disks are ext4 images, or tmpfs of the same size if this user may not mount ext4.
-pub(super) fn is_given_disks() -> bool {
+pub(super) fn rerun_with_small_disks() -> bool {
     redoubt_tests::run_again(mount_namespace).is_some()
 }
 
-/// Returns a command that enters a mount namespace. First finds out, in the directory `keep`, which file system can be mounted.
-fn mount_namespace(keep: &Path) -> Command {
-    let tried = keep.join("tried");
-    std::fs::create_dir(&tried).unwrap();
-    let (image, tried) = (keep.join("tried.img"), tried.to_string_lossy().into_owned());
+/// Returns a command that enters a mount namespace. First finds out, in the directory `temp_dir`, which file system can be mounted.
+fn mount_namespace(temp_dir: &Path) -> Command {
+    let probe_dir = temp_dir.join("tried");
+    std::fs::create_dir(&probe_dir).unwrap();
+    let (image, probe_dir) = (
+        temp_dir.join("tried.img"),
+        probe_dir.to_string_lossy().into_owned(),
+    );
     let ext4 = format!(
-        "truncate -s 16M {0} && mkfs.ext4 -q -F {0} && mount -o loop {0} {tried}",
+        "truncate -s 16M {0} && mkfs.ext4 -q -F {0} && mount -o loop {0} {probe_dir}",
         image.display()
     );
     let private = ["--mount", "--propagation", "private"];
     let as_root = ["--map-root-user", "--mount", "--propagation", "private"];
-    let (given, namespace) = match run("unshare", &[&private[..], &["sh", "-c", &ext4]].concat()) {
+    let (file_system, namespace) = match run("unshare", &[&private[..], &["sh", "-c", &ext4]].concat()) {
         Ok(()) => ("ext4", &private[..]),
         Err(why) => {
             println!("NO ext4 CAN BE MOUNTED HERE, so this runs on tmpfs: {why}");
-            let tmpfs = ["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", &tried];
+            let tmpfs = ["mount", "-t", "tmpfs", "-o", "size=16m", "tmpfs", &probe_dir];
             if let Err(why) = run("unshare", &[&as_root[..], &tmpfs].concat()) {
                 panic!("small disks can't be tried here, since nothing can be mounted: {why}");
             }
             ("tmpfs", &as_root[..])
         }
     };
-    println!("the test runs on {given}");
+    println!("the test runs on {file_system}");
     let mut command = Command::new("unshare");
-    command.args(namespace).env(GIVEN, given).env("TMPDIR", keep);
+    command
+        .args(namespace)
+        .env(FILE_SYSTEM_VARIABLE, file_system)
+        .env("TMPDIR", temp_dir);
     command
 }
 
@@ -62,13 +68,13 @@ pub(super) fn data(cluster: &DevCluster, node: &str) -> PathBuf {
 }
 
 /// Moves a node to its own disk of `mib` MiB. The node's spare files are not copied, as in any other copy of a data directory.
-pub(super) async fn give_disk(cluster: &DevCluster, node: &str, mib: u32) {
+pub(super) async fn move_to_small_disk(cluster: &DevCluster, node: &str, mib: u32) {
     cluster.dev("stop", node).await;
     let (data, old) = (data(cluster, node), cluster.dir.join(format!("{node}.old")));
     std::fs::rename(&data, &old).unwrap();
     std::fs::create_dir(&data).unwrap();
     let path = data.to_string_lossy().into_owned();
-    let mounted = if std::env::var(GIVEN).unwrap() == "ext4" {
+    let mounted = if std::env::var(FILE_SYSTEM_VARIABLE).unwrap() == "ext4" {
         let image = cluster
             .dir
             .join(format!("{node}.img"))
@@ -97,23 +103,27 @@ pub(super) async fn give_disk(cluster: &DevCluster, node: &str, mib: u32) {
 
 /// Returns the free bytes on the disk that holds `dir`.
 pub(super) fn free(dir: &Path) -> u64 {
-    let told = rustix::fs::statvfs(dir).unwrap();
-    told.f_bavail * told.f_frsize
+    let stats = rustix::fs::statvfs(dir).unwrap();
+    stats.f_bavail * stats.f_frsize
 }
 
-/// Fills a node's disk, as another program would, until `leave` bytes are free. With 0, it also takes the space reserved for root.
-pub(super) fn fill(cluster: &DevCluster, node: &str, leave: u64) {
+/// Fills a node's disk, as another program would, until `bytes_left` bytes are free. With 0, it also takes the space reserved for root.
+pub(super) fn fill(cluster: &DevCluster, node: &str, bytes_left: u64) {
     let dir = data(cluster, node);
-    let mut others = std::fs::OpenOptions::new();
-    let mut others = others.create(true).append(true).open(dir.join(OTHERS)).unwrap();
+    let mut filler = std::fs::OpenOptions::new();
+    let mut filler = filler
+        .create(true)
+        .append(true)
+        .open(dir.join(FILLER_FILE))
+        .unwrap();
     let (large, small) = (vec![b'o'; 256 * 1024], vec![b'o'; 1024]);
-    while free(&dir) > leave + large.len() as u64 && others.write_all(&large).is_ok() {}
-    while leave == 0 && others.write_all(&small).is_ok() {}
+    while free(&dir) > bytes_left + large.len() as u64 && filler.write_all(&large).is_ok() {}
+    while bytes_left == 0 && filler.write_all(&small).is_ok() {}
     // Force the file system to allocate the blocks that it has only reserved.
-    others.sync_all().unwrap();
+    filler.sync_all().unwrap();
 }
 
 /// Frees the space that `fill` took.
 pub(super) fn clear(cluster: &DevCluster, node: &str) {
-    std::fs::remove_file(data(cluster, node).join(OTHERS)).unwrap();
+    std::fs::remove_file(data(cluster, node).join(FILLER_FILE)).unwrap();
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 const SOON: Duration = Duration::from_secs(20);
 
 /// Starts a journal and a replay without a serving proxy. The cluster has no replicas, even if `options` asks for some.
-pub async fn unserved(options: Options) -> DevCluster {
+pub async fn start_without_proxy(options: Options) -> DevCluster {
     let options = Options {
         replicas: 0,
         ..options
@@ -43,18 +43,18 @@ impl Standby {
         cluster: &DevCluster,
         upstream: u16,
         replay: Option<u16>,
-        further: &[&str],
+        extra_args: &[&str],
     ) -> Standby {
         let upstream = format!("127.0.0.1:{upstream}");
-        Self::start_before(cluster, &upstream, replay, further).await
+        Self::start_with_address(cluster, &upstream, replay, extra_args).await
     }
 
     /// Like `start_with`, but `upstream` is a full address.
-    pub async fn start_before(
+    pub async fn start_with_address(
         cluster: &DevCluster,
         upstream: &str,
         replay: Option<u16>,
-        further: &[&str],
+        extra_args: &[&str],
     ) -> Standby {
         let port = redoubt_tests::free_port();
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -66,7 +66,7 @@ impl Standby {
         let args = [
             &args[..],
             &["--endpoints", &endpoints, "--replay", &replay],
-            further,
+            extra_args,
         ]
         .concat();
         let proxy = Program::start("redoubt-proxy", &args, &dir.path().join("proxy.log"));
@@ -83,15 +83,15 @@ impl Standby {
         self.proxy.log()
     }
 
-    /// Waits until the proxy has logged `words`.
+    /// Waits until the proxy has logged `expected`.
     ///
     /// # Panics
-    /// Panics if the proxy logs `not`, or does not log `words` in time.
-    pub async fn says(&self, words: &str, not: &str) {
-        eventually(words, SOON, || {
+    /// Panics if the proxy logs `forbidden`, or does not log `expected` in time.
+    pub async fn wait_for_log(&self, expected: &str, forbidden: &str) {
+        eventually(expected, SOON, || {
             let log = self.log();
-            assert!(!log.contains(not), "it says {not:?}:\n{log}");
-            std::future::ready(if log.contains(words) { Ok(()) } else { Err(log) })
+            assert!(!log.contains(forbidden), "it says {forbidden:?}:\n{log}");
+            std::future::ready(if log.contains(expected) { Ok(()) } else { Err(log) })
         })
         .await;
     }
@@ -115,7 +115,7 @@ impl Standby {
     }
 }
 
-/// How an [`Interposed`] handles its connections.
+/// How an [`Relay`] handles its connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// Forwards each connection to the program on this port.
@@ -125,26 +125,30 @@ pub enum Mode {
 }
 
 /// A relay in front of another address. It can change the replies that it forwards. Changing its mode cuts its connections.
-pub struct Interposed {
+pub struct Relay {
     /// The listening port.
     pub port: u16,
     mode: watch::Sender<Mode>,
     accepting: JoinHandle<()>,
 }
 
-impl Interposed {
-    /// Listens on loopback. In replies, it replaces the first text of each pair in `lies` by the second, which must have the same length.
-    pub async fn start(mode: Mode, lies: Vec<(String, String)>) -> Interposed {
+impl Relay {
+    /// Listens on loopback. In replies, it replaces the first text of each pair in `replacements` by the second, which must have the same length.
+    pub async fn start(mode: Mode, replacements: Vec<(String, String)>) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("its address").port();
-        assert!(lies.iter().all(|(truth, lie)| truth.len() == lie.len()));
+        assert!(
+            replacements
+                .iter()
+                .all(|(original, replacement)| original.len() == replacement.len())
+        );
         let (mode, watched) = watch::channel(mode);
         let accepting = tokio::spawn(async move {
-            while let Ok((near, _)) = listener.accept().await {
-                tokio::spawn(serve(near, watched.clone(), lies.clone()));
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(serve(client, watched.clone(), replacements.clone()));
             }
         });
-        Interposed {
+        Relay {
             port,
             mode,
             accepting,
@@ -152,35 +156,35 @@ impl Interposed {
     }
 
     /// Changes the mode and cuts the existing connections.
-    pub fn lead_to(&self, mode: Mode) {
+    pub fn set_mode(&self, mode: Mode) {
         self.mode.send_replace(mode);
     }
 }
 
-impl Drop for Interposed {
+impl Drop for Relay {
     fn drop(&mut self) {
         self.accepting.abort();
     }
 }
 
 /// Serves one connection until the mode changes. Both sides are always closed at the end.
-async fn serve(near: TcpStream, mut mode: watch::Receiver<Mode>, lies: Vec<(String, String)>) {
+async fn serve(client: TcpStream, mut mode: watch::Receiver<Mode>, replacements: Vec<(String, String)>) {
     let now = mode.borrow_and_update().clone();
     let serving = async {
         match now {
             Mode::Through(port) => {
-                let Ok(far) = TcpStream::connect(("127.0.0.1", port)).await else {
+                let Ok(upstream) = TcpStream::connect(("127.0.0.1", port)).await else {
                     return;
                 };
-                let (near_read, near_write) = near.into_split();
-                let (far_read, far_write) = far.into_split();
+                let (near_read, near_write) = client.into_split();
+                let (far_read, far_write) = upstream.into_split();
                 tokio::select! {
                     biased;
-                    () = pass(near_read, far_write, &[]) => {}
-                    () = pass(far_read, near_write, &lies) => {}
+                    () = copy_with_replacements(near_read, far_write, &[]) => {}
+                    () = copy_with_replacements(far_read, near_write, &replacements) => {}
                 }
             }
-            Mode::BadSync { replid, offset } => bad_sync(near, &replid, &offset).await,
+            Mode::BadSync { replid, offset } => bad_sync(client, &replid, &offset).await,
         }
     };
     tokio::select! {
@@ -190,13 +194,20 @@ async fn serve(near: TcpStream, mut mode: watch::Receiver<Mode>, lies: Vec<(Stri
     }
 }
 
-async fn pass(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin, lies: &[(String, String)]) {
+async fn copy_with_replacements(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    replacements: &[(String, String)],
+) {
     let mut buf = vec![0; 64 << 10];
     while let Ok(n @ 1..) = from.read(&mut buf).await {
         let bytes = &mut buf[..n];
-        for (truth, lie) in lies {
-            while let Some(at) = bytes.windows(truth.len()).position(|w| w == truth.as_bytes()) {
-                bytes[at..at + lie.len()].copy_from_slice(lie.as_bytes());
+        for (original, replacement) in replacements {
+            while let Some(at) = bytes
+                .windows(original.len())
+                .position(|w| w == original.as_bytes())
+            {
+                bytes[at..at + replacement.len()].copy_from_slice(replacement.as_bytes());
             }
         }
         if to.write_all(&buf[..n]).await.is_err() {
@@ -210,12 +221,12 @@ async fn bad_sync(mut replica: TcpStream, replid: &str, offset: &str) {
     let mut buf = vec![0; 4096];
     while let Ok(n @ 1..) = replica.read(&mut buf).await {
         let text = String::from_utf8_lossy(&buf[..n]).to_ascii_uppercase();
-        let mut answer = "+PONG\r\n".repeat(text.matches("PING").count());
-        answer += &"+OK\r\n".repeat(text.matches("REPLCONF").count());
+        let mut reply = "+PONG\r\n".repeat(text.matches("PING").count());
+        reply += &"+OK\r\n".repeat(text.matches("REPLCONF").count());
         if text.contains("PSYNC\r\n") {
-            answer += &format!("+FULLRESYNC {replid} {offset}\r\n$20\r\nthis is no RDB file!");
+            reply += &format!("+FULLRESYNC {replid} {offset}\r\n$20\r\nthis is no RDB file!");
         }
-        if replica.write_all(answer.as_bytes()).await.is_err() {
+        if replica.write_all(reply.as_bytes()).await.is_err() {
             return;
         }
     }

@@ -73,7 +73,7 @@ impl Cluster {
         for cell in 0..2 {
             cluster.start_cell(cell, version).await;
         }
-        cluster.healthy(version).await;
+        cluster.wait_until_healthy(version).await;
         cluster
     }
 
@@ -180,7 +180,7 @@ impl Cluster {
 
     /// Waits for a healthy cluster, then makes the standby the writer.
     pub(super) async fn hand_over(&self, cli: &Version) {
-        self.healthy(cli).await;
+        self.wait_until_healthy(cli).await;
         self.run(cli, &["failover"]).await;
     }
 
@@ -189,7 +189,7 @@ impl Cluster {
         let command = format!("{} redoubt {}", cli.name, args[0]);
         match self.try_run(cli, args).await {
             Ok(out) => println!("{command}: {}", out.lines().last().unwrap_or_default()),
-            Err(said) => panic!("{command} failed: {said}"),
+            Err(output) => panic!("{command} failed: {output}"),
         }
     }
 
@@ -207,16 +207,16 @@ impl Cluster {
     }
 
     /// Waits until all nodes follow and hold the base, one cell serves, and the other could take over.
-    pub(super) async fn healthy(&self, cli: &Version) -> Roles {
+    pub(super) async fn wait_until_healthy(&self, cli: &Version) -> Roles {
         eventually("a healthy cluster", SOON, || async {
             // The leader remembers the last report of a stopped cell for a while, so the servers are asked too.
             for server in self.servers() {
                 // A promotion closes this connection.
-                let asked = async {
+                let info_request = async {
                     let mut conn = redoubt_tests::try_connect(server.port).await?;
                     try_query::<String>(&mut conn, ("INFO", "replication")).await
                 };
-                let info = asked.await.map_err(|e| e.to_string())?;
+                let info = info_request.await.map_err(|e| e.to_string())?;
                 if info.contains("master_link_status:down") {
                     return Err(info);
                 }
@@ -240,7 +240,14 @@ fn roles_if_healthy(status: &Value) -> Option<Roles> {
     let writer = fresh.clone().find(|cell| cell["writes"] == true)?;
     let has_standby = fresh.any(|cell| cell["writes"] == false && cell["unfit"].is_null());
     let leader = nodes.iter().find(|node| node["role"] == "leader")?;
-    let number = |of: &Value| of["name"].as_str()?.rsplit('-').next()?.parse::<usize>().ok();
+    let number = |component: &Value| {
+        component["name"]
+            .as_str()?
+            .rsplit('-')
+            .next()?
+            .parse::<usize>()
+            .ok()
+    };
     (nodes.iter().all(is_level) && has_base && has_standby).then_some(Roles {
         leader: number(leader)?,
         writer: number(writer)?,

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, SOON};
 use super::{Load, assert_nothing_lost, versions};
 use redoubt_client::WriterError;
-use redoubt_tests::{contains, eventually, served, take_over_and_write};
+use redoubt_tests::{contains, eventually, read_journal_bytes, take_over_and_write};
 use redoubt_types::{JournalName, Quota};
 
 #[tokio::test]
@@ -20,14 +20,14 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
     };
 
     for node in 0..3 {
-        cluster.healthy(&earlier).await;
+        cluster.wait_until_healthy(&earlier).await;
         cluster.stop_node(node).await;
         if node == 2 && !earlier.has_named_journals().await {
             // The last node returns as a follower with the earlier version. That version could not read a catalog entry in its log, so the
             // leader must refuse to create a journal.
             load.progress().await;
             cluster.start_node(node, &earlier);
-            cluster.healthy(&earlier).await;
+            cluster.wait_until_healthy(&earlier).await;
             match create("early").await {
                 Err(WriterError::Refused { message, .. }) if message.contains("without named journals") => {
                     println!("refused: {message}")
@@ -39,23 +39,23 @@ async fn earlier_programs_work_against_nodes_that_carry_named_journals() {
         cluster.start_node(node, &today);
         load.progress().await;
     }
-    cluster.healthy(&earlier).await;
+    cluster.wait_until_healthy(&earlier).await;
     for name in ["shop", "blog"] {
         create(name).await.unwrap();
     }
     let shop = cluster.client("shop");
     eventually("the new journal", SOON, || shop.describe(SOON)).await;
     take_over_and_write(&shop, b"key", b"only in shop").await;
-    cluster.healthy(&earlier).await;
+    cluster.wait_until_healthy(&earlier).await;
     cluster.compact(&earlier).await;
     cluster.hand_over(&earlier).await;
 
     // The earlier command line must replace node 0 in the named journals too. Otherwise they have no majority when node 1 stops.
     cluster.wipe_and_replace(0, &today, &earlier).await;
     cluster.stop_node(1).await;
-    assert!(contains(&served(&shop).await, b"only in shop"));
+    assert!(contains(&read_journal_bytes(&shop).await, b"only in shop"));
     load.progress().await;
     cluster.start_node(1, &today);
-    cluster.healthy(&earlier).await;
+    cluster.wait_until_healthy(&earlier).await;
     assert_nothing_lost(&cluster, &earlier, &load.stop().await).await;
 }

@@ -6,10 +6,10 @@ use crate::targets::{Kind, markdown};
 use std::collections::BTreeMap;
 
 /// One load, and the median round of each system.
-pub(crate) type Measured = (Load, BTreeMap<Kind, Run>);
+pub(crate) type Measurement = (Load, BTreeMap<Kind, Run>);
 
 /// Returns a table with the median round of each load and system, and its throughput relative to the first system.
-pub(crate) fn table(kinds: &[Kind], measured: &[Measured]) -> String {
+pub(crate) fn table(kinds: &[Kind], measured: &[Measurement]) -> String {
     let mut table = markdown([
         "load",
         "system",
@@ -21,16 +21,18 @@ pub(crate) fn table(kinds: &[Kind], measured: &[Measured]) -> String {
         "p99",
         "CPU µs per operation",
     ]);
-    for (load, runs) in measured {
-        let base = kinds.first().and_then(|kind| runs.get(kind));
+    for (load, handles) in measured {
+        let base = kinds.first().and_then(|kind| handles.get(kind));
         let base = base.map(Run::per_second);
         // Only a load's first row shows its name.
         let mut name = load.name();
         for kind in kinds {
-            let Some(run) = runs.get(kind) else {
+            let Some(run) = handles.get(kind) else {
                 continue;
             };
-            let share = base.map(|base| times(run.per_second(), base)).unwrap_or_default();
+            let share = base
+                .map(|base| format_ratio(run.per_second(), base))
+                .unwrap_or_default();
             let mut row = vec![
                 std::mem::take(&mut name),
                 kind.name().to_owned(),
@@ -43,7 +45,7 @@ pub(crate) fn table(kinds: &[Kind], measured: &[Measured]) -> String {
                     row.push(cell.unwrap_or_default());
                 }
             }
-            row.push(cpu::shown(&run.cpu));
+            row.push(cpu::format_times(&run.cpu));
             table.add_row(row);
         }
     }
@@ -55,7 +57,7 @@ pub(crate) fn table(kinds: &[Kind], measured: &[Measured]) -> String {
 /// - Throughput, relative to twemproxy and to Redis with `WAIT`.
 /// - The master's CPU time per operation, relative to a stock server.
 /// - How much higher the latency of clean reads is than with twemproxy. A clean read touches no key with an uncommitted write.
-pub(crate) fn targets(measured: &[Measured]) -> String {
+pub(crate) fn targets(measured: &[Measurement]) -> String {
     let mut table = markdown([
         "load",
         "redoubt",
@@ -64,22 +66,22 @@ pub(crate) fn targets(measured: &[Measured]) -> String {
         "master's CPU × stock's",
         "clean GET p99 − twemproxy's, µs",
     ]);
-    for (load, runs) in measured {
-        let of = |kind: Kind| runs.get(&kind);
+    for (load, handles) in measured {
+        let median_of = |kind: Kind| handles.get(&kind);
         let mut name = load.name();
         for kind in [Kind::Dedicated, Kind::Shared] {
-            let Some(run) = of(kind) else {
+            let Some(run) = median_of(kind) else {
                 continue;
             };
-            let beside = |other: Kind| {
-                let share = |other: &Run| times(run.per_second(), other.per_second());
-                of(other).map(share).unwrap_or_default()
+            let ratio_to = |other: Kind| {
+                let share = |other: &Run| format_ratio(run.per_second(), other.per_second());
+                median_of(other).map(share).unwrap_or_default()
             };
-            let cpu = of(Kind::Stock).and_then(|stock| {
+            let cpu = median_of(Kind::Stock).and_then(|stock| {
                 let (master, server) = (run.cpu.get("master-1")?, stock.cpu.get("server")?);
-                Some(times(*master, *server))
+                Some(format_ratio(*master, *server))
             });
-            let later = of(Kind::Twemproxy)
+            let later = median_of(Kind::Twemproxy)
                 .filter(|_| load.test == Test::Clean)
                 .map(|proxy| {
                     let later = ms(&run.gets, 0.99) - ms(&proxy.gets, 0.99);
@@ -88,8 +90,8 @@ pub(crate) fn targets(measured: &[Measured]) -> String {
             table.add_row([
                 std::mem::take(&mut name),
                 kind.name().to_owned(),
-                beside(Kind::Twemproxy),
-                beside(Kind::Wait),
+                ratio_to(Kind::Twemproxy),
+                ratio_to(Kind::Wait),
                 cpu.unwrap_or_default(),
                 later.unwrap_or_default(),
             ]);
@@ -102,20 +104,20 @@ pub(crate) fn targets(measured: &[Measured]) -> String {
 ///
 /// # Errors
 /// When the round had wrong replies. The error gives their number and the first one.
-pub(crate) fn wrong(system: Kind, load: Load, run: &Run) -> Result<(), String> {
+pub(crate) fn check_replies(system: Kind, load: Load, run: &Run) -> Result<(), String> {
     let Some(first) = &run.first_wrong else {
         return Ok(());
     };
-    let (system, load, wrong) = (system.name(), load.name(), run.wrong);
+    let (system, load, wrong_count) = (system.name(), load.name(), run.wrong);
     Err(format!(
-        "{system}: {load}: {wrong} clients had wrong answers, such as {first}"
+        "{system}: {load}: {wrong_count} clients had wrong answers, such as {first}"
     ))
 }
 
-/// Formats `this` as a multiple of `other`.
-fn times(this: f64, other: f64) -> String {
+/// Formats `value` as a multiple of `other`.
+fn format_ratio(value: f64, other: f64) -> String {
     if other > 0.0 {
-        format!("{:.2}", this / other)
+        format!("{:.2}", value / other)
     } else {
         String::new()
     }
@@ -173,13 +175,13 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_answer_is_told() {
+    fn a_wrong_reply_is_reported() {
         let mut run = measured(1, 1, &[]);
-        assert_eq!(wrong(Kind::Stock, LOAD, &run), Ok(()));
+        assert_eq!(check_replies(Kind::Stock, LOAD, &run), Ok(()));
         run.wrong = 3;
         run.first_wrong = Some("-ERR".to_owned());
         assert!(
-            wrong(Kind::Stock, LOAD, &run)
+            check_replies(Kind::Stock, LOAD, &run)
                 .is_err_and(|told| told.contains("3 clients") && told.contains("-ERR"))
         );
     }

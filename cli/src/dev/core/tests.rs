@@ -2,44 +2,44 @@ use super::super::layout::Layout;
 use super::*;
 
 /// A core and a clock, with processes numbered from 100.
-struct World {
+struct TestCluster {
     core: Core,
-    parts: Vec<Part>,
+    parts: Vec<ComponentSpec>,
     now: BootTime,
     next_pid: u32,
-    said: Vec<Action>,
+    all_actions: Vec<Action>,
 }
 
 const SECOND: Duration = Duration::from_secs(1);
 
-impl World {
-    fn new(restart: Restart) -> Self {
+impl TestCluster {
+    fn new(restart: RestartPolicy) -> Self {
         let parts = Layout::new(7000, 3, 1, 1).unwrap().parts();
         let core = Core::new(&parts, restart);
-        World {
+        TestCluster {
             core,
             parts,
             now: BootTime::default(),
             next_pid: 100,
-            said: Vec::new(),
+            all_actions: Vec::new(),
         }
     }
 
-    fn healthy(restart: Restart) -> Self {
-        let mut world = World::new(restart);
+    fn healthy(restart: RestartPolicy) -> Self {
+        let mut cluster = TestCluster::new(restart);
         for event in [
             Event::Begin,
             Event::Bootstrapped,
             Event::ReplayListens,
             Event::Healthy,
         ] {
-            world.happens(event);
+            cluster.apply_event(event);
         }
-        world
+        cluster
     }
 
     /// Passes an event to the core, and starts the processes that it requests.
-    fn happens(&mut self, event: Event) -> Vec<Action> {
+    fn apply_event(&mut self, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         let mut events = vec![event];
         while let Some(event) = events.pop() {
@@ -54,36 +54,36 @@ impl World {
                 actions.push(action);
             }
         }
-        self.said.extend(actions.clone());
+        self.all_actions.extend(actions.clone());
         actions
     }
 
-    fn at(&self, name: &str) -> usize {
+    fn index_of(&self, name: &str) -> usize {
         self.parts.iter().position(|p| p.name == name).unwrap()
     }
 
-    fn dies(&mut self, name: &str) -> Vec<Action> {
-        let part = self.at(name);
-        self.happens(Event::Exited {
+    fn exit_process(&mut self, name: &str) -> Vec<Action> {
+        let part = self.index_of(name);
+        self.apply_event(Event::Exited {
             part,
-            how: "it was ended by signal 9".into(),
+            exit_reason: "it was ended by signal 9".into(),
         })
     }
 
-    fn passes(&mut self, time: Duration) -> Vec<Action> {
+    fn advance_time(&mut self, time: Duration) -> Vec<Action> {
         self.now = self.now.plus(time);
-        self.happens(Event::Tick)
+        self.apply_event(Event::Tick)
     }
 
     fn pid(&self, name: &str) -> Option<u32> {
-        self.core.pid(self.at(name))
+        self.core.pid(self.index_of(name))
     }
 
-    /// Returns the names of the components that `which` selects from `actions`.
-    fn names(&self, actions: &[Action], which: impl Fn(&Action) -> Option<usize>) -> Vec<&str> {
+    /// Returns the names of the components that `select` selects from `actions`.
+    fn names(&self, actions: &[Action], select: impl Fn(&Action) -> Option<usize>) -> Vec<&str> {
         actions
             .iter()
-            .filter_map(which)
+            .filter_map(select)
             .map(|p| self.parts[p].name.as_str())
             .collect()
     }
@@ -111,33 +111,36 @@ impl World {
 }
 
 #[test]
-fn servers_start_only_once_there_is_something_to_follow() {
-    let mut world = World::new(Restart::After(SECOND));
-    let journals = world.happens(Event::Begin);
-    assert_eq!(world.spawned(&journals), ["journal-1", "journal-2", "journal-3"]);
-    let replay = world.happens(Event::Bootstrapped);
-    assert_eq!(world.spawned(&replay), ["replay-1"]);
-    let rest = world.happens(Event::ReplayListens);
-    assert_eq!(world.spawned(&rest), ["master-1", "replica-1", "proxy-1"]);
+fn servers_start_only_after_the_replay_listens() {
+    let mut cluster = TestCluster::new(RestartPolicy::After(SECOND));
+    let journals = cluster.apply_event(Event::Begin);
+    assert_eq!(
+        cluster.spawned(&journals),
+        ["journal-1", "journal-2", "journal-3"]
+    );
+    let replay = cluster.apply_event(Event::Bootstrapped);
+    assert_eq!(cluster.spawned(&replay), ["replay-1"]);
+    let rest = cluster.apply_event(Event::ReplayListens);
+    assert_eq!(cluster.spawned(&rest), ["master-1", "replica-1", "proxy-1"]);
     assert!(
-        !world.said.contains(&Action::Publish),
+        !cluster.all_actions.contains(&Action::Publish),
         "published before all was healthy"
     );
-    assert_eq!(world.happens(Event::Healthy), [Action::Publish]);
+    assert_eq!(cluster.apply_event(Event::Healthy), [Action::Publish]);
 }
 
 #[test]
-fn the_dead_are_started_again_after_the_delay_and_both_are_published() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    let died = world.dies("master-1");
+fn a_death_and_the_delayed_restart_are_both_published() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    let died = cluster.exit_process("master-1");
     assert!(died.contains(&Action::Publish));
-    assert_eq!(world.pid("master-1"), None);
-    assert_eq!(world.core.due(), Some(world.now.plus(SECOND)));
-    assert_eq!(world.passes(SECOND / 2), []);
-    let again = world.passes(SECOND / 2);
-    assert_eq!(world.spawned(&again), ["master-1"]);
+    assert_eq!(cluster.pid("master-1"), None);
+    assert_eq!(cluster.core.next_deadline(), Some(cluster.now.plus(SECOND)));
+    assert_eq!(cluster.advance_time(SECOND / 2), []);
+    let again = cluster.advance_time(SECOND / 2);
+    assert_eq!(cluster.spawned(&again), ["master-1"]);
     assert_eq!(again.last(), Some(&Action::Publish));
-    assert!(world.pid("master-1").is_some());
+    assert!(cluster.pid("master-1").is_some());
 }
 
 fn start(part: usize, ticket: Ticket, dying: bool) -> Event {
@@ -145,220 +148,236 @@ fn start(part: usize, ticket: Ticket, dying: bool) -> Event {
 }
 
 #[test]
-fn who_starts_what_was_just_killed_gets_the_next_process() {
-    for restart in [Restart::Never, Restart::After(SECOND)] {
-        let mut world = World::healthy(restart);
-        let (part, old) = (world.at("journal-2"), world.pid("journal-2"));
-        assert_eq!(world.happens(start(part, Ticket(1), true)), []);
+fn starting_a_dying_component_spawns_a_new_process() {
+    for restart in [RestartPolicy::Never, RestartPolicy::After(SECOND)] {
+        let mut cluster = TestCluster::healthy(restart);
+        let (part, old) = (cluster.index_of("journal-2"), cluster.pid("journal-2"));
+        assert_eq!(cluster.apply_event(start(part, Ticket(1), true)), []);
         assert!(matches!(
-            world.happens(start(part, Ticket(2), true))[..],
-            [Action::Answer(Ticket(2), Err(_))]
+            cluster.apply_event(start(part, Ticket(2), true))[..],
+            [Action::Respond(Ticket(2), Err(_))]
         ));
-        let gone = world.dies("journal-2");
+        let gone = cluster.exit_process("journal-2");
         assert!(gone.contains(&Action::Spawn(part)), "at once: {gone:?}");
-        let answers = |a: &Action| matches!(a, Action::Answer(Ticket(1), Ok(_)));
-        assert!(gone.iter().any(answers), "{gone:?}");
-        assert!(world.pid("journal-2").is_some() && world.pid("journal-2") != old);
+        let is_success_response = |a: &Action| matches!(a, Action::Respond(Ticket(1), Ok(_)));
+        assert!(gone.iter().any(is_success_response), "{gone:?}");
+        assert!(cluster.pid("journal-2").is_some() && cluster.pid("journal-2") != old);
     }
 }
 
 #[test]
-fn who_starts_what_is_then_stopped_is_told() {
-    let mut world = World::healthy(Restart::Never);
-    let part = world.at("journal-2");
-    world.happens(start(part, Ticket(1), true));
-    world.happens(Event::Stop {
+fn a_pending_start_fails_when_the_component_is_stopped() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::Never);
+    let part = cluster.index_of("journal-2");
+    cluster.apply_event(start(part, Ticket(1), true));
+    cluster.apply_event(Event::Stop {
         part,
         ticket: Ticket(2),
     });
-    let gone = world.dies("journal-2");
+    let gone = cluster.exit_process("journal-2");
     assert!(
         gone.iter()
-            .any(|a| matches!(a, Action::Answer(Ticket(1), Err(_))))
+            .any(|a| matches!(a, Action::Respond(Ticket(1), Err(_))))
     );
-    assert!(gone.iter().any(|a| matches!(a, Action::Answer(Ticket(2), Ok(_)))));
-    assert_eq!(world.pid("journal-2"), None);
-}
-
-#[test]
-fn never_means_never_until_somebody_asks() {
-    let mut world = World::healthy(Restart::Never);
-    world.dies("journal-2");
-    assert_eq!(world.core.due(), None);
-    assert_eq!(world.passes(SECOND * 100), []);
-    let part = world.at("journal-2");
-    let asked = world.happens(start(part, Ticket(1), false));
-    assert_eq!(world.spawned(&asked), ["journal-2"]);
     assert!(
-        asked
+        gone.iter()
+            .any(|a| matches!(a, Action::Respond(Ticket(2), Ok(_))))
+    );
+    assert_eq!(cluster.pid("journal-2"), None);
+}
+
+#[test]
+fn restart_never_waits_for_a_start_request() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::Never);
+    cluster.exit_process("journal-2");
+    assert_eq!(cluster.core.next_deadline(), None);
+    assert_eq!(cluster.advance_time(SECOND * 100), []);
+    let part = cluster.index_of("journal-2");
+    let actions = cluster.apply_event(start(part, Ticket(1), false));
+    assert_eq!(cluster.spawned(&actions), ["journal-2"]);
+    assert!(
+        actions
             .iter()
-            .any(|a| matches!(a, Action::Answer(Ticket(1), Ok(_))))
+            .any(|a| matches!(a, Action::Respond(Ticket(1), Ok(_))))
     );
 }
 
 #[test]
-fn what_was_stopped_stays_down_and_its_client_is_told_when_it_is_gone() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    let part = world.at("proxy-1");
-    let asked = world.happens(Event::Stop {
+fn a_stop_responds_after_the_exit_and_prevents_restarts() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    let part = cluster.index_of("proxy-1");
+    let actions = cluster.apply_event(Event::Stop {
         part,
         ticket: Ticket(7),
     });
-    assert_eq!(asked, [Action::Terminate(part)]);
-    let gone = world.dies("proxy-1");
-    let answered = gone
+    assert_eq!(actions, [Action::Terminate(part)]);
+    let gone = cluster.exit_process("proxy-1");
+    let responded = gone
         .iter()
-        .position(|a| matches!(a, Action::Answer(Ticket(7), Ok(_))));
+        .position(|a| matches!(a, Action::Respond(Ticket(7), Ok(_))));
     let published = gone.iter().position(|a| *a == Action::Publish);
-    assert!(published.is_some() && published < answered, "{gone:?}");
-    assert_eq!(world.passes(SECOND * 100), []);
-    assert_eq!(world.pid("proxy-1"), None);
+    assert!(published.is_some() && published < responded, "{gone:?}");
+    assert_eq!(cluster.advance_time(SECOND * 100), []);
+    assert_eq!(cluster.pid("proxy-1"), None);
 }
 
 #[test]
-fn stopping_what_waits_for_its_restart_cancels_that() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    world.dies("proxy-1");
-    let part = world.at("proxy-1");
-    let asked = world.happens(Event::Stop {
+fn a_stop_cancels_a_pending_restart() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    cluster.exit_process("proxy-1");
+    let part = cluster.index_of("proxy-1");
+    let actions = cluster.apply_event(Event::Stop {
         part,
         ticket: Ticket(7),
     });
-    assert!(matches!(asked[..], [Action::Answer(Ticket(7), Ok(_))]));
-    assert_eq!(world.passes(SECOND * 100), []);
+    assert!(matches!(actions[..], [Action::Respond(Ticket(7), Ok(_))]));
+    assert_eq!(cluster.advance_time(SECOND * 100), []);
 }
 
 #[test]
-fn what_does_not_end_is_killed_and_that_is_said() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    let part = world.at("replay-1");
-    world.happens(Event::Stop {
+fn a_component_that_ignores_a_stop_is_killed_and_reported() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    let part = cluster.index_of("replay-1");
+    cluster.apply_event(Event::Stop {
         part,
         ticket: Ticket(1),
     });
-    assert_eq!(world.passes(grace(Kind::Replay) - SECOND), []);
-    let late = world.passes(SECOND);
-    assert_eq!(world.killed(&late), ["replay-1"]);
-    assert!(late.iter().any(|a| matches!(a, Action::Say(News::Killed { .. }))));
-    assert_eq!(world.core.due(), None, "it is not killed twice");
+    assert_eq!(
+        cluster.advance_time(stop_timeout(ComponentKind::Replay) - SECOND),
+        []
+    );
+    let late = cluster.advance_time(SECOND);
+    assert_eq!(cluster.killed(&late), ["replay-1"]);
+    assert!(
+        late.iter()
+            .any(|a| matches!(a, Action::Print(Notice::Killed { .. })))
+    );
+    assert_eq!(cluster.core.next_deadline(), None, "it is not killed twice");
 }
 
 #[test]
-fn everything_ends_in_order_and_each_only_after_the_one_before_is_gone() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    let said_before = world.said.len();
-    let actions = world.happens(Event::End);
+fn shutdown_stops_each_kind_after_the_previous_kind() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    let actions_before = cluster.all_actions.len();
+    let actions = cluster.apply_event(Event::End);
     assert_eq!(actions[0], Action::Unpublish);
-    assert_eq!(world.terminated(&actions), ["master-1"]);
+    assert_eq!(cluster.terminated(&actions), ["master-1"]);
     // After the master has exited, the replicas must receive its last writes before they stop.
-    let actions = world.dies("master-1");
+    let actions = cluster.exit_process("master-1");
     assert!(actions.contains(&Action::WatchReplicas));
-    assert_eq!(world.terminated(&actions), [""; 0]);
-    let actions = world.happens(Event::ReplicasHaveAll);
-    assert_eq!(world.terminated(&actions), ["replica-1"]);
-    let actions = world.dies("replica-1");
-    assert_eq!(world.terminated(&actions), ["proxy-1"]);
-    let actions = world.dies("proxy-1");
-    assert_eq!(world.terminated(&actions), ["replay-1"]);
-    let actions = world.dies("replay-1");
+    assert_eq!(cluster.terminated(&actions), [""; 0]);
+    let actions = cluster.apply_event(Event::ReplicasCaughtUp);
+    assert_eq!(cluster.terminated(&actions), ["replica-1"]);
+    let actions = cluster.exit_process("replica-1");
+    assert_eq!(cluster.terminated(&actions), ["proxy-1"]);
+    let actions = cluster.exit_process("proxy-1");
+    assert_eq!(cluster.terminated(&actions), ["replay-1"]);
+    let actions = cluster.exit_process("replay-1");
     assert_eq!(
-        world.terminated(&actions),
+        cluster.terminated(&actions),
         ["journal-1", "journal-2", "journal-3"]
     );
-    world.dies("journal-2");
-    world.dies("journal-1");
-    assert_eq!(world.dies("journal-3").last(), Some(&Action::Finished));
+    cluster.exit_process("journal-2");
+    cluster.exit_process("journal-1");
+    assert_eq!(cluster.exit_process("journal-3").last(), Some(&Action::Finished));
     assert!(
-        !world.said[said_before..].contains(&Action::Publish),
+        !cluster.all_actions[actions_before..].contains(&Action::Publish),
         "published while ending"
     );
 }
 
 #[test]
-fn replicas_are_not_waited_for_without_bound() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    world.happens(Event::End);
-    world.dies("master-1");
-    let actions = world.passes(LAST_BYTES_WAIT);
+fn the_wait_for_replicas_times_out() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    cluster.apply_event(Event::End);
+    cluster.exit_process("master-1");
+    let actions = cluster.advance_time(LAST_BYTES_WAIT);
     assert!(
         actions
             .iter()
-            .any(|a| matches!(a, Action::Say(News::ReplicasBehind { .. })))
+            .any(|a| matches!(a, Action::Print(Notice::ReplicasBehind { .. })))
     );
-    assert_eq!(world.terminated(&actions), ["replica-1"]);
-    assert_eq!(world.happens(Event::ReplicasHaveAll), []);
+    assert_eq!(cluster.terminated(&actions), ["replica-1"]);
+    assert_eq!(cluster.apply_event(Event::ReplicasCaughtUp), []);
 }
 
 #[test]
-fn replicas_are_not_waited_for_when_nobody_can_feed_them() {
-    let mut world = World::healthy(Restart::Never);
-    world.dies("journal-1");
-    world.dies("journal-3");
-    world.happens(Event::End);
-    let actions = world.dies("master-1");
-    assert_eq!(world.terminated(&actions), ["replica-1"]);
+fn shutdown_skips_the_wait_for_replicas_without_a_quorum() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::Never);
+    cluster.exit_process("journal-1");
+    cluster.exit_process("journal-3");
+    cluster.apply_event(Event::End);
+    let actions = cluster.exit_process("master-1");
+    assert_eq!(cluster.terminated(&actions), ["replica-1"]);
 }
 
 #[test]
-fn the_end_goes_on_when_something_dies_meanwhile_or_was_dead() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    world.dies("proxy-1");
-    world.happens(Event::End);
+fn shutdown_continues_past_dead_components() {
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    cluster.exit_process("proxy-1");
+    cluster.apply_event(Event::End);
     assert_eq!(
-        world.core.due(),
-        Some(world.now.plus(grace(Kind::Master))),
+        cluster.core.next_deadline(),
+        Some(cluster.now.plus(stop_timeout(ComponentKind::Master))),
         "the proxy waits for no restart"
     );
-    world.dies("replica-1");
-    let actions = world.dies("master-1");
-    assert_eq!(world.terminated(&actions), ["replay-1"]);
+    cluster.exit_process("replica-1");
+    let actions = cluster.exit_process("master-1");
+    assert_eq!(cluster.terminated(&actions), ["replay-1"]);
 }
 
 #[test]
 fn a_second_ctrl_c_kills_everything_at_once() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    world.happens(Event::End);
-    let actions = world.happens(Event::KillAll);
-    assert_eq!(world.killed(&actions).len(), world.parts.len());
-    let names: Vec<_> = world.parts.iter().map(|p| p.name.clone()).collect();
-    let last = names.iter().map(|name| world.dies(name)).last().unwrap();
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    cluster.apply_event(Event::End);
+    let actions = cluster.apply_event(Event::KillAll);
+    assert_eq!(cluster.killed(&actions).len(), cluster.parts.len());
+    let names: Vec<_> = cluster.parts.iter().map(|p| p.name.clone()).collect();
+    let last = names
+        .iter()
+        .map(|name| cluster.exit_process(name))
+        .last()
+        .unwrap();
     assert_eq!(last.last(), Some(&Action::Finished));
 }
 
 #[test]
 fn nothing_is_started_while_everything_ends() {
-    let mut world = World::healthy(Restart::After(SECOND));
-    world.dies("proxy-1");
-    world.happens(Event::End);
-    let part = world.at("proxy-1");
-    let asked = world.happens(start(part, Ticket(1), false));
-    assert!(matches!(asked[..], [Action::Answer(Ticket(1), Err(_))]));
-    assert_eq!(world.happens(Event::Bootstrapped), []);
+    let mut cluster = TestCluster::healthy(RestartPolicy::After(SECOND));
+    cluster.exit_process("proxy-1");
+    cluster.apply_event(Event::End);
+    let part = cluster.index_of("proxy-1");
+    let actions = cluster.apply_event(start(part, Ticket(1), false));
+    assert!(matches!(actions[..], [Action::Respond(Ticket(1), Err(_))]));
+    assert_eq!(cluster.apply_event(Event::Bootstrapped), []);
 }
 
 #[test]
 fn starting_is_given_up_when_a_component_keeps_dying() {
-    let mut world = World::new(Restart::After(SECOND));
-    world.happens(Event::Begin);
+    let mut cluster = TestCluster::new(RestartPolicy::After(SECOND));
+    cluster.apply_event(Event::Begin);
     for _ in 1..DEATHS_MAX {
-        let died = world.dies("journal-1");
+        let died = cluster.exit_process("journal-1");
         assert!(!died.iter().any(|a| matches!(a, Action::GiveUp { .. })));
-        world.passes(SECOND);
+        cluster.advance_time(SECOND);
     }
-    let died = world.dies("journal-1");
+    let died = cluster.exit_process("journal-1");
     assert!(died.iter().any(|a| matches!(a, Action::GiveUp { .. })));
-    let mut world = World::new(Restart::Never);
-    world.happens(Event::Begin);
+    let mut cluster = TestCluster::new(RestartPolicy::Never);
+    cluster.apply_event(Event::Begin);
     assert!(
-        world
-            .dies("journal-1")
+        cluster
+            .exit_process("journal-1")
             .iter()
             .any(|a| matches!(a, Action::GiveUp { .. }))
     );
 }
 
 #[test]
-fn an_end_before_anything_runs_is_an_end() {
-    let mut world = World::new(Restart::Never);
-    assert_eq!(world.happens(Event::End), [Action::Unpublish, Action::Finished]);
+fn a_shutdown_before_any_start_finishes_at_once() {
+    let mut cluster = TestCluster::new(RestartPolicy::Never);
+    assert_eq!(
+        cluster.apply_event(Event::End),
+        [Action::Unpublish, Action::Finished]
+    );
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The policy for a component that dies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Restart {
+pub(crate) enum RestartPolicy {
     /// It stays dead until `dev start`.
     Never,
     /// It is restarted after this delay.
@@ -30,8 +30,8 @@ pub(crate) enum Event {
     Spawned { part: usize, pid: u32 },
     /// A process could not be started.
     NotSpawned { part: usize, why: String },
-    /// A process exited. `how` is text for the user.
-    Exited { part: usize, how: String },
+    /// A process exited. `exit_reason` is text for the user.
+    Exited { part: usize, exit_reason: String },
     /// `dev start`. `dying` means that the process was killed and has not exited yet.
     Start {
         part: usize,
@@ -45,7 +45,7 @@ pub(crate) enum Event {
     /// Kill all components at once.
     KillAll,
     /// The replicas have reached the journal's tail.
-    ReplicasHaveAll,
+    ReplicasCaughtUp,
     /// Time passed.
     Tick,
 }
@@ -63,12 +63,12 @@ pub(crate) enum Action {
     Publish,
     /// Remove cluster.json.
     Unpublish,
-    /// Send [`Event::ReplicasHaveAll`] once the replicas have caught up.
+    /// Send [`Event::ReplicasCaughtUp`] once the replicas have caught up.
     WatchReplicas,
     /// Print a message for the user.
-    Say(News),
+    Print(Notice),
     /// Answer the client that holds the ticket.
-    Answer(Ticket, Result<String, String>),
+    Respond(Ticket, Result<String, String>),
     /// Startup has failed.
     GiveUp { part: usize, why: String },
     /// All processes have exited.
@@ -77,15 +77,15 @@ pub(crate) enum Action {
 
 /// A message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum Notice {
     /// A component was restarted.
     Started { part: usize, pid: u32 },
     /// A component exited unexpectedly.
     Died {
         part: usize,
         pid: u32,
-        how: String,
-        again_in: Option<Duration>,
+        exit_reason: String,
+        restart_in: Option<Duration>,
     },
     /// A component stopped on request.
     Ended { part: usize, pid: u32 },
@@ -95,7 +95,7 @@ pub(crate) enum News {
     NotStarted {
         part: usize,
         why: String,
-        again_in: Option<Duration>,
+        restart_in: Option<Duration>,
     },
     /// The wait for the replicas timed out.
     ReplicasBehind { after: Duration },

@@ -54,7 +54,7 @@ fn description(tail: u64, confirmed: bool) -> Description {
     }
 }
 
-fn status(endpoint: &str, role: &str, description: Description) -> Asked {
+fn status(endpoint: &str, role: &str, description: Description) -> NodeResponse {
     let identity = NodeIdentity {
         node: description.node,
         name: "journal".into(),
@@ -94,10 +94,10 @@ fn report(acked: u64) -> ReplicaReport {
 }
 
 #[test]
-fn a_confirmed_word_counts_before_one_that_is_not_and_the_leaders_before_others() {
+fn the_view_prefers_the_confirmed_description_of_the_leader() {
     let mut confirmed = description(90, true);
     confirmed.writer.lease_remaining = Some(Duration::from_millis(1200));
-    let asked = [
+    let responses = [
         status("127.0.0.1:7101", "follower", description(100, false)),
         status("127.0.0.1:7102", "leader", confirmed),
         (
@@ -105,7 +105,7 @@ fn a_confirmed_word_counts_before_one_that_is_not_and_the_leaders_before_others(
             Err(ClientError::Unavailable("connection refused".into())),
         ),
     ];
-    let view = View::new(&asked, WallTime::from_ms(1500));
+    let view = View::new(&responses, WallTime::from_ms(1500));
     assert_eq!(
         (view.tail, view.committed, view.confirmed),
         (Some(90), Some(95), true)
@@ -120,17 +120,17 @@ fn a_confirmed_word_counts_before_one_that_is_not_and_the_leaders_before_others(
 }
 
 #[test]
-fn a_leader_that_does_not_answer_is_none() {
-    let asked = [
+fn a_silent_leader_is_not_shown() {
+    let responses = [
         status("127.0.0.1:7101", "follower", description(100, false)),
         (
             "127.0.0.1:7102".to_owned(),
             Err(ClientError::Unavailable("connection refused".into())),
         ),
     ];
-    assert_eq!(View::new(&asked, WallTime::from_ms(0)).leader, None);
+    assert_eq!(View::new(&responses, WallTime::from_ms(0)).leader, None);
     assert!(
-        View::new(&asked[..1], WallTime::from_ms(0)).leader.is_some(),
+        View::new(&responses[..1], WallTime::from_ms(0)).leader.is_some(),
         "one that was not asked may lead"
     );
 }
@@ -155,29 +155,31 @@ fn a_session_serves_only_once_its_replid_is_recorded_or_it_has_written() {
 }
 
 #[test]
-fn of_several_reports_about_a_replica_the_youngest_counts() {
-    let mut asked = [
+fn the_newest_report_about_a_replica_wins() {
+    let mut responses = [
         status("127.0.0.1:7101", "follower", description(100, true)),
         status("127.0.0.1:7102", "leader", description(100, true)),
     ];
     for (at, acked, age) in [(0, 60, 900), (1, 80, 100)] {
-        let Ok(status) = &mut asked[at].1 else { panic!() };
+        let Ok(status) = &mut responses[at].1 else {
+            panic!()
+        };
         status
             .replicas
             .push(("replay-1".into(), report(acked), Duration::from_millis(age)));
     }
-    let view = View::new(&asked, WallTime::from_ms(0));
+    let view = View::new(&responses, WallTime::from_ms(0));
     let lags: Vec<_> = view.replicas.iter().map(|r| (r.acked, r.lag_bytes)).collect();
     assert_eq!(lags, [(80, Some(20))]);
 }
 
 #[test]
-fn nobody_answering_is_a_view_too() {
-    let asked = [(
+fn the_view_renders_when_no_node_answers() {
+    let responses = [(
         "127.0.0.1:7101".to_owned(),
         Err(ClientError::Unavailable("gone".into())),
     )];
-    let view = View::new(&asked, WallTime::from_ms(0));
+    let view = View::new(&responses, WallTime::from_ms(0));
     assert_eq!((view.tail, view.confirmed, view.nodes.len()), (None, false, 1));
     let text = crate::status::table::render(&view, None);
     assert!(text.contains("127.0.0.1:7101: gone"), "{text}");
@@ -185,23 +187,23 @@ fn nobody_answering_is_a_view_too() {
 }
 
 #[test]
-fn what_a_new_cluster_lacks_is_none_yet_only_if_all_nodes_say_so() {
-    let mut asked = [
+fn none_yet_is_shown_only_if_all_nodes_answer() {
+    let mut responses = [
         status("127.0.0.1:7101", "not bootstrapped", description(0, false)),
         status("127.0.0.1:7102", "not bootstrapped", description(0, false)),
     ];
-    for (_, status) in &mut asked {
+    for (_, status) in &mut responses {
         let status = status.as_mut().unwrap();
         (status.identity.cluster, status.description, status.leader) = (None, None, None);
     }
-    let text = crate::status::table::render(&View::new(&asked, WallTime::from_ms(0)), None);
+    let text = crate::status::table::render(&View::new(&responses, WallTime::from_ms(0)), None);
     assert!(
         text.contains("not bootstrapped") && text.contains("none yet"),
         "{text}"
     );
     // The node that answers may have lost its disk, or may never have been a member.
-    asked[0].1 = Err(ClientError::Unavailable("gone".into()));
-    let text = crate::status::table::render(&View::new(&asked, WallTime::from_ms(0)), None);
+    responses[0].1 = Err(ClientError::Unavailable("gone".into()));
+    let text = crate::status::table::render(&View::new(&responses, WallTime::from_ms(0)), None);
     let head = text.split("NODE").next().unwrap();
     assert!(
         !head.contains("not bootstrapped") && !head.contains("none yet"),
@@ -212,7 +214,7 @@ fn what_a_new_cluster_lacks_is_none_yet_only_if_all_nodes_say_so() {
 #[test]
 fn nodes_of_another_cluster_are_left_out_and_named() {
     let other = ClusterId::new([8; 16]);
-    let of = |endpoint, cluster| {
+    let status_with = |endpoint, cluster| {
         let described = Description {
             cluster,
             ..description(100, true)
@@ -220,11 +222,17 @@ fn nodes_of_another_cluster_are_left_out_and_named() {
         status(endpoint, "leader", described)
     };
     let ours = ClusterId::new([7; 16]);
-    let mut both = [of("127.0.0.1:7101", ours), of("127.0.0.1:7102", other)];
-    assert_eq!(Strays::part(&mut both.clone()[..1], None), None);
-    assert_eq!(Strays::part(&mut both.clone()[..1], Some(ours)), None);
-    let strays = Strays::part(&mut both, None).unwrap().to_string();
-    assert!(strays.contains("leave out 127.0.0.1:7102"), "{strays}");
+    let mut both = [
+        status_with("127.0.0.1:7101", ours),
+        status_with("127.0.0.1:7102", other),
+    ];
+    assert_eq!(ForeignNodes::exclude(&mut both.clone()[..1], None), None);
+    assert_eq!(ForeignNodes::exclude(&mut both.clone()[..1], Some(ours)), None);
+    let foreign_nodes = ForeignNodes::exclude(&mut both, None).unwrap().to_string();
+    assert!(
+        foreign_nodes.contains("leave out 127.0.0.1:7102"),
+        "{foreign_nodes}"
+    );
     let view = View::new(&both, WallTime::from_ms(0));
     assert_eq!(view.leader.as_deref(), Some("127.0.0.1:7101"));
     assert!(
@@ -235,29 +243,29 @@ fn nodes_of_another_cluster_are_left_out_and_named() {
             .contains("belongs to cluster")
     );
 
-    let mut all = [of("127.0.0.1:7102", other)];
-    let strays = Strays::part(&mut all, Some(ours)).unwrap().to_string();
+    let mut all = [status_with("127.0.0.1:7102", other)];
+    let foreign_nodes = ForeignNodes::exclude(&mut all, Some(ours)).unwrap().to_string();
     assert_eq!(
-        strays,
+        foreign_nodes,
         format!("the endpoints belong to cluster {other}, not to {ours}")
     );
     assert_eq!(View::new(&all, WallTime::from_ms(0)).cluster, None);
 }
 
 #[test]
-fn what_is_wider_than_the_terminal_goes_on_in_its_column() {
-    let mut asked = [
+fn wide_text_wraps_within_its_column() {
+    let mut responses = [
         status("127.0.0.1:7101", "leader", description(123_456_789_012, true)),
         status("127.0.0.1:7102", "follower", description(123_456_789_012, true)),
     ];
     let reports = (report(80), Duration::from_millis(100));
-    asked[0]
+    responses[0]
         .1
         .as_mut()
         .unwrap()
         .replicas
         .push(("replay-1".into(), reports.0, reports.1));
-    let view = View::new(&asked, WallTime::from_ms(0));
+    let view = View::new(&responses, WallTime::from_ms(0));
     let whole = crate::status::table::render(&view, None);
     let text = crate::status::table::render(&view, Some(80));
     for line in text.lines() {
@@ -271,7 +279,7 @@ fn what_is_wider_than_the_terminal_goes_on_in_its_column() {
 }
 
 #[test]
-fn the_newest_base_is_told_and_who_holds_it() {
+fn the_view_shows_the_newest_base_and_its_holders() {
     let base = |at| Base {
         name: BaseName {
             at: Offset::new(at),
@@ -288,7 +296,7 @@ fn the_newest_base_is_told_and_who_holds_it() {
         keys: 4,
         digest: 5,
     };
-    let of = |endpoint, role, at, holds_base| {
+    let status_with = |endpoint, role, at, holds_base| {
         let described = Description {
             base: Some(base(at)),
             holds_base,
@@ -296,13 +304,13 @@ fn the_newest_base_is_told_and_who_holds_it() {
         };
         status(endpoint, role, described)
     };
-    let mut asked = [
-        of("127.0.0.1:7101", "leader", 50, true),
-        of("127.0.0.1:7102", "follower", 50, false),
-        of("127.0.0.1:7103", "follower", 40, true),
+    let mut responses = [
+        status_with("127.0.0.1:7101", "leader", 50, true),
+        status_with("127.0.0.1:7102", "follower", 50, false),
+        status_with("127.0.0.1:7103", "follower", 40, true),
     ];
-    if let Ok(leader) = &mut asked[0].1 {
-        leader.fold = Some(FoldStatus {
+    if let Ok(leader) = &mut responses[0].1 {
+        leader.fold = Some(CompactionStatus {
             state: "failed".into(),
             replay: "replay-1".into(),
             message: "no disk".into(),
@@ -311,17 +319,17 @@ fn the_newest_base_is_told_and_who_holds_it() {
             differing: vec!["127.0.0.1:7211".into()],
         });
     }
-    let view = View::new(&asked, WallTime::from_ms(1500));
+    let view = View::new(&responses, WallTime::from_ms(1500));
     let found = view.base.as_ref().unwrap();
     assert_eq!((found.at, found.held_by.len()), (50, 1));
     let text = crate::status::table::render(&view, None);
-    for said in [
+    for expected in [
         "50 (4 keys",
         "held by 1 of 3",
         "40 B behind it",
         "replay-1: no disk",
         "127.0.0.1:7211 DIFFERS",
     ] {
-        assert!(text.contains(said), "{said:?} is not in\n{text}");
+        assert!(text.contains(expected), "{expected:?} is not in\n{text}");
     }
 }

@@ -12,7 +12,7 @@ fn encoded(commands: &[&[&str]]) -> Bytes {
     out.freeze()
 }
 
-fn entry(start: u64, bytes: Bytes, first_txid: u64, groups: u32) -> TailedEntry {
+fn entry(start: u64, bytes: Bytes, first_txid: u64, transactions: u32) -> TailedEntry {
     TailedEntry {
         start: Offset::new(start),
         bytes,
@@ -20,7 +20,7 @@ fn entry(start: u64, bytes: Bytes, first_txid: u64, groups: u32) -> TailedEntry 
         epoch: Epoch::FIRST,
         replid: ReplId::from_random([1; 20]),
         first_txid: Txid::new(first_txid).unwrap(),
-        groups,
+        groups: transactions,
         db: Db::default(),
         at_group_start: true,
         trimmed: false,
@@ -31,7 +31,7 @@ fn entry(start: u64, bytes: Bytes, first_txid: u64, groups: u32) -> TailedEntry 
 const TIME: &str = "2024-02-29T00:00:00.000Z";
 
 #[test]
-fn one_command_a_line_and_one_txid_a_transaction() {
+fn each_command_gets_a_line_with_its_transactions_txid() {
     let bytes = encoded(&[
         &["SELECT", "0"],
         &["MULTI"],
@@ -41,7 +41,7 @@ fn one_command_a_line_and_one_txid_a_transaction() {
         &["PING"],
     ]);
     let lines = Printer::new(Offset::ZERO, Output::Table)
-        .entry(&entry(0, bytes, 7, 3))
+        .format_entry(&entry(0, bytes, 7, 3))
         .unwrap();
     assert_eq!(
         lines,
@@ -60,25 +60,27 @@ fn one_command_a_line_and_one_txid_a_transaction() {
 fn commands_before_the_wanted_offset_are_not_printed() {
     let bytes = encoded(&[&["SELECT", "0"], &["DEL", "a"], &["DEL", "b"]]);
     let mut printer = Printer::new(Offset::new(24), Output::Table);
-    let lines = printer.entry(&entry(0, bytes, 1, 3)).unwrap();
+    let lines = printer.format_entry(&entry(0, bytes, 1, 3)).unwrap();
     assert_eq!(lines, format!("3 43 {TIME} \"DEL\" \"b\"\n"));
     assert_eq!(printer.take_note(), None);
 }
 
 #[test]
-fn entries_whose_beginning_is_missing_are_skipped_until_a_group_begins() {
+fn partial_entries_are_skipped_until_a_transaction_begins() {
     let mut printer = Printer::new(Offset::new(10), Output::Table);
     let trimmed = TailedEntry {
         trimmed: true,
         ..entry(5, Bytes::from_static(b"\r\nx"), 1, 1)
     };
-    assert_eq!(printer.entry(&trimmed).unwrap(), "");
+    assert_eq!(printer.format_entry(&trimmed).unwrap(), "");
     let fragment = TailedEntry {
         at_group_start: false,
         ..entry(8, Bytes::from_static(b"yyyyyyyyyyyy"), 1, 1)
     };
-    assert_eq!(printer.entry(&fragment).unwrap(), "");
-    let lines = printer.entry(&entry(20, encoded(&[&["PING"]]), 2, 1)).unwrap();
+    assert_eq!(printer.format_entry(&fragment).unwrap(), "");
+    let lines = printer
+        .format_entry(&entry(20, encoded(&[&["PING"]]), 2, 1))
+        .unwrap();
     assert_eq!(lines, format!("2 20 {TIME} \"PING\"\n"));
     assert!(printer.take_note().is_some());
 }
@@ -88,8 +90,8 @@ fn fragments(bytes: &Bytes, size: usize) -> Vec<TailedEntry> {
     let mut entries = Vec::new();
     for start in (0..bytes.len()).step_by(size) {
         let end = bytes.len().min(start + size);
-        let groups = u32::from(end == bytes.len());
-        let whole = entry(start as u64, bytes.slice(start..end), 5, groups);
+        let transactions = u32::from(end == bytes.len());
+        let whole = entry(start as u64, bytes.slice(start..end), 5, transactions);
         entries.push(TailedEntry {
             at_group_start: start == 0,
             ..whole
@@ -107,20 +109,20 @@ fn fragments_are_joined_however_they_are_cut() {
         &["EXEC"],
     ]);
     let whole = Printer::new(Offset::ZERO, Output::Table)
-        .entry(&entry(0, bytes.clone(), 5, 1))
+        .format_entry(&entry(0, bytes.clone(), 5, 1))
         .unwrap();
     for size in [1, 7, 64, 100] {
         let mut printer = Printer::new(Offset::ZERO, Output::Table);
         let lines: String = fragments(&bytes, size)
             .iter()
-            .map(|e| printer.entry(e).unwrap())
+            .map(|e| printer.format_entry(e).unwrap())
             .collect();
         assert_eq!(lines, whole, "cut every {size} bytes");
     }
 }
 
 #[test]
-fn a_command_too_large_is_cut_off_and_what_follows_its_group_is_printed() {
+fn an_oversized_command_is_truncated_and_the_next_transaction_printed() {
     let bytes = encoded(&[
         &["MULTI"],
         &["SET", "k", &"v".repeat(5000)],
@@ -131,10 +133,12 @@ fn a_command_too_large_is_cut_off_and_what_follows_its_group_is_printed() {
     printer.join_bytes_max = 1000;
     let mut lines: String = fragments(&bytes, 700)
         .iter()
-        .map(|e| printer.entry(e).unwrap())
+        .map(|e| printer.format_entry(e).unwrap())
         .collect();
     let end = bytes.len() as u64;
-    lines += &printer.entry(&entry(end, encoded(&[&["PING"]]), 6, 1)).unwrap();
+    lines += &printer
+        .format_entry(&entry(end, encoded(&[&["PING"]]), 6, 1))
+        .unwrap();
     let shown = "v".repeat(CUT_ARGUMENT_BYTES);
     assert_eq!(
         lines,
@@ -148,20 +152,20 @@ fn a_command_too_large_is_cut_off_and_what_follows_its_group_is_printed() {
 }
 
 #[test]
-fn what_is_no_stream_is_an_error_that_names_its_offset() {
+fn the_error_for_malformed_bytes_names_their_offset() {
     let bytes = Bytes::from_static(b"*1\r\n$4\r\nPING\r\n+OK\r\n");
     let error = Printer::new(Offset::ZERO, Output::Table)
-        .entry(&entry(100, bytes, 1, 1))
+        .format_entry(&entry(100, bytes, 1, 1))
         .unwrap_err();
     assert_eq!(error.at, Offset::new(114));
 }
 
 #[test]
-fn for_programs_each_line_is_an_object_whatever_the_bytes_are() {
+fn json_lines_encode_text_and_binary_arguments() {
     let mut bytes = BytesMut::from(&encoded(&[&["SELECT", "3"], &["SET", "a \"b\"", "1\n"]])[..]);
     encode_command(&[b"DEL", b"\xff\x00"], &mut bytes);
     let mut printer = Printer::new(Offset::ZERO, Output::Json);
-    let lines = printer.entry(&entry(0, bytes.freeze(), 7, 3)).unwrap();
+    let lines = printer.format_entry(&entry(0, bytes.freeze(), 7, 3)).unwrap();
     let lines: Vec<serde_json::Value> = lines.lines().map(|l| serde_json::from_str(l).unwrap()).collect();
     assert_eq!(
         lines[1],
@@ -173,12 +177,12 @@ fn for_programs_each_line_is_an_object_whatever_the_bytes_are() {
 }
 
 #[test]
-fn for_programs_what_is_cut_off_says_so() {
+fn json_marks_a_truncated_command() {
     let bytes = encoded(&[&["SET", "k", &"v".repeat(5000)]]);
     let mut printer = Printer::new(Offset::ZERO, Output::Json);
     printer.join_bytes_max = 1000;
     let cut = fragments(&bytes, 2000);
-    let line = printer.entry(&cut[0]).unwrap();
+    let line = printer.format_entry(&cut[0]).unwrap();
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     assert_eq!(line["cut_off"], true);
     assert_eq!(

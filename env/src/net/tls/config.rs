@@ -1,7 +1,7 @@
 //! Builds the settings of a TLS server or client from its files, and checks a peer's certificate against them.
 
-use super::explain::unsupported;
-use super::pem::{Contents, Expiry, PemFile, Revoked};
+use super::explain::unsupported_reason;
+use super::pem::{Expiry, PemFile, PemFiles, RevokedCertificates};
 use super::stream::Peer;
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
 };
 
 /// The settings that were built from one version of the files.
-pub(super) struct Loaded<C> {
+pub(super) struct LoadedConfig<C> {
     pub(super) config: Arc<C>,
     pub(super) expiries: Vec<Expiry>,
     trust: Trust,
@@ -25,12 +25,12 @@ pub(super) struct Loaded<C> {
 
 enum Trust {
     /// A server that asks for no certificate.
-    Everybody,
+    AnyClient,
     Clients(Arc<ClientVerifier>),
-    Servers(Arc<WebPkiServerVerifier>, Revoked),
+    Servers(Arc<WebPkiServerVerifier>, RevokedCertificates),
 }
 
-impl<C> Loaded<C> {
+impl<C> LoadedConfig<C> {
     /// Checks the peer of an established connection.
     ///
     /// A client's certificate must be valid now. A server's certificate need only have been valid at the handshake. A server renews its
@@ -38,34 +38,34 @@ impl<C> Loaded<C> {
     pub(super) fn check(&self, peer: &Peer) -> Result<(), Error> {
         let (leaf, rest) = peer.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
         match (&self.trust, &peer.server_name) {
-            (Trust::Everybody, _) => Ok(()),
+            (Trust::AnyClient, _) => Ok(()),
             (Trust::Clients(verifier), _) => {
                 verifier.verify_client_cert(leaf, rest, UnixTime::now()).map(drop)
             }
             (Trust::Servers(verifier, revoked), name) => {
                 let name = name.as_ref().ok_or(Error::UnsupportedNameType)?;
-                verifier.verify_server_cert(leaf, rest, name, &[], peer.since)?;
+                verifier.verify_server_cert(leaf, rest, name, &[], peer.handshake_time)?;
                 refuse_revoked(revoked, &peer.chain)
             }
         }
     }
 
-    /// The part of [`Loaded::check`] that a full handshake has not done.
+    /// The part of [`LoadedConfig::check`] that a full handshake has not done.
     pub(super) fn check_after_full_handshake(&self, peer: &Peer) -> Result<(), Error> {
         match &self.trust {
             Trust::Servers(_, revoked) => refuse_revoked(revoked, &peer.chain),
-            Trust::Everybody | Trust::Clients(_) => Ok(()),
+            Trust::AnyClient | Trust::Clients(_) => Ok(()),
         }
     }
 }
 
-pub(super) fn server(files: &Contents) -> io::Result<Loaded<ServerConfig>> {
+pub(super) fn server(files: &PemFiles) -> io::Result<LoadedConfig<ServerConfig>> {
     let provider = Arc::new(default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
     let (builder, trust) = match &files.ca {
-        None => (builder.with_no_client_auth(), Trust::Everybody),
+        None => (builder.with_no_client_auth(), Trust::AnyClient),
         Some(ca) => {
             let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(ca.roots()?), provider).build();
             let verifier = Arc::new(ClientVerifier {
@@ -79,14 +79,14 @@ pub(super) fn server(files: &Contents) -> io::Result<Loaded<ServerConfig>> {
         }
     };
     let identity = files.identity.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
-    Ok(Loaded {
+    Ok(LoadedConfig {
         config: with_identity(identity, |chain, key| builder.with_single_cert(chain, key))?,
         expiries: files.expiries(),
         trust,
     })
 }
 
-pub(super) fn client(files: &Contents) -> io::Result<Loaded<ClientConfig>> {
+pub(super) fn client(files: &PemFiles) -> io::Result<LoadedConfig<ClientConfig>> {
     let provider = Arc::new(default_provider());
     let ca = files.ca.as_ref().ok_or(io::ErrorKind::InvalidInput)?;
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(ca.roots()?), Arc::clone(&provider))
@@ -100,7 +100,7 @@ pub(super) fn client(files: &Contents) -> io::Result<Loaded<ClientConfig>> {
         None => Arc::new(builder.with_no_client_auth()),
         Some(identity) => with_identity(identity, |chain, key| builder.with_client_auth_cert(chain, key))?,
     };
-    Ok(Loaded {
+    Ok(LoadedConfig {
         config,
         expiries: files.expiries(),
         trust: Trust::Servers(verifier, ca.revoked()?),
@@ -112,14 +112,14 @@ fn with_identity<C>(
     finish: impl FnOnce(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) -> Result<C, Error>,
 ) -> io::Result<Arc<C>> {
     let (key, chain) = (key.key()?, cert.certificates()?);
-    let cause = chain.first().and_then(unsupported);
+    let cause = chain.first().and_then(unsupported_reason);
     let config =
         finish(chain, key).map_err(|error| cert.error(cause.unwrap_or_else(|| error.to_string())))?;
     Ok(Arc::new(config))
 }
 
 fn refuse_revoked<'a, 'der: 'a>(
-    revoked: &Revoked,
+    revoked: &RevokedCertificates,
     chain: impl IntoIterator<Item = &'a CertificateDer<'der>>,
 ) -> Result<(), Error> {
     match chain.into_iter().any(|certificate| revoked.contains(certificate)) {
@@ -132,7 +132,7 @@ fn refuse_revoked<'a, 'der: 'a>(
 #[derive(Debug)]
 struct ClientVerifier {
     chains: Arc<dyn ClientCertVerifier>,
-    revoked: Revoked,
+    revoked: RevokedCertificates,
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -142,7 +142,7 @@ impl ClientCertVerifier for ClientVerifier {
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Some(cause) = unsupported(leaf) {
+        if let Some(cause) = unsupported_reason(leaf) {
             return Err(CertificateError::Other(OtherError(Arc::new(io::Error::other(cause)))).into());
         }
         let verified = self.chains.verify_client_cert(leaf, rest, now)?;

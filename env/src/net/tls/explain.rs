@@ -13,7 +13,7 @@ const VERSION_1: &str = "the certificate is X.509 version 1, and only version 3 
 const NEW_KEY: &str = "`openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256`";
 
 /// Returns the reason why the TLS library can't use this certificate although OpenSSL accepts it, if there is such a reason.
-pub(super) fn unsupported(der: &CertificateDer<'_>) -> Option<String> {
+pub(super) fn unsupported_reason(der: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(der)?;
     if certificate.version() == X509Version::V1 {
         return Some(VERSION_1.to_owned());

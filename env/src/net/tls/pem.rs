@@ -29,13 +29,13 @@ pub struct Expiry {
 
 /// The content of all files, read at one time.
 #[derive(PartialEq, Eq)]
-pub(super) struct Contents {
+pub(super) struct PemFiles {
     /// The certificate chain and its key.
     pub(super) identity: Option<(PemFile, PemFile)>,
     pub(super) ca: Option<PemFile>,
 }
 
-impl Contents {
+impl PemFiles {
     pub(super) fn read(
         files: &dyn Files,
         identity: Option<&Identity>,
@@ -47,7 +47,7 @@ impl Contents {
             Some(own) => Some((read(&own.cert)?, read(&own.key)?)),
             None => None,
         };
-        Ok(Contents { identity, ca })
+        Ok(PemFiles { identity, ca })
     }
 
     pub(super) fn expiries(&self) -> Vec<Expiry> {
@@ -65,7 +65,7 @@ pub(super) struct PemFile {
 
 impl PemFile {
     fn read(files: &dyn Files, path: &Path) -> io::Result<Self> {
-        let text = read_small(files, path, PEM_BYTES_MAX).map_err(|error| in_file(path, error))?;
+        let text = read_small(files, path, PEM_BYTES_MAX).map_err(|error| file_error(path, error))?;
         // The library skips a block that does not begin its line. That happens after a byte order mark, and when a user appends a
         // revocation list to a file that lacks its last line break.
         let text = String::from_utf8_lossy(&text)
@@ -102,7 +102,7 @@ impl PemFile {
     }
 
     /// The entries of all revocation lists in a CA file. A list's signature does not matter, because the file itself is trusted.
-    pub(super) fn revoked(&self) -> io::Result<Revoked> {
+    pub(super) fn revoked(&self) -> io::Result<RevokedCertificates> {
         let mut revoked = BTreeSet::new();
         for der in CertificateRevocationListDer::pem_slice_iter(&self.text) {
             let der = der.map_err(|error| self.malformed(&error))?;
@@ -112,7 +112,7 @@ impl PemFile {
             revoked
                 .extend(entries.map(|entry| (list.issuer().as_raw().to_vec(), entry.serial().to_bytes_be())));
         }
-        Ok(Revoked(revoked))
+        Ok(RevokedCertificates(revoked))
     }
 
     fn expiries(&self, is_ca: bool) -> Vec<Expiry> {
@@ -134,7 +134,7 @@ impl PemFile {
     }
 
     pub(super) fn error(&self, error: impl ToString) -> io::Error {
-        in_file(&self.path, error)
+        file_error(&self.path, error)
     }
 
     /// Describes a parse error. The library's own text would quote the bad line, which is the whole key if the file has lost its line
@@ -150,9 +150,9 @@ impl PemFile {
 
 /// Revoked certificates, each as its issuer's name and its serial number.
 #[derive(Debug)]
-pub(super) struct Revoked(BTreeSet<(Vec<u8>, Vec<u8>)>);
+pub(super) struct RevokedCertificates(BTreeSet<(Vec<u8>, Vec<u8>)>);
 
-impl Revoked {
+impl RevokedCertificates {
     /// Whether the certificate is revoked. If the set is not empty, a certificate that can't be parsed counts as revoked too.
     pub(super) fn contains(&self, der: &CertificateDer<'_>) -> bool {
         let is_listed = |certificate: X509Certificate<'_>| {
@@ -177,6 +177,6 @@ pub(super) fn valid_until(certificate: &X509Certificate<'_>) -> u64 {
         .unwrap_or(0)
 }
 
-fn in_file(path: &Path, error: impl ToString) -> io::Error {
+fn file_error(path: &Path, error: impl ToString) -> io::Error {
     io::Error::other(format!("{}: {}", path.display(), error.to_string()))
 }

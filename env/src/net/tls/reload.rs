@@ -3,9 +3,9 @@
 //! The files take effect together or not at all, so a half-written certificate changes nothing. Revocations are the exception: they take
 //! effect even if the other files are invalid.
 
-use super::config::Loaded;
+use super::config::LoadedConfig;
 use super::explain::describe;
-use super::pem::Contents;
+use super::pem::PemFiles;
 use super::stream::Peer;
 use super::{Certificates, Expiry, Identity};
 use crate::files::Files;
@@ -20,9 +20,9 @@ use tokio_rustls::rustls::{CommonState, HandshakeKind};
 const READ_EVERY: Duration = Duration::from_secs(2);
 /// A change is loaded once the files have stayed the same for this long. A half-copied CA file can be valid. Loading it would close the
 /// connections that depend on the CAs in the missing half.
-const SETTLE: Duration = Duration::from_millis(250);
+const SETTLE_TIME: Duration = Duration::from_millis(250);
 
-type Build<C> = fn(&Contents) -> io::Result<Loaded<C>>;
+type Build<C> = fn(&PemFiles) -> io::Result<LoadedConfig<C>>;
 
 /// The files of one TLS server or client, and its open connections. `C` is the library's type for its settings.
 pub(super) struct Credentials<C> {
@@ -32,21 +32,21 @@ pub(super) struct Credentials<C> {
     build: Build<C>,
     /// The file contents from which `loaded` was built. A reload holds this lock while it waits for the disk, so handshakes must not take
     /// it.
-    contents: Mutex<Contents>,
-    loaded: Mutex<Arc<Loaded<C>>>,
+    contents: Mutex<PemFiles>,
+    loaded: Mutex<Arc<LoadedConfig<C>>>,
     peers: Mutex<Vec<Weak<Peer>>>,
 }
 
 impl<C: Send + Sync + 'static> Credentials<C> {
     /// Loads the files. A thread then rereads them until the returned value is dropped. It is a thread and not a task, because a disk can
     /// hang.
-    pub(super) fn follow(
+    pub(super) fn load_and_watch(
         files: Arc<dyn Files>,
         identity: Option<Identity>,
         ca: Option<PathBuf>,
         build: Build<C>,
     ) -> io::Result<Arc<Self>> {
-        let contents = Contents::read(&*files, identity.as_ref(), ca.as_deref())?;
+        let contents = PemFiles::read(&*files, identity.as_ref(), ca.as_deref())?;
         let credentials = Arc::new(Credentials {
             loaded: Mutex::new(Arc::new(build(&contents)?)),
             contents: Mutex::new(contents),
@@ -56,17 +56,17 @@ impl<C: Send + Sync + 'static> Credentials<C> {
             ca,
             build,
         });
-        let followed = Arc::downgrade(&credentials);
+        let watched = Arc::downgrade(&credentials);
         let thread = thread::Builder::new().name("certificates".to_owned());
-        thread.spawn(move || Self::read_on_a_timer(&followed))?;
+        thread.spawn(move || Self::read_on_a_timer(&watched))?;
         Ok(credentials)
     }
 
-    fn read_on_a_timer(followed: &Weak<Self>) {
+    fn read_on_a_timer(watched: &Weak<Self>) {
         let mut logged = None;
         loop {
             thread::sleep(READ_EVERY);
-            let Some(credentials) = followed.upgrade() else {
+            let Some(credentials) = watched.upgrade() else {
                 return;
             };
             let error = credentials
@@ -85,8 +85,8 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         }
     }
 
-    fn read(&self) -> io::Result<Contents> {
-        Contents::read(&*self.files, self.identity.as_ref(), self.ca.as_deref())
+    fn read(&self) -> io::Result<PemFiles> {
+        PemFiles::read(&*self.files, self.identity.as_ref(), self.ca.as_deref())
     }
 
     fn load_settled_change(&self) -> io::Result<()> {
@@ -95,14 +95,14 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         if first.as_ref().is_ok_and(|first| *first == *contents) {
             return Ok(());
         }
-        thread::sleep(SETTLE);
+        thread::sleep(SETTLE_TIME);
         match self.read() {
             Ok(second) if !first.is_ok_and(|first| first == second) => Ok(()),
             second => self.load_all_or_revocations(&mut contents, second),
         }
     }
 
-    fn load_all_or_revocations(&self, contents: &mut Contents, new: io::Result<Contents>) -> io::Result<()> {
+    fn load_all_or_revocations(&self, contents: &mut PemFiles, new: io::Result<PemFiles>) -> io::Result<()> {
         let loaded = new.and_then(|new| self.load(contents, new));
         if loaded.is_err() {
             // The caller reports the first error.
@@ -112,8 +112,8 @@ impl<C: Send + Sync + 'static> Credentials<C> {
     }
 
     /// Loads the CA file alone, if it has the same CAs as before.
-    fn load_revocations(&self, contents: &mut Contents) -> io::Result<()> {
-        let mut new = Contents::read(&*self.files, None, self.ca.as_deref())?;
+    fn load_revocations(&self, contents: &mut PemFiles) -> io::Result<()> {
+        let mut new = PemFiles::read(&*self.files, None, self.ca.as_deref())?;
         new.identity.clone_from(&contents.identity);
         match (&contents.ca, &new.ca) {
             (Some(old), Some(ca)) if old.certificates()? == ca.certificates()? => self.load(contents, new),
@@ -121,7 +121,7 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         }
     }
 
-    fn load(&self, contents: &mut Contents, new: Contents) -> io::Result<()> {
+    fn load(&self, contents: &mut PemFiles, new: PemFiles) -> io::Result<()> {
         if *contents == new {
             return Ok(());
         }
@@ -133,12 +133,12 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         Ok(())
     }
 
-    /// Checks the peers that `is_due` selects, and closes the connections of those that fail.
-    fn close_untrusted(&self, is_due: impl Fn(&Peer) -> bool) {
+    /// Checks the peers that `needs_check` selects, and closes the connections of those that fail.
+    fn close_untrusted(&self, needs_check: impl Fn(&Peer) -> bool) {
         let open: Vec<_> = lock(&self.peers).iter().filter_map(Weak::upgrade).collect();
         let loaded = self.loaded();
         let (mut closed, mut example) = (0, None);
-        for peer in open.iter().filter(|peer| !peer.is_closed() && is_due(peer)) {
+        for peer in open.iter().filter(|peer| !peer.is_closed() && needs_check(peer)) {
             if let Err(error) = loaded.check(peer) {
                 let reason = describe(&error);
                 example.get_or_insert_with(|| (peer.subject(), reason.clone()));
@@ -156,14 +156,14 @@ impl<C: Send + Sync + 'static> Credentials<C> {
         }
     }
 
-    pub(super) fn loaded(&self) -> Arc<Loaded<C>> {
+    pub(super) fn loaded(&self) -> Arc<LoadedConfig<C>> {
         Arc::clone(&lock(&self.loaded))
     }
 
     /// Checks and registers the peer of a handshake that began with the settings `used`. Returns `None` if it has no certificate.
     pub(super) fn admit(
         &self,
-        used: &Arc<Loaded<C>>,
+        used: &Arc<LoadedConfig<C>>,
         session: &CommonState,
         server_name: Option<ServerName<'static>>,
     ) -> io::Result<Option<Arc<Peer>>> {

@@ -16,13 +16,13 @@ pub(super) struct Peer {
     /// `None` if the peer is a client.
     pub(super) server_name: Option<ServerName<'static>>,
     /// The time of the handshake.
-    pub(super) since: UnixTime,
+    pub(super) handshake_time: UnixTime,
     /// The first expiry in the chain. It is parsed on demand, so a short connection does not pay for it.
     valid_until: OnceLock<u64>,
     /// Why the connection is closed.
-    closed: OnceLock<String>,
+    close_reason: OnceLock<String>,
     /// The tasks that wait to read and to write, by [`Direction`].
-    waiting: [AtomicWaker; 2],
+    wakers: [AtomicWaker; 2],
 }
 
 #[derive(Clone, Copy)]
@@ -36,10 +36,10 @@ impl Peer {
         Peer {
             chain: chain.to_vec(),
             server_name,
-            since: UnixTime::now(),
+            handshake_time: UnixTime::now(),
             valid_until: OnceLock::new(),
-            closed: OnceLock::new(),
-            waiting: Default::default(),
+            close_reason: OnceLock::new(),
+            wakers: Default::default(),
         }
     }
 
@@ -61,17 +61,17 @@ impl Peer {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.closed.get().is_some()
+        self.close_reason.get().is_some()
     }
 
     /// Makes every read and write of the connection fail from now on.
     pub(super) fn close(&self, reason: String) {
-        self.closed.get_or_init(|| reason);
-        self.waiting.iter().for_each(AtomicWaker::wake);
+        self.close_reason.get_or_init(|| reason);
+        self.wakers.iter().for_each(AtomicWaker::wake);
     }
 
     fn check_open(&self) -> io::Result<()> {
-        match self.closed.get() {
+        match self.close_reason.get() {
             Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.clone())),
             None => Ok(()),
         }
@@ -85,7 +85,7 @@ pub(super) struct Stream<S> {
     /// `None` for a client without a certificate.
     peer: Option<Arc<Peer>>,
     /// How many bytes of a pending write the TLS session holds already.
-    taken: usize,
+    buffered_bytes: usize,
 }
 
 impl<S: Unpin> Stream<S> {
@@ -93,7 +93,7 @@ impl<S: Unpin> Stream<S> {
         Stream {
             inner,
             peer,
-            taken: 0,
+            buffered_bytes: 0,
         }
     }
 
@@ -110,7 +110,7 @@ impl<S: Unpin> Stream<S> {
         peer.check_open()?;
         let polled = poll(Pin::new(&mut self.inner), cx).map_err(explain);
         if polled.is_pending() {
-            peer.waiting[direction as usize].register(cx.waker());
+            peer.wakers[direction as usize].register(cx.waker());
             // Check again, because a close between the first check and the registration would not wake this task.
             peer.check_open()?;
         }
@@ -138,14 +138,14 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Stream<S> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.taken == 0 {
-            self.taken = ready!(self.while_open(cx, Direction::Write, |inner, cx| {
+        if self.buffered_bytes == 0 {
+            self.buffered_bytes = ready!(self.while_open(cx, Direction::Write, |inner, cx| {
                 inner.poll_write_vectored(cx, bufs)
             }))?;
         }
         ready!(self.as_mut().poll_flush(cx))?;
-        let given = bufs.iter().map(|buf| buf.len()).sum();
-        Poll::Ready(Ok(std::mem::take(&mut self.taken).min(given)))
+        let offered_bytes = bufs.iter().map(|buf| buf.len()).sum();
+        Poll::Ready(Ok(std::mem::take(&mut self.buffered_bytes).min(offered_bytes)))
     }
 
     fn is_write_vectored(&self) -> bool {

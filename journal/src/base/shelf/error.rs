@@ -1,6 +1,6 @@
 //! The errors of storing and reading a base.
 
-use redoubt_env::files::is_no_room;
+use redoubt_env::files::is_out_of_space;
 use redoubt_types::BaseName;
 use std::io;
 
@@ -62,7 +62,7 @@ pub enum ReadBaseError {
 
 /// Converts a failed write. A lack of space has its own variant.
 pub(super) fn put_error(name: BaseName, source: io::Error) -> PutError {
-    match is_no_room(source.kind()) {
+    match is_out_of_space(source.kind()) {
         true => PutError::NoRoom(name),
         false => PutError::Io { name, source },
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 const SYNC_BYTES: u64 = 8 * 1024 * 1024;
 
 /// An RDB that is being received.
-pub(crate) struct Part {
+pub(crate) struct PartialBase {
     pub(super) base: Base,
     pub(super) file: Arc<dyn File>,
     pub(super) path: PathBuf,
@@ -29,10 +29,10 @@ pub(crate) struct Part {
     pub(super) token: Arc<()>,
 }
 
-impl Part {
+impl PartialBase {
     /// Starts receiving `base` into `file`, after the whole chunks that the file already holds.
     pub(super) fn open(base: &Base, file: Arc<dyn File>, path: PathBuf) -> io::Result<Self> {
-        let mut part = Part {
+        let mut part = PartialBase {
             base: base.clone(),
             file,
             path,
@@ -45,36 +45,36 @@ impl Part {
         };
         // The writes of a killed process may not have reached the disk.
         part.file.sync_data()?;
-        let there = part.file.len()?.min(base.bytes);
+        let present_bytes = part.file.len()?.min(base.bytes);
         let mut chunk = vec![0; BASE_CHUNK_BYTES];
-        while part.stored() + BASE_CHUNK_BYTES as u64 <= there {
-            let read = part.file.read_at(&mut chunk, part.stored())?;
+        while part.stored_bytes() + BASE_CHUNK_BYTES as u64 <= present_bytes {
+            let read = part.file.read_at(&mut chunk, part.stored_bytes())?;
             if read < chunk.len() {
                 break;
             }
-            part.note(&chunk);
+            part.add_checksum(&chunk);
         }
         part.is_resumed = !part.sums.is_empty();
         Ok(part)
     }
 
     /// The number of bytes written to the file.
-    pub(crate) fn stored(&self) -> u64 {
+    pub(crate) fn stored_bytes(&self) -> u64 {
         let chunks = self.sums.len() as u64;
         (chunks * BASE_CHUNK_BYTES as u64).min(self.base.bytes)
     }
 
     /// The number of bytes received.
-    pub(crate) fn came(&self) -> u64 {
-        self.stored() + self.rest.len() as u64
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.stored_bytes() + self.rest.len() as u64
     }
 
     /// Whether all bytes were received.
     pub(crate) fn is_whole(&self) -> bool {
-        self.came() == self.base.bytes
+        self.received_bytes() == self.base.bytes
     }
 
-    fn note(&mut self, chunk: &[u8]) {
+    fn add_checksum(&mut self, chunk: &[u8]) {
         self.sums.push(payload_crc(chunk));
         self.checksum = self.checksum.extend(chunk);
     }
@@ -82,15 +82,15 @@ impl Part {
     /// Appends the next bytes. Returns whether the file was synced, which makes all stored chunks durable.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<bool, PutError> {
         let name = self.base.name;
-        if self.came() + bytes.len() as u64 > self.base.bytes {
+        if self.received_bytes() + bytes.len() as u64 > self.base.bytes {
             let why = format!("more than its {} bytes came", self.base.bytes);
             return Err(PutError::Bad { name, why });
         }
         self.rest.extend_from_slice(bytes);
-        let write = |part: &mut Part| {
+        let write = |part: &mut PartialBase| {
             while part.rest.len() >= BASE_CHUNK_BYTES {
                 let chunk = part.rest.split_to(BASE_CHUNK_BYTES);
-                part.put(&chunk)?;
+                part.write_chunk(&chunk)?;
             }
             if part.unsynced < SYNC_BYTES {
                 return Ok(false);
@@ -102,10 +102,10 @@ impl Part {
         write(self).map_err(|e| put_error(name, e))
     }
 
-    fn put(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.file.write_at(&[IoSlice::new(chunk)], self.stored())?;
+    fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.file.write_at(&[IoSlice::new(chunk)], self.stored_bytes())?;
         self.unsynced += chunk.len() as u64;
-        self.note(chunk);
+        self.add_checksum(chunk);
         Ok(())
     }
 
@@ -114,6 +114,6 @@ impl Part {
         if rest.is_empty() {
             return Ok(());
         }
-        self.put(&rest)
+        self.write_chunk(&rest)
     }
 }

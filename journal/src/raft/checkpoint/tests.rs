@@ -1,10 +1,10 @@
 //! Tests that a state loaded from a checkpoint, and a rebuilt index, equal the results of replaying the whole log.
 
 use super::*;
-use crate::append::{Acquire, AppendEntry, EntryIndex, Genesis, IndexEntry, Session, Verdict};
-use crate::raft::machine::{JournalState, Machine};
+use crate::append::{Acquire, AdmissionOutcome, AppendEntry, EntryIndex, Genesis, IndexEntry, Session};
+use crate::raft::machine::{JournalState, StateMachine};
 use crate::raft::pages::Pages;
-use crate::raft::types::{Data, Entry, Membership, entry_to_disk, log_id};
+use crate::raft::types::{EncodedCommand, Entry, Membership, entry_to_disk, log_id};
 use crate::storage::{Execution, MapMetadata, Metadata, Options};
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -40,7 +40,7 @@ enum Step {
     Renew,
     Session,
     Lineage(u8),
-    Groups(u8),
+    Transactions(u8),
     /// The next fragment of a large transaction.
     Fragment,
     /// An append that is refused.
@@ -55,7 +55,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => Just(Step::Renew),
         1 => Just(Step::Session),
         1 => (1..250u8).prop_map(Step::Lineage),
-        8 => (1..30u8).prop_map(Step::Groups),
+        8 => (1..30u8).prop_map(Step::Transactions),
         6 => Just(Step::Fragment),
         1 => Just(Step::Refused),
         1 => (1..9u64).prop_map(Step::Membership),
@@ -63,12 +63,12 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A node's log, metadata and state machine, and a reference state that never uses checkpoints.
-struct World {
+struct TestNode {
     env: Env,
     metadata: Arc<MapMetadata>,
     storage: Storage,
-    machine: Machine,
-    whole: JournalState,
+    machine: StateMachine,
+    reference: JournalState,
     term: u64,
     /// The number of fragments of the large transaction that are in the log.
     fragments: usize,
@@ -86,65 +86,65 @@ fn open(env: &Env, metadata: &Arc<MapMetadata>) -> Storage {
     storage
 }
 
-impl World {
+impl TestNode {
     /// A journal that has begun, and has a writer.
     fn new() -> Self {
         let env = Env::real().with_files(Arc::new(SimFiles::new(1)));
         let metadata = Arc::new(MapMetadata::default());
         let storage = open(&env, &metadata);
-        let state = JournalState::from(None, EVERY, &env);
-        let mut world = World {
-            machine: Machine::new(env.clone(), storage.clone(), state, None),
-            whole: JournalState::from(None, NEVER, &env),
+        let state = JournalState::from_checkpoint(None, EVERY, &env);
+        let mut node = TestNode {
+            machine: StateMachine::new(env.clone(), storage.clone(), state, None),
+            reference: JournalState::from_checkpoint(None, NEVER, &env),
             env,
             metadata,
             storage,
             term: 1,
             fragments: 0,
         };
-        world.step(Step::Membership(1));
-        world.command(&Command::Genesis(Genesis {
+        node.step(Step::Membership(1));
+        node.command(&Command::Genesis(Genesis {
             cluster: CLUSTER,
             replid: ReplId::from_random([251; 20]),
         }));
-        world.step(Step::Claim(1));
-        world
+        node.step(Step::Claim(1));
+        node
     }
 
-    fn entry(&mut self, payload: EntryPayload<Data, u64, crate::raft::Peer>) -> Verdict {
+    fn entry(&mut self, payload: EntryPayload<EncodedCommand, u64, crate::raft::Peer>) -> AdmissionOutcome {
         let entry = Entry {
-            log_id: log_id(self.term, self.whole.next()),
+            log_id: log_id(self.term, self.reference.next_index()),
             payload,
         };
         self.storage
             .append(vec![entry_to_disk(&entry)], Box::new(|done| done.unwrap()));
-        let verdict = self.machine.step(&entry).unwrap();
-        assert_eq!(self.whole.apply(&entry, &self.env).unwrap(), verdict);
+        let verdict = self.machine.apply_entry(&entry).unwrap();
+        assert_eq!(self.reference.apply(&entry, &self.env).unwrap(), verdict);
         verdict
     }
 
-    fn command(&mut self, command: &Command) -> Verdict {
-        self.entry(EntryPayload::Normal(Data(command.encode())))
+    fn command(&mut self, command: &Command) -> AdmissionOutcome {
+        self.entry(EntryPayload::Normal(EncodedCommand(command.encode())))
     }
 
-    fn append(&mut self, payload: &[u8]) -> Verdict {
-        let position = self.whole.admission.position();
+    fn append(&mut self, payload: &[u8]) -> AdmissionOutcome {
+        let position = self.reference.admission.position();
         let append = AppendEntry {
-            epoch: self.whole.admission.writer().unwrap().epoch,
-            replid: self.whole.admission.lineage().unwrap().last().replid,
+            epoch: self.reference.admission.writer().unwrap().epoch,
+            replid: self.reference.admission.lineage().unwrap().last().replid,
             start: position.pending_end,
             chain: position.pending_chain,
             payload_crc: payload_crc(payload),
-            captured: WallTime::from_ms(self.whole.next()),
+            captured: WallTime::from_ms(self.reference.next_index()),
             payload: Bytes::copy_from_slice(payload),
         };
         self.command(&Command::Append(append))
     }
 
     fn step(&mut self, step: Step) {
-        let writer = self.whole.admission.writer().cloned();
+        let writer = self.reference.admission.writer().cloned();
         let epoch = writer.as_ref().map_or(Epoch::FIRST, |w| w.epoch);
-        let tail = self.whole.admission.position().tail;
+        let tail = self.reference.admission.position().tail;
         match step {
             Step::Term => {
                 self.term += 1;
@@ -156,13 +156,13 @@ impl World {
                     holder: HolderId::new(holder).unwrap(),
                     name: format!("cell-{holder}"),
                     lease: Duration::from_secs(3),
-                    seen_renewals: self.whole.admission.renewals(),
+                    seen_renewals: self.reference.admission.renewals(),
                     sent: WallTime::from_ms(holder),
                 }));
             }
             Step::Renew => {
                 let holder = writer.unwrap().holder;
-                let sent = WallTime::from_ms(self.whole.next());
+                let sent = WallTime::from_ms(self.reference.next_index());
                 self.command(&Command::Renew { epoch, holder, sent });
             }
             Step::Session => {
@@ -180,8 +180,8 @@ impl World {
                     epoch: Some(epoch),
                 }));
             }
-            Step::Groups(_) if self.fragments > 0 => self.step(Step::Fragment),
-            Step::Groups(n) => {
+            Step::Transactions(_) if self.fragments > 0 => self.step(Step::Fragment),
+            Step::Transactions(n) => {
                 let mut payload = if n % 5 == 0 { SELECT.to_vec() } else { Vec::new() };
                 payload.extend(SET.repeat(n.into()));
                 self.append(&payload);
@@ -205,22 +205,22 @@ impl World {
     }
 
     fn last(&self) -> LogId {
-        self.whole.applied.unwrap()
+        self.reference.applied.unwrap()
     }
 
     /// Returns the state that a restart loads before it replays the rest, if the log records `committed`.
     fn restarted(&self, committed: LogId) -> JournalState {
         let checkpoint = Checkpoint::newest(&self.storage, Some(committed), CLUSTER);
-        JournalState::from(checkpoint, EVERY, &self.env)
+        JournalState::from_checkpoint(checkpoint, EVERY, &self.env)
     }
 
     /// Returns a machine that starts from `state` and has replayed the rest of the log.
-    fn replayed(&self, state: JournalState) -> Machine {
-        let from = state.next();
-        let machine = Machine::new(self.env.clone(), self.storage.clone(), state, None);
+    fn replayed(&self, state: JournalState) -> StateMachine {
+        let from = state.next_index();
+        let machine = StateMachine::new(self.env.clone(), self.storage.clone(), state, None);
         for record in self.records(from) {
             machine
-                .step(&crate::raft::types::entry_from_disk(record).unwrap())
+                .apply_entry(&crate::raft::types::entry_from_disk(record).unwrap())
                 .unwrap();
         }
         machine
@@ -228,7 +228,7 @@ impl World {
 
     fn records(&self, from: u64) -> Vec<crate::storage::LogRecord> {
         let (mut all, mut next) = (Vec::new(), from);
-        while next < self.whole.next() {
+        while next < self.reference.next_index() {
             let read = self.storage.read(next, u64::MAX, 2000).now_or_never().unwrap();
             let read = read.unwrap();
             next += read.len() as u64;
@@ -242,7 +242,7 @@ impl World {
     }
 
     /// Reads the index from `seek` to the end, in steps as a tail does.
-    fn read_on(&self, pages: &Pages, machine: &Machine, mut seek: Seek) -> Vec<IndexEntry> {
+    fn read_index_from(&self, pages: &Pages, machine: &StateMachine, mut seek: Seek) -> Vec<IndexEntry> {
         let mut all = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         loop {
@@ -254,27 +254,27 @@ impl World {
     }
 }
 
-fn everything(index: &EntryIndex, seek: Seek) -> Vec<IndexEntry> {
+fn all_entries(index: &EntryIndex, seek: Seek) -> Vec<IndexEntry> {
     index.read(seek, usize::MAX).unwrap()
 }
 
 /// The damage done to one key of the metadata.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
+enum KeyDamage {
     Kept,
     Lost,
     Garbled(usize),
     /// The key gets the previous key's value.
-    Mistaken,
+    Swapped,
 }
 
-fn spoil(metadata: &MapMetadata, fates: &[Fate]) {
+fn damage_metadata(metadata: &MapMetadata, damages: &[KeyDamage]) {
     let mut before = Vec::new();
-    for ((key, value), fate) in metadata.all().into_iter().zip(fates.iter().cycle()) {
-        match fate {
-            Fate::Kept => {}
-            Fate::Lost => metadata.remove(&key).unwrap(),
-            Fate::Garbled(at) => {
+    for ((key, value), key_damage) in metadata.all().into_iter().zip(damages.iter().cycle()) {
+        match key_damage {
+            KeyDamage::Kept => {}
+            KeyDamage::Lost => metadata.remove(&key).unwrap(),
+            KeyDamage::Garbled(at) => {
                 let mut bad = value.clone();
                 let bits = bad.len() * 8;
                 if bits > 0 {
@@ -282,18 +282,18 @@ fn spoil(metadata: &MapMetadata, fates: &[Fate]) {
                 }
                 metadata.put(&key, &bad).unwrap();
             }
-            Fate::Mistaken => metadata.put(&key, &before).unwrap(),
+            KeyDamage::Swapped => metadata.put(&key, &before).unwrap(),
         }
         before = value;
     }
 }
 
-fn fate() -> impl Strategy<Value = Fate> {
+fn key_damage() -> impl Strategy<Value = KeyDamage> {
     prop_oneof![
-        3 => Just(Fate::Kept),
-        1 => Just(Fate::Lost),
-        1 => any::<usize>().prop_map(Fate::Garbled),
-        1 => Just(Fate::Mistaken),
+        3 => Just(KeyDamage::Kept),
+        1 => Just(KeyDamage::Lost),
+        1 => any::<usize>().prop_map(KeyDamage::Garbled),
+        1 => Just(KeyDamage::Swapped),
     ]
 }
 
@@ -301,51 +301,51 @@ proptest! {
     #[test]
     fn the_state_after_a_restart_is_that_of_a_replay_of_the_whole_log(
         steps in prop::collection::vec(step(), 1..200),
-        fates in prop::collection::vec(fate(), 1..20),
+        damages in prop::collection::vec(key_damage(), 1..20),
         committed in 0..1000u64,
         seeks in prop::collection::vec(0..10_000u64, 0..9),
     ) {
-        let mut world = World::new();
+        let mut node = TestNode::new();
         for step in steps {
-            world.step(step);
+            node.step(step);
         }
-        spoil(&world.metadata, &fates);
-        let committed = committed % world.whole.next();
-        let committed = log_id(world.storage.log_id_at(committed).unwrap().term, committed);
+        damage_metadata(&node.metadata, &damages);
+        let committed = committed % node.reference.next_index();
+        let committed = log_id(node.storage.log_id_at(committed).unwrap().term, committed);
 
-        let state = world.restarted(committed);
-        prop_assert!(state.next() <= committed.index + 1);
-        let machine = world.replayed(state);
+        let state = node.restarted(committed);
+        prop_assert!(state.next_index() <= committed.index + 1);
+        let machine = node.replayed(state);
         {
             let state = machine.state();
-            prop_assert_eq!(&state.admission, &world.whole.admission);
-            prop_assert_eq!(&state.membership, &world.whole.membership);
-            prop_assert_eq!(state.applied, world.whole.applied);
+            prop_assert_eq!(&state.admission, &node.reference.admission);
+            prop_assert_eq!(&state.membership, &node.reference.membership);
+            prop_assert_eq!(state.applied, node.reference.applied);
             let begins = Seek::Log(state.index.begins_at());
-            prop_assert_eq!(everything(&state.index, begins), everything(&world.whole.index, begins));
+            prop_assert_eq!(all_entries(&state.index, begins), all_entries(&node.reference.index, begins));
         }
 
-        let pages = world.pages();
-        let tail = world.whole.admission.position().tail.get();
+        let pages = node.pages();
+        let tail = node.reference.admission.position().tail.get();
         let offsets = seeks.iter().map(|n| Seek::Offset(Offset::new(n % (tail + 1))));
-        let places = seeks.iter().map(|n| Seek::Log(n % world.whole.next()));
+        let places = seeks.iter().map(|n| Seek::Log(n % node.reference.next_index()));
         for seek in offsets.chain(places).chain([Seek::Log(0)]) {
-            let want = everything(&world.whole.index, seek);
-            prop_assert_eq!(world.read_on(&pages, &machine, seek), want, "{:?}", seek);
+            let want = all_entries(&node.reference.index, seek);
+            prop_assert_eq!(node.read_index_from(&pages, &machine, seek), want, "{:?}", seek);
         }
     }
 
     #[test]
     fn a_checkpoint_reads_back(steps in prop::collection::vec(step(), 1..60), cut in any::<usize>()) {
-        let mut world = World::new();
+        let mut node = TestNode::new();
         for step in steps {
-            world.step(step);
+            node.step(step);
         }
-        let Some(standing) = world.whole.admission.standing() else { return Ok(()) };
+        let Some(admission_state) = node.reference.admission.snapshot() else { return Ok(()) };
         let checkpoint = Checkpoint {
-            applied: world.last(),
-            membership: world.whole.membership.clone(),
-            standing,
+            applied: node.last(),
+            membership: node.reference.membership.clone(),
+            admission_state,
             catalog: Default::default(),
         };
         let bytes = checkpoint.encode();
@@ -355,105 +355,105 @@ proptest! {
 }
 
 /// Returns a node with a few checkpoints.
-fn long() -> World {
-    let mut world = World::new();
+fn node_with_checkpoints() -> TestNode {
+    let mut node = TestNode::new();
     for _ in 0..50 {
-        world.step(Step::Groups(3));
+        node.step(Step::Transactions(3));
     }
-    world
+    node
 }
 
 #[test]
-fn a_restart_replays_one_stretch_at_most_and_the_index_holds_two() {
-    let world = long();
-    let state = world.restarted(world.last());
-    let replayed = world.whole.next() - state.next();
+fn a_restart_replays_one_interval_and_the_index_holds_two() {
+    let node = node_with_checkpoints();
+    let state = node.restarted(node.last());
+    let replayed = node.reference.next_index() - state.next_index();
     assert!(replayed <= EVERY.entries, "{replayed} entries are to be replayed");
-    let held = world.whole.next() - world.machine.state().index.begins_at();
+    let held = node.reference.next_index() - node.machine.state().index.begins_at();
     assert!(held <= 2 * EVERY.entries, "{held} entries are held");
 }
 
 #[test]
-fn inside_a_group_no_checkpoint_is_made() {
-    let mut world = long();
-    let checkpoints = |world: &World| {
-        let all = world.metadata.all();
+fn no_checkpoint_is_made_inside_a_transaction() {
+    let mut node = node_with_checkpoints();
+    let checkpoints = |node: &TestNode| {
+        let all = node.metadata.all();
         all.iter()
             .filter(|(key, _)| key.starts_with(BY_INDEX.as_bytes()))
             .count()
     };
-    let before = checkpoints(&world);
-    world.step(Step::Fragment);
+    let before = checkpoints(&node);
+    node.step(Step::Fragment);
     for _ in 0..3 * EVERY.entries {
-        world.step(Step::Renew);
+        node.step(Step::Renew);
     }
-    assert_eq!(checkpoints(&world), before, "a group is open");
-    world.step(Step::Fragment);
-    world.step(Step::Fragment);
-    assert!(checkpoints(&world) > before, "the group is whole");
+    assert_eq!(checkpoints(&node), before, "a group is open");
+    node.step(Step::Fragment);
+    node.step(Step::Fragment);
+    assert!(checkpoints(&node) > before, "the group is whole");
 }
 
 #[test]
-fn checkpoints_that_are_missing_are_made_again_by_whoever_reads_there() {
-    let world = long();
-    let all = world.metadata.all();
-    spoil(&world.metadata, &[Fate::Lost]);
-    assert_eq!(world.metadata.all(), []);
-    let read = world.read_on(&world.pages(), &world.machine, Seek::Log(40));
-    assert_eq!(read, everything(&world.whole.index, Seek::Log(40)));
-    let again = world.metadata.all();
+fn a_read_recreates_missing_checkpoints() {
+    let node = node_with_checkpoints();
+    let all = node.metadata.all();
+    damage_metadata(&node.metadata, &[KeyDamage::Lost]);
+    assert_eq!(node.metadata.all(), []);
+    let read = node.read_index_from(&node.pages(), &node.machine, Seek::Log(40));
+    assert_eq!(read, all_entries(&node.reference.index, Seek::Log(40)));
+    let again = node.metadata.all();
     assert!(!again.is_empty());
     assert!(again.iter().all(|kv| all.contains(kv)), "another one was made");
 }
 
 #[test]
 fn h08_a_checkpoint_of_another_log_is_not_believed() {
-    let mut other = World::new();
+    let mut other = TestNode::new();
     other.step(Step::Term);
     for n in 1..50 {
-        other.step(Step::Groups(n));
+        other.step(Step::Transactions(n));
     }
     // This log has the same cluster and indexes as `other`, but its entries come from another leader.
-    let world = long();
+    let node = node_with_checkpoints();
     for (key, value) in other.metadata.all() {
-        world.metadata.put(&key, &value).unwrap();
+        node.metadata.put(&key, &value).unwrap();
     }
-    let machine = world.replayed(world.restarted(world.last()));
-    assert_eq!(machine.state().admission, world.whole.admission);
+    let machine = node.replayed(node.restarted(node.last()));
+    assert_eq!(machine.state().admission, node.reference.admission);
 }
 
 #[test]
 fn h08_a_checkpoint_beyond_what_is_committed_is_not_believed() {
-    let world = long();
-    for committed in 0..world.whole.next() {
-        let state = world.restarted(log_id(1, committed));
+    let node = node_with_checkpoints();
+    for committed in 0..node.reference.next_index() {
+        let state = node.restarted(log_id(1, committed));
         assert!(
-            state.next() <= committed + 1,
+            state.next_index() <= committed + 1,
             "{committed} is committed, {:?} applied",
             state.applied
         );
     }
-    assert_eq!(Checkpoint::newest(&world.storage, None, CLUSTER), None);
+    assert_eq!(Checkpoint::newest(&node.storage, None, CLUSTER), None);
 }
 
 #[test]
 fn a_checkpoint_of_another_cluster_or_version_is_not_believed() {
-    let world = long();
+    let node = node_with_checkpoints();
     let cluster = ClusterId::new([9; 16]);
     assert_eq!(
-        Checkpoint::newest(&world.storage, Some(world.last()), cluster),
+        Checkpoint::newest(&node.storage, Some(node.last()), cluster),
         None
     );
-    for (key, mut value) in world.metadata.all() {
+    for (key, mut value) in node.metadata.all() {
         if let Some(bytes) = value.len().checked_sub(4) {
             value[0] = VERSION + 1;
             let crc = crc32fast::hash(&value[..bytes]);
             value[bytes..].copy_from_slice(&crc.to_le_bytes());
         }
-        world.metadata.put(&key, &value).unwrap();
+        node.metadata.put(&key, &value).unwrap();
     }
     assert_eq!(
-        Checkpoint::newest(&world.storage, Some(world.last()), CLUSTER),
+        Checkpoint::newest(&node.storage, Some(node.last()), CLUSTER),
         None
     );
 }
@@ -471,7 +471,7 @@ fn each_planted_bug_of_the_checkpoints_is_caught() {
             "h08_checkpoint_beyond_committed",
         ),
         (
-            "inside_a_group_no_checkpoint_is_made",
+            "no_checkpoint_is_made_inside_a_transaction",
             "h03_checkpoint_inside_a_group",
         ),
     ] {

@@ -10,7 +10,7 @@ fn runtime() -> tokio::runtime::Runtime {
     builder.enable_time().build().unwrap()
 }
 
-async fn written(messages: Vec<Result<Blob, Status>>) -> Vec<u8> {
+async fn encode_frames(messages: Vec<Result<Blob, Status>>) -> Vec<u8> {
     let mut bytes = Vec::new();
     write(&Env::real(), &mut bytes, stream::iter(messages))
         .await
@@ -18,13 +18,13 @@ async fn written(messages: Vec<Result<Blob, Status>>) -> Vec<u8> {
     bytes
 }
 
-async fn all(messages: Messages<Blob>) -> Vec<Result<Blob, String>> {
+async fn collect_messages(messages: Messages<Blob>) -> Vec<Result<Blob, String>> {
     let reason = |status: Status| status.message().to_owned();
     messages.map(|message| message.map_err(reason)).collect().await
 }
 
 async fn read_all(bytes: &[u8]) -> Vec<Result<Blob, String>> {
-    all(read(
+    collect_messages(read(
         Env::real(),
         io::Cursor::new(bytes.to_vec()),
         LEADER_SILENCE_MAX,
@@ -32,19 +32,19 @@ async fn read_all(bytes: &[u8]) -> Vec<Result<Blob, String>> {
     .await
 }
 
-/// Calls a follower that answers with `answer`, over a pipe that holds `pipe_bytes`.
-async fn called(
+/// Calls a follower that answers with `handler`, over a pipe that holds `pipe_bytes`.
+async fn call_follower(
     pipe_bytes: usize,
     requests: Vec<Blob>,
-    answer: impl FnOnce(Messages<Blob>) -> Messages<Blob> + Send + 'static,
+    handler: impl FnOnce(Messages<Blob>) -> Messages<Blob> + Send + 'static,
 ) -> Vec<Result<Blob, String>> {
     let (mut leader, mut follower) = duplex(pipe_bytes);
     let _serving = Env::real().spawn(async move {
         expect_greeting(&mut follower).await.unwrap();
-        serve(&Env::real(), follower, answer).await
+        serve(&Env::real(), follower, handler).await
     });
     greet(&mut leader).await.unwrap();
-    all(call(&Env::real(), leader, stream::iter(requests))).await
+    collect_messages(call(&Env::real(), leader, stream::iter(requests))).await
 }
 
 proptest! {
@@ -57,15 +57,15 @@ proptest! {
     ) {
         let blob = |(i, length): (usize, &usize)| (i..i + length).map(|n| n as u8).collect::<Blob>();
         let requests: Vec<Blob> = lengths.iter().enumerate().map(blob).collect();
-        let echoed = runtime().block_on(called(pipe_bytes, requests.clone(), |requests| requests));
-        prop_assert_eq!(echoed, requests.into_iter().map(Ok).collect::<Vec<_>>());
+        let returned = runtime().block_on(call_follower(pipe_bytes, requests.clone(), |requests| requests));
+        prop_assert_eq!(returned, requests.into_iter().map(Ok).collect::<Vec<_>>());
     }
 }
 
 #[tokio::test]
 async fn the_bytes_are_those_of_the_first_version() {
     assert_eq!(GREETING, b"redoubt.v1.Raft/AppendEntries 1\r\n\r\n");
-    let bytes = written(vec![Ok("hi".into())]).await;
+    let bytes = encode_frames(vec![Ok("hi".into())]).await;
     assert_eq!(bytes, b"\x01\0\0\0\x04\x0a\x02hi\x03\0\0\0\0");
     let with_keepalive = [b"\x02\0\0\0\0", &bytes[..]].concat();
     assert_eq!(read_all(&with_keepalive).await, [Ok("hi".into())]);
@@ -74,7 +74,7 @@ async fn the_bytes_are_those_of_the_first_version() {
 #[tokio::test]
 async fn a_stream_that_is_cut_anywhere_ends_with_an_error() {
     let sent = [Blob::from("first"), Blob::from("second")];
-    let bytes = written(sent.iter().cloned().map(Ok).collect()).await;
+    let bytes = encode_frames(sent.iter().cloned().map(Ok).collect()).await;
     for cut in 0..bytes.len() {
         let mut got = read_all(&bytes[..cut]).await;
         assert_eq!(
@@ -90,7 +90,7 @@ async fn a_stream_that_is_cut_anywhere_ends_with_an_error() {
 #[tokio::test]
 async fn the_reason_for_an_early_end_reaches_the_peer() {
     let closed = Status::unavailable("the journal is closed");
-    let got = read_all(&written(vec![Ok("a".into()), Err(closed), Ok("b".into())]).await).await;
+    let got = read_all(&encode_frames(vec![Ok("a".into()), Err(closed), Ok("b".into())]).await).await;
     assert!(
         matches!(&got[..], [Ok(_), Err(why)] if why.ends_with("the journal is closed")),
         "{got:?}"
@@ -104,31 +104,31 @@ async fn a_malformed_frame_is_the_last_item() {
         (b"\x09\0\0\0\0", "unknown kind 9"),
         (b"\x01\0\0\0\x01\xff", "decode"),
     ] {
-        let got = read_all(&[frame, &written(vec![Ok("a".into())]).await].concat()).await;
+        let got = read_all(&[frame, &encode_frames(vec![Ok("a".into())]).await].concat()).await;
         assert!(matches!(&got[..], [Err(why)] if why.contains(reason)), "{got:?}");
     }
 }
 
 #[tokio::test]
-async fn a_leader_skips_the_settings_and_takes_nothing_else_for_a_greeting() {
+async fn a_leader_skips_settings_and_accepts_only_the_exact_greeting() {
     const SETTINGS: &[u8] = b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\x20\0";
     const GO_AWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\x01";
-    for (said, takes_frames) in [
+    for (received, takes_frames) in [
         ([SETTINGS, GREETING], true),
         ([SETTINGS, GO_AWAY], false),
         ([SETTINGS, b"redoubt.v1.Raft/AppendEntries 2\r\n\r\n"], false),
         ([b"HTTP/1.1 400 Bad Request\r\n", GREETING], false),
     ] {
-        let mut conn = tokio::io::join(io::Cursor::new(said.concat()), tokio::io::sink());
-        assert_eq!(greet(&mut conn).await.is_ok(), takes_frames, "{said:?}");
+        let mut conn = tokio::io::join(io::Cursor::new(received.concat()), tokio::io::sink());
+        assert_eq!(greet(&mut conn).await.is_ok(), takes_frames, "{received:?}");
     }
 }
 
 #[tokio::test]
 async fn a_leader_gives_up_on_a_silent_follower_but_not_on_a_slow_one() {
     let (leader, _silent) = duplex(1024);
-    let unanswered = all(call(&Env::real(), leader, stream::iter([Blob::from("a")])));
-    let slow = called(1024, vec!["a".into()], |requests| {
+    let unanswered = collect_messages(call(&Env::real(), leader, stream::iter([Blob::from("a")])));
+    let slow = call_follower(1024, vec!["a".into()], |requests| {
         let late = |request| Env::real().timer(FOLLOWER_SILENCE_MAX + LINGER).map(|()| request);
         requests.then(late).boxed()
     });

@@ -12,63 +12,63 @@
 //!
 //! When a rule is deliberately broken, the search must find a lost entry. This shows that the search covers the right cases.
 
-use super::plan::{Change, Roll, Step, next_step};
-use crate::raft::types::{Peer, carried};
+use super::plan::{Change, MembershipView, Step, next_step};
+use crate::raft::types::{Peer, has_joint_majority};
 use crate::storage::SeedMember;
 use redoubt_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A set of the nodes 0 to 7, with one bit each.
-type Nodes = u8;
+type NodeSet = u8;
 
-fn ids(nodes: Nodes) -> impl Iterator<Item = u64> {
+fn ids(nodes: NodeSet) -> impl Iterator<Item = u64> {
     (0..8).filter(move |id| nodes >> id & 1 == 1)
 }
 
-fn mask(ids: impl IntoIterator<Item = u64>) -> Nodes {
+fn node_set(ids: impl IntoIterator<Item = u64>) -> NodeSet {
     ids.into_iter().fold(0, |set, id| set | 1 << id)
 }
 
 /// A membership: the voters, the previous voters during a half-done change, and the learners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Config {
-    before: Option<Nodes>,
-    voters: Nodes,
-    learners: Nodes,
+    previous_voters: Option<NodeSet>,
+    voters: NodeSet,
+    learners: NodeSet,
 }
 
 impl Config {
-    fn all(self) -> Nodes {
-        self.before.unwrap_or(0) | self.voters | self.learners
+    fn all_members(self) -> NodeSet {
+        self.previous_voters.unwrap_or(0) | self.voters | self.learners
     }
 
     /// Whether `nodes` are a majority of the voters, and of the previous voters if there are any.
-    fn carries(self, nodes: Nodes) -> bool {
+    fn is_quorum(self, nodes: NodeSet) -> bool {
         let sets: Vec<BTreeSet<u64>> = self
-            .before
+            .previous_voters
             .into_iter()
             .chain([self.voters])
             .map(|s| ids(s).collect())
             .collect();
-        carried(&sets, |id| nodes >> id & 1 == 1)
+        has_joint_majority(&sets, |id| nodes >> id & 1 == 1)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum What {
+enum Payload {
     Blank,
     Write,
     Members(Config),
 }
 
-type Entry = (u8, What);
+type Entry = (u8, Payload);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Node {
     term: u8,
     log: Vec<Entry>,
     /// While the node believes that it leads: the committed length of its log, and the length that each node has.
-    leads: Option<(usize, [u8; 5])>,
+    leader_state: Option<(usize, [u8; 5])>,
 }
 
 impl Node {
@@ -77,17 +77,17 @@ impl Node {
             .iter()
             .enumerate()
             .rev()
-            .find_map(|(i, (_, what))| match what {
-                What::Members(config) => Some((i, *config)),
+            .find_map(|(i, (_, payload))| match payload {
+                Payload::Members(config) => Some((i, *config)),
                 _ => None,
             })
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct World {
+struct ClusterState {
     nodes: [Node; 5],
-    writes: u8,
+    writes_left: u8,
     /// All entries that were ever committed. The writes among them count as acknowledged.
     committed: Vec<Entry>,
 }
@@ -95,11 +95,11 @@ struct World {
 /// The scenario to explore, and the rules that hold in it.
 #[derive(Clone)]
 struct Rules {
-    voters: Nodes,
+    voters: NodeSet,
     changes: Vec<Change>,
-    terms: u8,
+    term_max: u8,
     /// Members no longer change once a log has this length. Otherwise two opposite changes would undo each other for ever.
-    entries: usize,
+    entries_max: usize,
     /// Old and new voters both count between the two halves of a change.
     joint: bool,
     /// No change is written before the last one is committed.
@@ -123,36 +123,41 @@ fn member(id: u64) -> SeedMember {
 }
 
 /// The membership that the next step of `change` writes, if it writes any.
-fn after(config: Config, change: &Change, rules: &Rules) -> Option<Config> {
-    let up = |set: Nodes| ids(set).map(|id| id + 1).collect::<BTreeSet<u64>>();
-    let down = |set: BTreeSet<u64>| mask(set.into_iter().map(|id| id - 1));
-    let roll = Roll {
-        configs: config.before.into_iter().chain([config.voters]).map(up).collect(),
-        members: ids(config.all())
+fn config_after_step(config: Config, change: &Change, rules: &Rules) -> Option<Config> {
+    let to_node_ids = |set: NodeSet| ids(set).map(|id| id + 1).collect::<BTreeSet<u64>>();
+    let to_model_ids = |set: BTreeSet<u64>| node_set(set.into_iter().map(|id| id - 1));
+    let membership = MembershipView {
+        configs: config
+            .previous_voters
+            .into_iter()
+            .chain([config.voters])
+            .map(to_node_ids)
+            .collect(),
+        members: ids(config.all_members())
             .map(|id| (id + 1, peer(id)))
             .collect::<BTreeMap<_, _>>(),
     };
-    let step = next_step(&roll, change, |_| true).ok()?;
+    let step = next_step(&membership, change, |_| true).ok()?;
     let learners = config.learners;
     Some(match step {
-        Step::Done | Step::Readdress(..) => return None,
+        Step::Done | Step::SetAddress(..) => return None,
         Step::Finish(voters) => Config {
-            before: None,
-            voters: down(voters),
+            previous_voters: None,
+            voters: to_model_ids(voters),
             learners,
         },
-        Step::Learn(id, _) => Config {
+        Step::AddLearner(id, _) => Config {
             learners: learners | 1 << (id - 1),
             ..config
         },
-        Step::Forget(id) => Config {
+        Step::RemoveLearner(id) => Config {
             learners: learners & !(1 << (id - 1)),
             ..config
         },
-        Step::Vote { voters, .. } => {
-            let voters = down(voters);
+        Step::SetVoters { voters, .. } => {
+            let voters = to_model_ids(voters);
             Config {
-                before: rules.joint.then_some(config.voters),
+                previous_voters: rules.joint.then_some(config.voters),
                 voters,
                 learners: learners & !voters,
             }
@@ -160,12 +165,12 @@ fn after(config: Config, change: &Change, rules: &Rules) -> Option<Config> {
     })
 }
 
-impl World {
-    fn new(rules: &Rules) -> World {
+impl ClusterState {
+    fn new(rules: &Rules) -> ClusterState {
         let first = (
             0,
-            What::Members(Config {
-                before: None,
+            Payload::Members(Config {
+                previous_voters: None,
                 voters: rules.voters,
                 learners: 0,
             }),
@@ -178,31 +183,31 @@ impl World {
             },
             ..Node::default()
         };
-        World {
+        ClusterState {
             nodes: [0, 1, 2, 3, 4].map(node),
-            writes: 1,
+            writes_left: 1,
             committed: vec![first],
         }
     }
 
     /// Returns all successor states. If a successor loses a committed entry, returns an error that describes the entry.
-    fn next(&self, rules: &Rules) -> Result<Vec<World>, String> {
+    fn successors(&self, rules: &Rules) -> Result<Vec<ClusterState>, String> {
         let mut next = Vec::new();
         for id in 0..self.nodes.len() {
-            self.elections(id, rules, &mut next)?;
-            if self.nodes[id].leads.is_some() {
-                self.leads(id, rules, &mut next)?;
+            self.add_elections(id, rules, &mut next)?;
+            if self.nodes[id].leader_state.is_some() {
+                self.add_leader_steps(id, rules, &mut next)?;
             }
         }
         Ok(next)
     }
 
-    fn elections(&self, id: usize, rules: &Rules, next: &mut Vec<World>) -> Result<(), String> {
+    fn add_elections(&self, id: usize, rules: &Rules, next: &mut Vec<ClusterState>) -> Result<(), String> {
         let node = &self.nodes[id];
         let (Some((_, config)), term) = (node.config(), node.term + 1) else {
             return Ok(());
         };
-        if term > rules.terms {
+        if term > rules.term_max {
             return Ok(());
         }
         let up_to_date = |other: &Node| {
@@ -214,86 +219,90 @@ impl World {
             let o = &self.nodes[other as usize];
             other as usize != id && o.term < term && up_to_date(o)
         };
-        let voters = config.before.unwrap_or(0) | config.voters;
-        let may = mask(ids(voters & !me).filter(|other| grants(*other)));
+        let voters = config.previous_voters.unwrap_or(0) | config.voters;
+        let possible_voters = node_set(ids(voters & !me).filter(|other| grants(*other)));
         // Try every majority that has no spare vote.
-        for others in (0..=may).filter(|set| set & !may == 0) {
+        for others in (0..=possible_voters).filter(|set| set & !possible_voters == 0) {
             let granted = others | me;
-            let spare = ids(others).any(|other| config.carries(granted & !(1 << other)));
-            if !config.carries(granted) || spare {
+            let spare = ids(others).any(|other| config.is_quorum(granted & !(1 << other)));
+            if !config.is_quorum(granted) || spare {
                 continue;
             }
-            let mut world = self.clone();
+            let mut cluster = self.clone();
             for voter in ids(granted) {
-                world.nodes[voter as usize].term = term;
-                world.nodes[voter as usize].leads = None;
+                cluster.nodes[voter as usize].term = term;
+                cluster.nodes[voter as usize].leader_state = None;
             }
-            let leader = &mut world.nodes[id];
+            let leader = &mut cluster.nodes[id];
             if !leader.log.starts_with(&self.committed) {
                 return Err(format!("node {id} leads without {:?}: {self:?}", self.committed));
             }
-            leader.log.push((term, What::Blank));
-            let mut has = [0; 5];
-            has[id] = leader.log.len() as u8;
-            leader.leads = Some((0, has));
-            next.push(world);
+            leader.log.push((term, Payload::Blank));
+            let mut log_lengths = [0; 5];
+            log_lengths[id] = leader.log.len() as u8;
+            leader.leader_state = Some((0, log_lengths));
+            next.push(cluster);
         }
         Ok(())
     }
 
-    fn leads(&self, id: usize, rules: &Rules, next: &mut Vec<World>) -> Result<(), String> {
+    fn add_leader_steps(&self, id: usize, rules: &Rules, next: &mut Vec<ClusterState>) -> Result<(), String> {
         let node = &self.nodes[id];
-        let (Some((committed, has)), Some((config_at, config))) = (node.leads, node.config()) else {
+        let (Some((committed, log_lengths)), Some((config_at, config))) = (node.leader_state, node.config())
+        else {
             return Ok(());
         };
-        let mut append = |what: What, writes: u8| {
-            let mut world = self.clone();
-            let leader = &mut world.nodes[id];
-            leader.log.push((leader.term, what));
-            let mut has = has;
-            has[id] = leader.log.len() as u8;
-            leader.leads = Some((committed, has));
-            world.writes = writes;
-            next.push(world);
+        let mut append = |payload: Payload, writes: u8| {
+            let mut cluster = self.clone();
+            let leader = &mut cluster.nodes[id];
+            leader.log.push((leader.term, payload));
+            let mut log_lengths = log_lengths;
+            log_lengths[id] = leader.log.len() as u8;
+            leader.leader_state = Some((committed, log_lengths));
+            cluster.writes_left = writes;
+            next.push(cluster);
         };
         // As in `Consensus::leading`, the leader must have applied an entry of its own term.
         let settled = committed
             .checked_sub(1)
             .is_some_and(|last| node.log[last].0 == node.term);
-        if settled && self.writes > 0 {
-            append(What::Write, self.writes - 1);
+        if settled && self.writes_left > 0 {
+            append(Payload::Write, self.writes_left - 1);
         }
-        if settled && node.log.len() < rules.entries && (config_at < committed || !rules.one_at_a_time) {
+        if settled && node.log.len() < rules.entries_max && (config_at < committed || !rules.one_at_a_time) {
             for change in &rules.changes {
-                if let Some(config) = after(config, change, rules) {
-                    append(What::Members(config), self.writes);
+                if let Some(config) = config_after_step(config, change, rules) {
+                    append(Payload::Members(config), self.writes_left);
                 }
             }
         }
-        for to in ids(config.all()).map(|to| to as usize).filter(|to| *to != id) {
+        for to in ids(config.all_members())
+            .map(|to| to as usize)
+            .filter(|to| *to != id)
+        {
             let follower = &self.nodes[to];
-            if follower.term > node.term || usize::from(has[to]) == node.log.len() {
+            if follower.term > node.term || usize::from(log_lengths[to]) == node.log.len() {
                 continue;
             }
-            let same = follower
+            let common_prefix = follower
                 .log
                 .iter()
                 .zip(&node.log)
                 .take_while(|(a, b)| a == b)
                 .count();
-            let mut world = self.clone();
-            let follower = &mut world.nodes[to];
+            let mut cluster = self.clone();
+            let follower = &mut cluster.nodes[to];
             follower.term = node.term;
-            follower.leads = None;
-            if same < node.log.len() {
-                follower.log.truncate(same);
-                follower.log.push(node.log[same]);
+            follower.leader_state = None;
+            if common_prefix < node.log.len() {
+                follower.log.truncate(common_prefix);
+                follower.log.push(node.log[common_prefix]);
             }
-            let mut has = has;
-            has[to] = (same + 1).min(node.log.len()) as u8;
-            world.nodes[id].leads = Some((committed, has));
-            world.commit(id, config)?;
-            next.push(world);
+            let mut log_lengths = log_lengths;
+            log_lengths[to] = (common_prefix + 1).min(node.log.len()) as u8;
+            cluster.nodes[id].leader_state = Some((committed, log_lengths));
+            cluster.commit(id, config)?;
+            next.push(cluster);
         }
         Ok(())
     }
@@ -301,11 +310,14 @@ impl World {
     /// Commits the longest prefix that a majority has and that ends with an entry of the leader's own term.
     fn commit(&mut self, id: usize, config: Config) -> Result<(), String> {
         let node = &mut self.nodes[id];
-        let Some((committed, has)) = node.leads else {
+        let Some((committed, log_lengths)) = node.leader_state else {
             return Ok(());
         };
-        let carried =
-            |end: usize| config.carries(mask((0..5).filter(|n| usize::from(has[*n as usize]) >= end)));
+        let carried = |end: usize| {
+            config.is_quorum(node_set(
+                (0..5).filter(|n| usize::from(log_lengths[*n as usize]) >= end),
+            ))
+        };
         let ends = (committed + 1..=node.log.len()).rev();
         let Some(end) = ends
             .into_iter()
@@ -313,7 +325,7 @@ impl World {
         else {
             return Ok(());
         };
-        node.leads = Some((end, has));
+        node.leader_state = Some((end, log_lengths));
         let log = node.log[..end].to_vec();
         let shorter = log.len().min(self.committed.len());
         if log[..shorter] != self.committed[..shorter] {
@@ -328,13 +340,13 @@ impl World {
 
 /// Visits every state, and returns their number.
 fn explore(rules: &Rules) -> Result<usize, String> {
-    let first = World::new(rules);
+    let first = ClusterState::new(rules);
     let mut seen = BTreeSet::from([first.clone()]);
-    let mut left = VecDeque::from([first]);
-    while let Some(world) = left.pop_front() {
-        for next in world.next(rules)? {
+    let mut queue = VecDeque::from([first]);
+    while let Some(cluster) = queue.pop_front() {
+        for next in cluster.successors(rules)? {
             if seen.insert(next.clone()) {
-                left.push_back(next);
+                queue.push_back(next);
             }
         }
     }
@@ -348,22 +360,22 @@ fn replace() -> Rules {
             old: "n0".into(),
             new: member(3),
         }],
-        terms: 2,
-        entries: usize::MAX,
+        term_max: 2,
+        entries_max: usize::MAX,
         joint: true,
         one_at_a_time: true,
     }
 }
 
 #[test]
-fn no_interleaving_of_a_change_of_members_loses_what_was_committed() {
+fn no_interleaving_of_membership_changes_loses_a_committed_entry() {
     let two = Rules {
         voters: 0b0011,
         changes: vec![Change::Add(member(2)), Change::Remove("n0".into())],
         ..replace()
     };
     let outdated = Rules {
-        entries: 6,
+        entries_max: 6,
         voters: 0b0011,
         changes: vec![
             Change::Align(vec![member(1), member(2)]),
@@ -371,14 +383,14 @@ fn no_interleaving_of_a_change_of_members_loses_what_was_committed() {
         ],
         ..replace()
     };
-    for (what, rules) in [
+    for (payload, rules) in [
         ("a replacement", replace()),
         ("an alignment beside an outdated one", outdated),
         ("two changes at once", two),
     ] {
-        let states = explore(&rules).unwrap_or_else(|lost| panic!("{what}: {lost}"));
-        println!("{what}: {states} states");
-        assert!(states > 1000, "{what}: {states} states");
+        let states = explore(&rules).unwrap_or_else(|lost| panic!("{payload}: {lost}"));
+        println!("{payload}: {states} states");
+        assert!(states > 1000, "{payload}: {states} states");
     }
 }
 

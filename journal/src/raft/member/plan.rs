@@ -7,8 +7,8 @@
 //!
 //! | voters (learners) | next step |
 //! |---|---|
-//! | 1 2 3 | `Learn`: 4 receives the journal, and does not vote |
-//! | 1 2 3 (4) | `Vote`: once 4 has caught up and holds the base |
+//! | 1 2 3 | `AddLearner`: 4 receives the journal, and does not vote |
+//! | 1 2 3 (4) | `SetVoters`: once 4 has caught up and holds the base |
 //! | 1 2 3 and 1 2 3 4 | `Finish`: the leader died between the two halves |
 //! | 1 2 3 4 | `Done` |
 
@@ -46,7 +46,7 @@ pub enum Change {
 
 /// The current membership.
 #[derive(Clone, Debug)]
-pub(in super::super) struct Roll {
+pub(in super::super) struct MembershipView {
     /// The voters. There are two sets between the two halves of a change.
     pub(in super::super) configs: Vec<BTreeSet<u64>>,
     /// All members, including learners.
@@ -61,13 +61,13 @@ pub(in super::super) enum Step {
     /// Write the second half of a change whose first half is in the log. These are the final voters.
     Finish(BTreeSet<u64>),
     /// Add a node as a learner.
-    Learn(u64, Peer),
+    AddLearner(u64, Peer),
     /// Change a member's address.
-    Readdress(u64, Peer),
+    SetAddress(u64, Peer),
     /// Remove a learner.
-    Forget(u64),
+    RemoveLearner(u64),
     /// Change the voters.
-    Vote {
+    SetVoters {
         /// All future voters.
         voters: BTreeSet<u64>,
         /// The voter that is added, if any.
@@ -76,11 +76,11 @@ pub(in super::super) enum Step {
 }
 
 /// Formats a node id as users read and type it.
-fn shown(id: u64) -> String {
+fn format_node_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
-impl Roll {
+impl MembershipView {
     fn voters(&self) -> BTreeSet<u64> {
         self.configs.last().cloned().unwrap_or_default()
     }
@@ -90,21 +90,22 @@ impl Roll {
         names.join(", ")
     }
 
-    fn called(&self, name: &str) -> Vec<u64> {
-        let called = |(id, peer): (&u64, &Peer)| (peer.name == name || shown(*id) == name).then_some(*id);
+    fn ids_named(&self, name: &str) -> Vec<u64> {
+        let called =
+            |(id, peer): (&u64, &Peer)| (peer.name == name || format_node_id(*id) == name).then_some(*id);
         self.members.iter().filter_map(called).collect()
     }
 
-    fn nobody(&self, name: &str) -> String {
+    fn unknown_member_message(&self, name: &str) -> String {
         format!("no member is called {name}: there are {}", self.names())
     }
 
-    fn one_called(&self, name: &str) -> Result<Option<u64>, String> {
-        match &self.called(name)[..] {
+    fn single_id_named(&self, name: &str) -> Result<Option<u64>, String> {
+        match &self.ids_named(name)[..] {
             [] => Ok(None),
             [id] => Ok(Some(*id)),
             several => {
-                let ids: Vec<_> = several.iter().map(|id| shown(*id)).collect();
+                let ids: Vec<_> = several.iter().map(|id| format_node_id(*id)).collect();
                 Err(format!(
                     "several members are called {name}: say which by its id, {}",
                     ids.join(" or ")
@@ -113,14 +114,14 @@ impl Roll {
         }
     }
 
-    /// Returns the step that makes the member `new` a voter, in place of `instead` if that is given.
-    fn vote(&self, new: u64, instead: Option<u64>) -> Step {
+    /// Returns the step that makes the member `new` a voter, in place of `replaced` if that is given.
+    fn promote_step(&self, new: u64, replaced: Option<u64>) -> Step {
         let mut voters = self.voters();
-        if let Some(old) = instead {
+        if let Some(old) = replaced {
             voters.remove(&old);
         }
         voters.insert(new);
-        Step::Vote {
+        Step::SetVoters {
             voters,
             new: Some(new),
         }
@@ -134,74 +135,77 @@ fn peer(m: &SeedMember) -> Peer {
     }
 }
 
-/// Returns the next step towards `change`. `is_gone` says whether a member of that name was removed recently.
+/// Returns the next step towards `change`. `was_removed` says whether a member of that name was removed recently.
 ///
 /// # Errors
 /// When the change is impossible. The message is for the user.
 pub(in super::super) fn next_step(
-    roll: &Roll,
+    membership: &MembershipView,
     change: &Change,
-    is_gone: impl Fn(&str) -> bool,
+    was_removed: impl Fn(&str) -> bool,
 ) -> Result<Step, String> {
-    let voters = roll.voters();
+    let voters = membership.voters();
     if voters.is_empty() {
         return Err("the cluster has no voters".to_owned());
     }
-    if roll.configs.len() > 1 {
+    if membership.configs.len() > 1 {
         return Ok(Step::Finish(voters));
     }
     match change {
-        Change::Add(new) => add(roll, new),
-        Change::Remove(name) => match roll.one_called(name)? {
-            None if is_gone(name) => Ok(Step::Done),
-            None => Err(roll.nobody(name)),
-            Some(id) if !voters.contains(&id) => Ok(Step::Forget(id)),
+        Change::Add(new) => add(membership, new),
+        Change::Remove(name) => match membership.single_id_named(name)? {
+            None if was_removed(name) => Ok(Step::Done),
+            None => Err(membership.unknown_member_message(name)),
+            Some(id) if !voters.contains(&id) => Ok(Step::RemoveLearner(id)),
             Some(_) if voters.len() == 1 => Err(format!(
                 "{name} is the only voter: without it there is no journal"
             )),
-            Some(id) => Ok(Step::Vote {
+            Some(id) => Ok(Step::SetVoters {
                 voters: voters.into_iter().filter(|v| *v != id).collect(),
                 new: None,
             }),
         },
         Change::Move { name, at } => {
-            let id = roll.one_called(name)?.ok_or_else(|| roll.nobody(name))?;
-            let there = at.node.get();
-            match roll.members.get(&id) {
-                _ if id != there => Err(format!(
+            let id = membership
+                .single_id_named(name)?
+                .ok_or_else(|| membership.unknown_member_message(name))?;
+            let responding_id = at.node.get();
+            match membership.members.get(&id) {
+                _ if id != responding_id => Err(format!(
                     "at {} is another node than {name}: {} ({}). To put it in the place of {name}, replace {name} by it",
                     at.address,
                     at.name,
-                    shown(there)
+                    format_node_id(responding_id)
                 )),
                 Some(known) if known.address == at.address => Ok(Step::Done),
-                _ => Ok(Step::Readdress(id, peer(at))),
+                _ => Ok(Step::SetAddress(id, peer(at))),
             }
         }
-        Change::Replace { old, new } => replace(roll, old, new, is_gone),
-        Change::Align(wanted) => align(roll, wanted),
+        Change::Replace { old, new } => replace(membership, old, new, was_removed),
+        Change::Align(wanted) => align(membership, wanted),
     }
 }
 
 /// Adds or replaces one voter at a time, and removes voters only after all additions.
-fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
+fn align(membership: &MembershipView, wanted: &[SeedMember]) -> Result<Step, String> {
     if wanted.is_empty() {
         return Err("no voter is named".to_owned());
     }
-    let mut voters = roll.voters();
+    let mut voters = membership.voters();
     let unwanted = || {
-        roll.members
+        membership
+            .members
             .iter()
             .filter(|(id, _)| !wanted.iter().any(|m| m.node.get() == **id))
     };
     if let Some((learner, _)) = unwanted().find(|(id, _)| !voters.contains(id)) {
-        return Ok(Step::Forget(*learner));
+        return Ok(Step::RemoveLearner(*learner));
     }
     for member in wanted {
         let id = member.node.get();
-        match roll.members.get(&id) {
-            None => return Ok(Step::Learn(id, peer(member))),
-            Some(known) if known.address != member.address => return Ok(Step::Readdress(id, peer(member))),
+        match membership.members.get(&id) {
+            None => return Ok(Step::AddLearner(id, peer(member))),
+            Some(known) if known.address != member.address => return Ok(Step::SetAddress(id, peer(member))),
             Some(_) => {}
         }
     }
@@ -210,26 +214,26 @@ fn align(roll: &Roll, wanted: &[SeedMember]) -> Result<Step, String> {
         let old = unwanted()
             .max_by_key(|(_, old)| old.name == new.name)
             .filter(|_| voters.len() > 1);
-        return Ok(roll.vote(new.node.get(), old.map(|(id, _)| *id)));
+        return Ok(membership.promote_step(new.node.get(), old.map(|(id, _)| *id)));
     }
     if unwanted().next().is_none() {
         return Ok(Step::Done);
     }
     // Remove all unwanted voters at once. After a single removal, the remaining dead voters might still prevent a majority.
     voters.retain(|id| wanted.iter().any(|m| m.node.get() == *id));
-    Ok(Step::Vote { voters, new: None })
+    Ok(Step::SetVoters { voters, new: None })
 }
 
-fn add(roll: &Roll, new: &SeedMember) -> Result<Step, String> {
+fn add(membership: &MembershipView, new: &SeedMember) -> Result<Step, String> {
     let id = new.node.get();
-    if let Some(known) = roll.members.get(&id) {
-        return Ok(match roll.voters().contains(&id) {
-            _ if known.address != new.address => Step::Readdress(id, peer(new)),
+    if let Some(known) = membership.members.get(&id) {
+        return Ok(match membership.voters().contains(&id) {
+            _ if known.address != new.address => Step::SetAddress(id, peer(new)),
             true => Step::Done,
-            false => roll.vote(id, None),
+            false => membership.promote_step(id, None),
         });
     }
-    if let Some(other) = roll
+    if let Some(other) = membership
         .members
         .values()
         .find(|p| p.name == new.name || p.address == new.address)
@@ -238,49 +242,54 @@ fn add(roll: &Roll, new: &SeedMember) -> Result<Step, String> {
             "{} at {} is a member already, and not this node ({}): if that one is gone for good, replace {} by the new one",
             other.name,
             other.address,
-            shown(id),
+            format_node_id(id),
             other.name
         ));
     }
-    if roll.members.len() >= MEMBERS_MAX {
+    if membership.members.len() >= MEMBERS_MAX {
         return Err(format!(
             "there are {MEMBERS_MAX} members already, as many as there can be"
         ));
     }
-    Ok(Step::Learn(id, peer(new)))
+    Ok(Step::AddLearner(id, peer(new)))
 }
 
-fn replace(roll: &Roll, old: &str, new: &SeedMember, is_gone: impl Fn(&str) -> bool) -> Result<Step, String> {
+fn replace(
+    membership: &MembershipView,
+    old: &str,
+    new: &SeedMember,
+    was_removed: impl Fn(&str) -> bool,
+) -> Result<Step, String> {
     let id = new.node.get();
-    let others: Vec<u64> = roll
-        .called(old)
+    let others: Vec<u64> = membership
+        .ids_named(old)
         .into_iter()
         .filter(|other| *other != id)
         .collect();
-    let known = roll.members.get(&id);
-    let votes = roll.voters().contains(&id);
+    let known = membership.members.get(&id);
+    let votes = membership.voters().contains(&id);
     if let Some(known) = known
         && known.address != new.address
     {
-        return Ok(Step::Readdress(id, peer(new)));
+        return Ok(Step::SetAddress(id, peer(new)));
     }
     match (&others[..], known) {
-        ([], Some(known)) if known.name == old || is_gone(old) => Ok(match votes {
+        ([], Some(known)) if known.name == old || was_removed(old) => Ok(match votes {
             true => Step::Done,
-            false => roll.vote(id, None),
+            false => membership.promote_step(id, None),
         }),
         ([], Some(known)) if votes => Err(format!(
             "{}. {} at {} votes already: if it was to take that place, it has",
-            roll.nobody(old),
+            membership.unknown_member_message(old),
             known.name,
             known.address
         )),
-        ([], _) => Err(roll.nobody(old)),
+        ([], _) => Err(membership.unknown_member_message(old)),
         ([_], Some(_)) if votes => Err(format!("{} is a voter already", new.name)),
-        ([_], None) => Ok(Step::Learn(id, peer(new))),
-        ([old], Some(_)) => Ok(match roll.voters().contains(old) {
-            true => roll.vote(id, Some(*old)),
-            false => Step::Forget(*old),
+        ([_], None) => Ok(Step::AddLearner(id, peer(new))),
+        ([old], Some(_)) => Ok(match membership.voters().contains(old) {
+            true => membership.promote_step(id, Some(*old)),
+            false => Step::RemoveLearner(*old),
         }),
         _ => Err(format!(
             "several members are called {old}: remove what is gone by its id"
@@ -293,10 +302,10 @@ mod tests {
     use super::*;
     use redoubt_types::NodeId;
 
-    fn roll(configs: &[&[u64]], learners: &[u64]) -> Roll {
+    fn roll(configs: &[&[u64]], learners: &[u64]) -> MembershipView {
         let configs: Vec<BTreeSet<u64>> = configs.iter().map(|c| c.iter().copied().collect()).collect();
         let all = configs.iter().flatten().chain(learners);
-        Roll {
+        MembershipView {
             members: all.map(|id| (*id, peer(&node(*id)))).collect(),
             configs,
         }
@@ -310,12 +319,12 @@ mod tests {
         }
     }
 
-    fn next(roll: &Roll, change: &Change) -> Result<Step, String> {
+    fn next(roll: &MembershipView, change: &Change) -> Result<Step, String> {
         next_step(roll, change, |name| name == "n9")
     }
 
     fn vote(voters: &[u64], new: Option<u64>) -> Result<Step, String> {
-        Ok(Step::Vote {
+        Ok(Step::SetVoters {
             voters: voters.iter().copied().collect(),
             new,
         })
@@ -336,9 +345,9 @@ mod tests {
             let change = Change::Align(ids(to).into_iter().map(node).collect());
             for _ in 0..10 {
                 match next(&roll, &change).unwrap() {
-                    Step::Learn(id, peer) => drop(roll.members.insert(id, peer)),
-                    Step::Forget(id) => drop(roll.members.remove(&id)),
-                    Step::Vote { voters, .. } => {
+                    Step::AddLearner(id, peer) => drop(roll.members.insert(id, peer)),
+                    Step::RemoveLearner(id) => drop(roll.members.remove(&id)),
+                    Step::SetVoters { voters, .. } => {
                         let before = std::mem::replace(&mut roll.configs[0], voters.clone());
                         assert!(!before.is_disjoint(&voters), "nobody could lead through it");
                         roll.members
@@ -355,10 +364,10 @@ mod tests {
     }
 
     #[test]
-    fn a_change_goes_on_wherever_it_was_cut() {
+    fn an_interrupted_change_resumes_at_any_step() {
         let three = roll(&[&[1, 2, 3]], &[]);
         let add = Change::Add(node(4));
-        assert_eq!(next(&three, &add), Ok(Step::Learn(4, peer(&node(4)))));
+        assert_eq!(next(&three, &add), Ok(Step::AddLearner(4, peer(&node(4)))));
         assert_eq!(
             next(&roll(&[&[1, 2, 3]], &[4]), &add),
             vote(&[1, 2, 3, 4], Some(4))
@@ -371,7 +380,7 @@ mod tests {
             old: "n1".into(),
             new: node(4),
         };
-        assert_eq!(next(&three, &replace), Ok(Step::Learn(4, peer(&node(4)))));
+        assert_eq!(next(&three, &replace), Ok(Step::AddLearner(4, peer(&node(4)))));
         assert_eq!(
             next(&roll(&[&[1, 2, 3]], &[4]), &replace),
             vote(&[2, 3, 4], Some(4))
@@ -379,7 +388,7 @@ mod tests {
 
         let remove = Change::Remove("n3".into());
         assert_eq!(next(&three, &remove), vote(&[1, 2], None));
-        assert_eq!(next(&roll(&[&[1, 2]], &[3]), &remove), Ok(Step::Forget(3)));
+        assert_eq!(next(&roll(&[&[1, 2]], &[3]), &remove), Ok(Step::RemoveLearner(3)));
         assert_eq!(
             next(&three, &Change::Remove("n9".into())),
             Ok(Step::Done),
@@ -392,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_called_done_that_changed_nothing() {
+    fn a_change_without_effect_is_not_reported_as_done() {
         let three = roll(&[&[1, 2, 3]], &[]);
         let replace = |old: &str, new| Change::Replace { old: old.into(), new };
         let refused = next(&three, &replace("nobody", node(3))).unwrap_err();
@@ -416,7 +425,7 @@ mod tests {
             address: "elsewhere:3".into(),
             ..node(3)
         };
-        let step = Ok(Step::Readdress(3, peer(&moved)));
+        let step = Ok(Step::SetAddress(3, peer(&moved)));
         assert_eq!(next(&three, &replace("n3", moved.clone())), step);
         let change = Change::Move {
             name: "n3".into(),
@@ -436,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_members_name_or_address_is_not_added_beside_it() {
+    fn a_node_with_a_members_name_or_address_is_not_added() {
         let three = roll(&[&[1, 2, 3]], &[]);
         let wiped = SeedMember {
             node: NodeId::new(7).unwrap(),

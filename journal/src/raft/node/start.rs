@@ -1,20 +1,20 @@
 //! Builds a copy from its opened directory, and starts its tasks.
 
-use super::Node;
+use super::JournalCopy;
 use crate::catalog::DEFAULT_NUMBER;
 use crate::raft::addresses::AddressKeeper;
 use crate::raft::addresses::book::Addresses;
 use crate::raft::aside::RepairTrigger;
 use crate::raft::bases::{BaseChecker, Compaction};
 use crate::raft::calls::Transport;
-use crate::raft::checkpoint::{Checkpoint, began_as};
+use crate::raft::checkpoint::{Checkpoint, original_cluster_id};
 use crate::raft::condition::Conditions;
 use crate::raft::config::{NodeConfig, NodeError};
 use crate::raft::consensus::Consensus;
 use crate::raft::fetch::BaseFetcher;
-use crate::raft::machine::{JournalState, Machine};
+use crate::raft::machine::{JournalState, StateMachine};
 use crate::raft::member::MemberChanges;
-use crate::raft::open::{CopyConfig, Directory};
+use crate::raft::open::{CopyConfig, OpenDirectory};
 use crate::raft::outlook::DiskSpace;
 use crate::raft::pages::Pages;
 use crate::raft::peers::Peers;
@@ -29,19 +29,22 @@ use redoubt_env::Env;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
-impl Node {
+impl JournalCopy {
     /// Opens the data directory, and starts Raft if the node belongs to a cluster.
     ///
     /// # Errors
     /// When the directory is locked, damaged below what is known durable, or of an unknown format.
-    pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<Node>, NodeError> {
-        let copy = CopyConfig::of_default(env, config);
+    pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<JournalCopy>, NodeError> {
+        let copy = CopyConfig::for_default_journal(env, config);
         let directory = copy.open_directory()?;
-        Node::start(copy, directory).await
+        JournalCopy::start(copy, directory).await
     }
 
-    /// The part of [`Node::open`] that does not block.
-    pub(crate) async fn start(copy: CopyConfig, directory: Directory) -> Result<Arc<Node>, NodeError> {
+    /// The part of [`JournalCopy::open`] that does not block.
+    pub(crate) async fn start(
+        copy: CopyConfig,
+        directory: OpenDirectory,
+    ) -> Result<Arc<JournalCopy>, NodeError> {
         let (env, every) = (&copy.env, copy.config.checkpoint_every);
         let (storage, recovered) = (&directory.storage, &directory.recovered);
         let committed = recovered.committed.as_ref().map(log_id_from_disk);
@@ -49,18 +52,24 @@ impl Node {
             None => None,
             Some(bytes) => Some(Checkpoint::decode(bytes).ok_or(NodeError::Beginning)?),
         };
-        let began_as = began_as(beginning.as_ref(), storage).await;
+        let began_as = original_cluster_id(beginning.as_ref(), storage).await;
         let checkpoint = began_as.and_then(|c| Checkpoint::newest(storage, committed, c));
-        let state = JournalState::from(checkpoint.or_else(|| beginning.clone()), every, env);
-        let machine = Machine::new(env.clone(), storage.clone(), state, beginning);
-        let node = Arc::new(Node::assemble(copy, directory, machine));
-        let steward = node.env.spawn(Node::look_after(Arc::downgrade(&node)));
-        let bases = node.env.spawn(Node::keep_bases(Arc::downgrade(&node)));
-        let scrub = node.env.spawn(Node::scrub_bases(Arc::downgrade(&node)));
-        let room = node.env.spawn(Node::keep_room(Arc::downgrade(&node)));
-        let acquainted = node.env.spawn(Node::keep_acquainted(Arc::downgrade(&node)));
-        let stewards = vec![steward, bases, scrub, room, acquainted];
-        *node.stewards.lock().unwrap_or_else(PoisonError::into_inner) = stewards;
+        let state = JournalState::from_checkpoint(checkpoint.or_else(|| beginning.clone()), every, env);
+        let machine = StateMachine::new(env.clone(), storage.clone(), state, beginning);
+        let node = Arc::new(JournalCopy::assemble(copy, directory, machine));
+        let leadership_task = node
+            .env
+            .spawn(JournalCopy::watch_disk_condition(Arc::downgrade(&node)));
+        let bases = node.env.spawn(JournalCopy::maintain_bases(Arc::downgrade(&node)));
+        let scrub = node.env.spawn(JournalCopy::scrub_bases(Arc::downgrade(&node)));
+        let space_task = node
+            .env
+            .spawn(JournalCopy::watch_free_space(Arc::downgrade(&node)));
+        let address_task = node
+            .env
+            .spawn(JournalCopy::track_addresses(Arc::downgrade(&node)));
+        let stewards = vec![leadership_task, bases, scrub, space_task, address_task];
+        *node.upkeep_tasks.lock().unwrap_or_else(PoisonError::into_inner) = stewards;
         let seed = node.identity().cluster.clone();
         if let Some(seed) = seed {
             node.start_raft(&seed).await?;
@@ -69,7 +78,7 @@ impl Node {
     }
 
     /// Creates the copy's jobs. Each job gets only jobs that were created before it.
-    fn assemble(copy: CopyConfig, directory: Directory, machine: Machine) -> Node {
+    fn assemble(copy: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
         let (env, config, named) = (copy.env, Arc::new(copy.config), copy.named);
         let (storage, bases, conditions) = (directory.storage, directory.bases, Conditions::default());
         let pages = Arc::new(Pages::new(env.clone(), storage.clone(), config.checkpoint_every));
@@ -81,7 +90,7 @@ impl Node {
             env: env.clone(),
             machine: machine.clone(),
             number: named.as_ref().map_or(DEFAULT_NUMBER, |named| named.number),
-            life: env.random_nonzero(),
+            process_nonce: env.random_nonzero(),
             identity: Mutex::new(directory.recovered.identity.clone()),
             addresses: Addresses::default(),
             raft: watch::Sender::new(None),
@@ -114,7 +123,7 @@ impl Node {
             space: space.clone(),
             storage: storage.clone(),
             is_named: named.is_some(),
-            pulse: Mutex::default(),
+            heartbeat_state: Mutex::default(),
             quiet: watch::Sender::new(false),
         });
         let proposer = Arc::new(Proposer {
@@ -135,7 +144,7 @@ impl Node {
             bases: bases.clone(),
             machine,
         });
-        Node {
+        JournalCopy {
             reads: QuorumReads {
                 env: env.clone(),
                 consensus: consensus.clone(),
@@ -168,7 +177,7 @@ impl Node {
                 proposer: proposer.clone(),
                 space: space.clone(),
                 storage: storage.clone(),
-                turns: Mutex::default(),
+                schedule: Mutex::default(),
             },
             fetcher: BaseFetcher {
                 env: env.clone(),
@@ -197,9 +206,9 @@ impl Node {
             is_named: named.is_some(),
             recovered: directory.recovered,
             bootstrapping: tokio::sync::Mutex::new(()),
-            start_cut: watch::Sender::new(false),
+            start_interrupted: watch::Sender::new(false),
             genesis: Mutex::new(None),
-            stewards: Mutex::default(),
+            upkeep_tasks: Mutex::default(),
             env,
             config,
             journal,

@@ -1,53 +1,53 @@
 //! Runs a copy's background jobs. A task holds the copy only while it works, so a task that sleeps does not keep the copy open.
 
-use super::Node;
+use super::JournalCopy;
 use crate::base::ReadBaseError;
-use crate::raft::addresses::Looks;
+use crate::raft::addresses::ProbeHistory;
 use redoubt_types::limits::BASE_CHUNK_BYTES;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How often a node checks whether it lacks the journal's base.
-const LOOK_AT_BASES_EVERY: Duration = Duration::from_secs(1);
+const CHECK_BASES_EVERY: Duration = Duration::from_secs(1);
 /// How often a node checks its free space.
 const CHECK_SPACE_EVERY: Duration = Duration::from_secs(1);
 /// How often a node checks whether the membership has its current address.
 const CHECK_ADDRESS_EVERY: Duration = Duration::from_millis(500);
 
-impl Node {
+impl JournalCopy {
     /// Hands over the leadership whenever the disk's condition requires it, for as long as the node lives.
-    pub(super) async fn look_after(node: Weak<Node>) {
+    pub(super) async fn watch_disk_condition(node: Weak<JournalCopy>) {
         while let Some(node) = node.upgrade() {
-            let rest = node.transfer.look().await;
-            node.rest(rest).await;
+            let pause = node.transfer.look().await;
+            node.pause_upkeep(pause).await;
         }
     }
 
     /// Fetches and repairs bases and trims the log, for as long as the node lives.
-    pub(super) async fn keep_bases(node: Weak<Node>) {
-        let mut told = String::new();
+    pub(super) async fn maintain_bases(node: Weak<JournalCopy>) {
+        let mut last_logged = String::new();
         while let Some(node) = node.upgrade() {
-            match node.look_at_bases().await {
-                Ok(()) => told.clear(),
+            match node.check_and_trim_bases().await {
+                Ok(()) => last_logged.clear(),
                 // Log each reason once, rather than each attempt.
-                Err(why) if why != told => {
+                Err(why) if why != last_logged => {
                     tracing::warn!("{why}");
-                    told = why;
+                    last_logged = why;
                 }
                 Err(_) => {}
             }
-            if told.is_empty() {
-                node.rest(LOOK_AT_BASES_EVERY).await;
+            if last_logged.is_empty() {
+                node.pause_upkeep(CHECK_BASES_EVERY).await;
                 continue;
             }
             let env = node.env().clone();
             drop(node);
-            env.sleep(LOOK_AT_BASES_EVERY).await;
+            env.sleep(CHECK_BASES_EVERY).await;
         }
     }
 
     /// Rereads all bases periodically, for as long as the node lives. This finds damage while other nodes still have intact copies.
-    pub(super) async fn scrub_bases(node: Weak<Node>) {
+    pub(super) async fn scrub_bases(node: Weak<JournalCopy>) {
         while let Some(held) = node.upgrade() {
             let (env, every) = (held.env().clone(), held.config().storage.scrub_every);
             let chunks_per_second =
@@ -73,47 +73,47 @@ impl Node {
     }
 
     /// Checks the free space periodically, for as long as the node lives.
-    pub(super) async fn keep_room(node: Weak<Node>) {
+    pub(super) async fn watch_free_space(node: Weak<JournalCopy>) {
         while let Some(node) = node.upgrade() {
-            if let Err(why) = node.space.look_at_room().await {
+            if let Err(why) = node.space.check_free_space().await {
                 tracing::warn!("how much room the next base has is not known: {why}");
             }
-            node.rest(CHECK_SPACE_EVERY).await;
+            node.pause_upkeep(CHECK_SPACE_EVERY).await;
         }
     }
 
     /// Keeps the members' addresses up to date for as long as the node lives.
-    pub(super) async fn keep_acquainted(node: Weak<Node>) {
+    pub(super) async fn track_addresses(node: Weak<JournalCopy>) {
         let mut looks = None;
         while let Some(node) = node.upgrade() {
-            let looks = looks.get_or_insert_with(|| Looks::new(node.env.now()));
-            node.addresses.look_around(looks).await;
+            let looks = looks.get_or_insert_with(|| ProbeHistory::new(node.env.now()));
+            node.addresses.check_addresses(looks).await;
             // Check often at first: a node with a copied directory must find out before it can stand for election.
             let pause = if node.consensus.raft().is_ok() {
                 CHECK_ADDRESS_EVERY
             } else {
                 CHECK_ADDRESS_EVERY / 10
             };
-            node.rest(pause).await;
+            node.pause_upkeep(pause).await;
         }
     }
 
-    async fn look_at_bases(&self) -> Result<(), String> {
+    async fn check_and_trim_bases(&self) -> Result<(), String> {
         let fetched = self.fetcher.fetch_base().await;
-        let mended = match &fetched {
+        let repaired = match &fetched {
             Err(why) if !redoubt_env::planted::on("h19_trims_without_the_base") => Err(format!(
                 "the journal's base is not here, and no other node gave it: {why}"
             )),
-            _ => self.fetcher.mend_bases().await,
+            _ => self.fetcher.repair_bases().await,
         };
         // Trim even after a failure. The base that can't be repaired may be obsolete, or an obsolete base may take the space that the
         // journal's base needs.
-        self.trimmer.trim_what_bases_cover().await?;
-        mended
+        self.trimmer.trim_below_bases().await?;
+        repaired
     }
 
     /// Pauses an upkeep task for `pause`, and then for as long as the journal is quiet. `default` is never quiet.
-    async fn rest(self: Arc<Self>, pause: Duration) {
+    async fn pause_upkeep(self: Arc<Self>, pause: Duration) {
         let (env, mut quiet) = (self.env().clone(), self.heartbeats.quiet.subscribe());
         drop(self);
         env.sleep(pause).await;

@@ -9,7 +9,7 @@ use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
 use std::time::Duration;
 
 /// The preferred follower stands for election after this long without a leader. By then the other followers grant pre-votes.
-pub(super) const PATIENCE: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
+pub(super) const LEADER_SILENCE_MAX: Duration = ELECTION_TIMEOUT_MAX.saturating_add(HEARTBEAT_INTERVAL);
 /// How much longer each further follower waits. It exceeds the heartbeat interval, so two followers rarely split the vote.
 const RANK_STEP: Duration = Duration::from_millis(400);
 /// How much each failed attempt widens the range of the next wait.
@@ -25,10 +25,10 @@ pub(super) struct ElectionTimer {
 }
 
 impl ElectionTimer {
-    /// Returns the timer of a copy that last heard a leader at `heard`, and has `rank` followers before it.
-    pub(super) fn new(heard: BootTime, rank: u32, term: u64) -> Self {
+    /// Returns the timer of a copy that last heard a leader at `last_leader_contact`, and has `rank` followers before it.
+    pub(super) fn new(last_leader_contact: BootTime, rank: u32, term: u64) -> Self {
         ElectionTimer {
-            due: heard.plus(PATIENCE + RANK_STEP * rank),
+            due: last_leader_contact.plus(LEADER_SILENCE_MAX + RANK_STEP * rank),
             term,
             attempts: 0,
         }

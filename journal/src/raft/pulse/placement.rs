@@ -16,7 +16,7 @@ const LONG_PROBATION: Duration = Duration::from_secs(30);
 
 /// Returns the voters in the order in which they should lead the journal `number`. Second choices rotate too, so the remaining nodes share
 /// the journals of a failed node.
-pub(super) fn preference(membership: &Membership, number: u64) -> Vec<u64> {
+pub(super) fn preferred_leaders(membership: &Membership, number: u64) -> Vec<u64> {
     let mut voters: Vec<u64> = membership.voter_ids().collect();
     voters.sort_by_key(|id| membership.get_node(id).map(|peer| &peer.name));
     let count = voters.len() as u64;
@@ -33,36 +33,42 @@ pub(super) struct Probation(BTreeMap<u64, Follower>);
 
 #[derive(Debug)]
 struct Follower {
-    heard_at: BootTime,
-    passes_at: BootTime,
+    responded_at: BootTime,
+    eligible_at: BootTime,
 }
 
 impl Follower {
     fn is_silent(&self, now: BootTime) -> bool {
-        now.since(self.heard_at) >= ELECTION_TIMEOUT_MAX
+        now.since(self.responded_at) >= ELECTION_TIMEOUT_MAX
     }
 }
 
 impl Probation {
     /// Records a follower's response to the heartbeat that all named journals share.
-    pub(super) fn note(&mut self, id: u64, is_level: bool, condition: Condition, now: BootTime) {
+    pub(super) fn record_response(
+        &mut self,
+        id: u64,
+        is_up_to_date: bool,
+        condition: Condition,
+        now: BootTime,
+    ) {
         let follower = self.0.entry(id).or_insert(Follower {
-            heard_at: now,
-            passes_at: now.plus(PROBATION),
+            responded_at: now,
+            eligible_at: now.plus(PROBATION),
         });
         if condition != Condition::Well {
-            follower.passes_at = now.plus(LONG_PROBATION);
-        } else if !is_level || follower.is_silent(now) {
-            follower.passes_at = follower.passes_at.max(now.plus(PROBATION));
+            follower.eligible_at = now.plus(LONG_PROBATION);
+        } else if !is_up_to_date || follower.is_silent(now) {
+            follower.eligible_at = follower.eligible_at.max(now.plus(PROBATION));
         }
-        follower.heard_at = now;
+        follower.responded_at = now;
     }
 
     /// Whether the follower may be asked to lead now. If so, its next probation begins.
-    pub(super) fn take_passed(&mut self, id: u64, now: BootTime) -> bool {
+    pub(super) fn take_if_eligible(&mut self, id: u64, now: BootTime) -> bool {
         match self.0.get_mut(&id) {
-            Some(follower) if follower.passes_at <= now && !follower.is_silent(now) => {
-                follower.passes_at = now.plus(LONG_PROBATION);
+            Some(follower) if follower.eligible_at <= now && !follower.is_silent(now) => {
+                follower.eligible_at = now.plus(LONG_PROBATION);
                 true
             }
             _ => false,
@@ -88,7 +94,9 @@ mod tests {
             (7, peer("learner")),
         ]);
         let membership = Membership::new(vec![[1, 5, 9].into()], nodes).unwrap();
-        let orders: Vec<_> = (0..6).map(|number| preference(&membership, number)).collect();
+        let orders: Vec<_> = (0..6)
+            .map(|number| preferred_leaders(&membership, number))
+            .collect();
         assert_eq!(
             orders,
             [[9, 1, 5], [1, 5, 9], [5, 9, 1], [9, 5, 1], [1, 9, 5], [5, 1, 9]]
@@ -97,20 +105,20 @@ mod tests {
 
     #[test]
     fn a_follower_leads_only_after_it_was_well_for_a_while() {
-        // Returns the first heartbeat, at four a second, at which the follower passes. Heartbeats 8 to 12 get the response `echo`.
-        let passes = |echo: Option<(bool, Condition)>| {
+        // Returns the first heartbeat, at four a second, at which the follower passes. Heartbeats 8 to 12 get the response `response`.
+        let passes = |response: Option<(bool, Condition)>| {
             let mut probation = Probation::default();
-            (0..1000).find(|beat| {
-                let now = BootTime::new(Duration::from_millis(250 * beat));
-                let echo = if (8..=12).contains(beat) {
-                    echo
+            (0..1000).find(|heartbeat| {
+                let now = BootTime::new(Duration::from_millis(250 * heartbeat));
+                let response = if (8..=12).contains(heartbeat) {
+                    response
                 } else {
                     Some((true, Condition::Well))
                 };
-                if let Some((is_level, condition)) = echo {
-                    probation.note(1, is_level, condition, now);
+                if let Some((is_up_to_date, condition)) = response {
+                    probation.record_response(1, is_up_to_date, condition, now);
                 }
-                probation.take_passed(1, now)
+                probation.take_if_eligible(1, now)
             })
         };
         assert_eq!(passes(Some((true, Condition::Well))), Some(20));

@@ -1,8 +1,8 @@
 //! Serves peers while a node repairs its log.
 
-use super::{Others, fetch_refused, fetched, lock};
+use super::{KnownPeers, fetch_refused, fetch_response, lock};
 use crate::raft::addresses::Caller;
-use crate::raft::envelope::meant_for;
+use crate::raft::envelope::check_envelope;
 use crate::storage::Salvage;
 use futures_util::stream::BoxStream;
 use redoubt_proto::v1;
@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// The Raft service of a node under repair.
 pub struct RepairService {
     pub(super) caller: Caller,
-    pub(super) others: Arc<Mutex<Others>>,
+    pub(super) others: Arc<Mutex<KnownPeers>>,
     /// A weak reference, because a connection that outlives the repair must not keep the directory locked.
     pub(super) salvage: Weak<Mutex<Salvage>>,
 }
@@ -22,7 +22,7 @@ pub struct RepairService {
 impl RepairService {
     fn fetch(&self, request: &v1::RaftFetchRequest) -> Result<v1::RaftFetchResponse, String> {
         let cluster = self.caller.cluster.to_string();
-        meant_for(request.envelope.as_ref(), &cluster, self.caller.me)?;
+        check_envelope(request.envelope.as_ref(), &cluster, self.caller.me)?;
         let salvage = self.salvage.upgrade().ok_or("the repair is over")?;
         let salvage = salvage.try_lock().map_err(|_| "it is writing a patch")?;
         let before = request.first.checked_sub(1).and_then(|i| salvage.log_id_at(i));
@@ -30,29 +30,33 @@ impl RepairService {
             .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
             .map_err(|e| e.to_string())?;
         // Send no last record: the end of a log with gaps proves nothing.
-        fetched(records, before, None, salvage.committed_end())
+        fetch_response(records, before, None, salvage.committed_end())
     }
 
     /// Returns this node's identity and the members that it knows. Nodes that are all under repair find each other this way.
-    fn met(&self, request: &v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
+    fn handle_meet(&self, request: &v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
         let to = request.envelope.as_ref().map_or(0, |e| e.to_node);
-        let meant = request.envelope.as_ref().map(|e| v1::RaftEnvelope {
+        let addressed = request.envelope.as_ref().map(|e| v1::RaftEnvelope {
             to_node: if to == 0 { self.caller.me.get() } else { to },
             ..e.clone()
         });
-        meant_for(meant.as_ref(), &self.caller.cluster.to_string(), self.caller.me)?;
+        check_envelope(
+            addressed.as_ref(),
+            &self.caller.cluster.to_string(),
+            self.caller.me,
+        )?;
         let others = lock(&self.others).clone().into_iter();
         let members = others.map(|(node_id, other)| v1::Member {
             node_id,
             name: other.name,
             address: other.address,
         });
-        Ok(self.caller.answer(members.collect(), false))
+        Ok(self.caller.build_response(members.collect(), false))
     }
 }
 
 /// Refuses a request with the status of an unreachable node. During a repair, only `FetchEntries` and `Meet` are served.
-fn not_now<T>() -> Result<Response<T>, Status> {
+fn unavailable<T>() -> Result<Response<T>, Status> {
     Err(Status::unavailable("this node is repairing its log"))
 }
 
@@ -64,54 +68,54 @@ impl Raft for RepairService {
         &self,
         _: Request<Streaming<v1::RaftAppendRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn vote(&self, _: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn pre_vote(
         &self,
         _: Request<v1::RaftVoteRequest>,
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn transfer_leader(
         &self,
         _: Request<v1::RaftTransferRequest>,
     ) -> Result<Response<v1::RaftTransferResponse>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn read_index(
         &self,
         _: Request<v1::RaftReadIndexRequest>,
     ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn current_vote(
         &self,
         _: Request<v1::RaftCurrentVoteRequest>,
     ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn fetch_entries(
         &self,
         request: Request<v1::RaftFetchRequest>,
     ) -> Result<Response<v1::RaftFetchResponse>, Status> {
-        let answer = self.fetch(request.get_ref());
-        Ok(Response::new(answer.unwrap_or_else(fetch_refused)))
+        let response = self.fetch(request.get_ref());
+        Ok(Response::new(response.unwrap_or_else(fetch_refused)))
     }
 
     async fn meet(
         &self,
         request: Request<v1::RaftMeetRequest>,
     ) -> Result<Response<v1::RaftMeetResponse>, Status> {
-        let met = self.met(request.get_ref());
+        let met = self.handle_meet(request.get_ref());
         Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
             refused: Some(why),
             ..Default::default()
@@ -122,13 +126,13 @@ impl Raft for RepairService {
         &self,
         _: Request<v1::RaftSnapshotRequest>,
     ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
-        not_now()
+        unavailable()
     }
 
     async fn holds_base(
         &self,
         _: Request<v1::RaftHoldsBaseRequest>,
     ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
-        not_now()
+        unavailable()
     }
 }

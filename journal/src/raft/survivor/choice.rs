@@ -2,7 +2,7 @@
 
 use super::Survivor;
 
-/// Two terms of one cluster never differ by this much. A recovery always raises the term by more ([`super::TERMS_APART`]).
+/// Two terms of one cluster never differ by this much. A recovery always raises the term by more ([`super::TERM_GAP`]).
 const ELECTIONS_MAX: u64 = 1 << 20;
 
 /// Returns the index of the survivor whose log goes furthest. It has every acknowledged write that any survivor has. The first survivor
@@ -14,7 +14,7 @@ pub fn furthest(survivors: &[Survivor]) -> Result<usize, String> {
     let Some(first) = survivors.first() else {
         return Err("no directory was named".to_owned());
     };
-    if let Some(other) = survivors.iter().find(|s| !is_of_one_log(s, first)) {
+    if let Some(other) = survivors.iter().find(|s| !is_same_cluster(s, first)) {
         return Err(format!(
             "{} is of cluster {}, and {} of {}: only directories of one cluster can be compared",
             first.name, first.cluster, other.name, other.cluster
@@ -30,17 +30,17 @@ pub fn furthest(survivors: &[Survivor]) -> Result<usize, String> {
 }
 
 /// Whether both logs belong to one cluster. After an interrupted recovery, a node has the new cluster id but still its old log.
-fn is_of_one_log(a: &Survivor, b: &Survivor) -> bool {
-    let is_cut_off = || {
-        let began_alike = a.began_as.is_some() && a.began_as == b.began_as;
-        began_alike && a.end.term.abs_diff(b.end.term) < ELECTIONS_MAX
+fn is_same_cluster(a: &Survivor, b: &Survivor) -> bool {
+    let is_interrupted_recovery = || {
+        let same_origin = a.began_as.is_some() && a.began_as == b.began_as;
+        same_origin && a.end.term.abs_diff(b.end.term) < ELECTIONS_MAX
     };
-    a.cluster == b.cluster || is_cut_off()
+    a.cluster == b.cluster || is_interrupted_recovery()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{LogEnd, Pace, TERMS_APART};
+    use super::super::{LogEnd, TERM_GAP, WriteRate};
     use super::*;
     use crate::append::Position;
     use redoubt_types::{ClusterId, NodeId};
@@ -56,7 +56,7 @@ mod tests {
             position: Position::default(),
             committed: Position::default(),
             captured: None,
-            pace: Pace::default(),
+            pace: WriteRate::default(),
             members: Vec::new(),
             lacks_base: None,
             damage: Vec::new(),
@@ -66,15 +66,15 @@ mod tests {
 
     #[test]
     fn a_later_term_goes_before_a_longer_log() {
-        let of = |ends: &[(u64, u64)]| {
+        let furthest_of = |ends: &[(u64, u64)]| {
             let all: Vec<_> = ends.iter().map(|(t, i)| survivor(1, *t, *i)).collect();
             furthest(&all)
         };
-        assert_eq!(of(&[(3, 10), (3, 12), (3, 11)]), Ok(1));
+        assert_eq!(furthest_of(&[(3, 10), (3, 12), (3, 11)]), Ok(1));
         // Records of term 4 replaced those records of term 3 that no majority had.
-        assert_eq!(of(&[(3, 900), (4, 20)]), Ok(1));
-        assert_eq!(of(&[(4, 20), (4, 20)]), Ok(0));
-        assert!(of(&[]).is_err());
+        assert_eq!(furthest_of(&[(3, 900), (4, 20)]), Ok(1));
+        assert_eq!(furthest_of(&[(4, 20), (4, 20)]), Ok(0));
+        assert!(furthest_of(&[]).is_err());
     }
 
     #[test]
@@ -84,13 +84,13 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_cut_off_on_its_way_to_a_new_cluster_is_compared_and_a_finished_one_is_not() {
-        let made = |term| Survivor {
+    fn an_interrupted_recovery_is_comparable_but_a_finished_recovery_is_not() {
+        let recovered = |term| Survivor {
             cluster: ClusterId::new([2; 16]),
             ..survivor(1, term, 11)
         };
-        assert_eq!(furthest(&[made(3), survivor(1, 3, 10)]), Ok(0));
-        assert_eq!(furthest(&[made(3), survivor(1, 4, 10)]), Ok(1));
-        assert!(furthest(&[made(3 + TERMS_APART), survivor(1, 3, 10)]).is_err());
+        assert_eq!(furthest(&[recovered(3), survivor(1, 3, 10)]), Ok(0));
+        assert_eq!(furthest(&[recovered(3), survivor(1, 4, 10)]), Ok(1));
+        assert!(furthest(&[recovered(3 + TERM_GAP), survivor(1, 3, 10)]).is_err());
     }
 }

@@ -10,7 +10,7 @@ const SECONDS: u64 = 60;
 
 /// The writes of a journal's last minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pace {
+pub struct WriteRate {
     /// Bytes of the stream.
     pub bytes: u64,
     /// Transactions.
@@ -21,11 +21,11 @@ pub struct Pace {
 
 /// The journal's position at the start of each recent second.
 #[derive(Debug, Default)]
-pub(super) struct Recent(VecDeque<(u64, Position)>);
+pub(super) struct RecentPositions(VecDeque<(u64, Position)>);
 
-impl Recent {
+impl RecentPositions {
     /// Records an append that was captured at `captured` and starts at `before`.
-    pub(super) fn note(&mut self, captured: WallTime, before: Position) {
+    pub(super) fn record_append(&mut self, captured: WallTime, before: Position) {
         let second = captured.ms() / 1000;
         // Another writer's clock may be behind, so an append never counts as earlier than its predecessor.
         if self.0.back().is_none_or(|(last, _)| second > *last) {
@@ -38,11 +38,11 @@ impl Recent {
     }
 
     /// Returns the write rate up to `end`.
-    pub(super) fn pace(&self, end: Position) -> Pace {
+    pub(super) fn write_rate(&self, end: Position) -> WriteRate {
         let (Some((first, from)), Some((last, _))) = (self.0.front(), self.0.back()) else {
-            return Pace::default();
+            return WriteRate::default();
         };
-        Pace {
+        WriteRate {
             bytes: end.tail.since(from.tail).unwrap_or_default(),
             groups: end.groups.saturating_sub(from.groups),
             seconds: last - first + 1,
@@ -64,28 +64,28 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_minute_counts_and_a_clock_that_is_behind_does_not() {
-        let mut recent = Recent::default();
-        assert_eq!(recent.pace(at(7)), Pace::default());
+    fn only_the_last_minute_counts_even_if_a_clock_lags() {
+        let mut recent = RecentPositions::default();
+        assert_eq!(recent.write_rate(at(7)), WriteRate::default());
         // One transaction every half second for five minutes.
         for n in 0..600 {
-            recent.note(WallTime::from_ms(n * 500), at(n));
+            recent.record_append(WallTime::from_ms(n * 500), at(n));
         }
-        let minute = Pace {
+        let minute = WriteRate {
             bytes: 12_000,
             groups: 120,
             seconds: 60,
         };
-        assert_eq!(recent.pace(at(600)), minute);
-        recent.note(WallTime::from_ms(1000), at(600));
-        assert_eq!(recent.pace(at(600)), minute);
+        assert_eq!(recent.write_rate(at(600)), minute);
+        recent.record_append(WallTime::from_ms(1000), at(600));
+        assert_eq!(recent.write_rate(at(600)), minute);
         // A long silence, then one more transaction.
-        recent.note(WallTime::from_ms(9_000_000), at(600));
-        let one = Pace {
+        recent.record_append(WallTime::from_ms(9_000_000), at(600));
+        let one = WriteRate {
             bytes: 100,
             groups: 1,
             seconds: 1,
         };
-        assert_eq!(recent.pace(at(601)), one);
+        assert_eq!(recent.write_rate(at(601)), one);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::append::{Acquire, AppendEntry, Genesis};
-use crate::raft::types::{Data, Entry};
+use crate::raft::types::{EncodedCommand, Entry};
 use crate::storage::{Identity, Recovered};
 use bytes::Bytes;
 use redoubt_env::sim_files::{Fault, SimFiles};
@@ -30,7 +30,7 @@ fn options() -> Options {
     }
 }
 
-fn three() -> Membership {
+fn three_members() -> Membership {
     let peer = |id: u64| Peer {
         name: format!("n{id}"),
         address: format!("h{id}:1"),
@@ -51,7 +51,7 @@ fn open(env: &Env) -> (Storage, Recovered) {
 }
 
 /// Returns the disk of a killed node of a three-node cluster.
-fn left() -> (SimFiles, Env) {
+fn killed_node() -> (SimFiles, Env) {
     let files = SimFiles::new(1);
     let env = Env::real().with_files(Arc::new(files.clone()));
     let (storage, found) = open(&env);
@@ -63,13 +63,13 @@ fn left() -> (SimFiles, Env) {
         }),
         ..found.identity
     };
-    durable(|done| storage.save_identity(identity, done)).unwrap();
+    run_storage_operation(|done| storage.save_identity(identity, done)).unwrap();
     let vote = Vote {
         term: TERM + 4,
         node: 2,
         committed: true,
     };
-    durable(|done| storage.save_vote(vote, done)).unwrap();
+    run_storage_operation(|done| storage.save_vote(vote, done)).unwrap();
     let mut chain = Chain::default();
     let mut commands = vec![
         Command::Genesis(Genesis {
@@ -96,8 +96,10 @@ fn left() -> (SimFiles, Env) {
         }));
         chain = chain.extend(SET);
     }
-    let payloads = commands.iter().map(|c| EntryPayload::Normal(Data(c.encode())));
-    for (index, payload) in std::iter::once(EntryPayload::Membership(three()))
+    let payloads = commands
+        .iter()
+        .map(|c| EntryPayload::Normal(EncodedCommand(c.encode())));
+    for (index, payload) in std::iter::once(EntryPayload::Membership(three_members()))
         .chain(payloads)
         .enumerate()
     {
@@ -105,19 +107,19 @@ fn left() -> (SimFiles, Env) {
             log_id: log_id(TERM, index as u64),
             payload,
         });
-        durable(|done| storage.append(vec![record], done)).unwrap();
+        run_storage_operation(|done| storage.append(vec![record], done)).unwrap();
     }
     drop(storage);
     files.kill();
     (files, env)
 }
 
-fn look(env: &Env) -> Survivor {
+fn inspect(env: &Env) -> Survivor {
     Survivor::of(env, Path::new(DIR), &mut |_| {}).unwrap()
 }
 
-fn renew(env: &Env, survivor: &Survivor) -> Result<ClusterId, SurvivorError> {
-    survivor.renew(
+fn recover(env: &Env, survivor: &Survivor) -> Result<ClusterId, SurvivorError> {
+    survivor.rewrite_as_new_cluster(
         env,
         Path::new(DIR),
         "new:1",
@@ -136,14 +138,14 @@ fn assert_journal(survivor: &Survivor) {
 }
 
 #[test]
-fn what_is_left_is_told_in_numbers_and_nothing_is_changed() {
-    let (files, env) = left();
+fn inspection_reports_the_log_and_changes_nothing() {
+    let (files, env) = killed_node();
     let all = |files: &SimFiles| -> Vec<_> {
         let paths = files.paths().into_iter().filter(|p| !p.ends_with("LOCK"));
         paths.map(|p| (files.contents(&p), p)).collect()
     };
     let before = all(&files);
-    let survivor = look(&env);
+    let survivor = inspect(&env);
     assert_eq!(before, all(&files));
     assert_eq!((survivor.cluster, survivor.end), (OLD, END));
     assert_journal(&survivor);
@@ -155,10 +157,10 @@ fn what_is_left_is_told_in_numbers_and_nothing_is_changed() {
 
 #[test]
 fn a_node_in_use_or_used_since_is_left_alone() {
-    let (_, env) = left();
-    let survivor = look(&env);
+    let (_, env) = killed_node();
+    let survivor = inspect(&env);
     let (storage, _) = open(&env);
-    let locked = renew(&env, &survivor);
+    let locked = recover(&env, &survivor);
     assert!(
         matches!(locked, Err(SurvivorError::Open(OpenError::Locked { .. }))),
         "{locked:?}"
@@ -167,61 +169,61 @@ fn a_node_in_use_or_used_since_is_left_alone() {
         log_id: log_id(TERM, END.index + 1),
         payload: EntryPayload::Blank,
     });
-    durable(|done| storage.append(vec![record], done)).unwrap();
-    durable(|done| storage.close(done)).unwrap();
-    let changed = renew(&env, &survivor);
+    run_storage_operation(|done| storage.append(vec![record], done)).unwrap();
+    run_storage_operation(|done| storage.close(done)).unwrap();
+    let changed = recover(&env, &survivor);
     assert!(matches!(changed, Err(SurvivorError::Changed)), "{changed:?}");
-    assert_eq!(look(&env).cluster, OLD);
+    assert_eq!(inspect(&env).cluster, OLD);
 }
 
 #[test]
-fn cut_off_at_any_call_it_is_finished_by_the_same_again() {
+fn a_recovery_interrupted_at_any_call_finishes_when_repeated() {
     let calls = {
-        let (files, env) = left();
-        let survivor = look(&env);
+        let (files, env) = killed_node();
+        let survivor = inspect(&env);
         let before = files.all_calls();
-        renew(&env, &survivor).unwrap();
+        recover(&env, &survivor).unwrap();
         files.all_calls() - before
     };
-    let (mut halves, mut cuts) = (0, 0);
+    let (mut half_done, mut interruptions) = (0, 0);
     for nth in 1..=calls {
-        for power in [false, true] {
-            let (files, env) = left();
-            let survivor = look(&env);
+        for cuts_power in [false, true] {
+            let (files, env) = killed_node();
+            let survivor = inspect(&env);
             files.fail_nth_of_all(nth, Fault::Io);
-            let made = renew(&env, &survivor);
-            cuts += u32::from(made.is_err());
-            match power {
+            let result = recover(&env, &survivor);
+            interruptions += u32::from(result.is_err());
+            match cuts_power {
                 true => files.power_cut(nth),
                 false => files.kill(),
             }
-            let now = look(&env);
+            let now = inspect(&env);
             assert_journal(&now);
             assert!(now.end >= END, "call {nth}: {:?}", now.end);
             assert!(
                 !now.is_alone() || now.cluster != OLD,
                 "call {nth}: alone in the old cluster"
             );
-            halves += u32::from(!now.is_alone() && now.cluster != OLD);
+            half_done += u32::from(!now.is_alone() && now.cluster != OLD);
             if !now.is_alone() {
                 assert_eq!(furthest(&[now.clone(), survivor.clone()]), Ok(0), "call {nth}");
             }
-            if made.is_ok() {
+            if result.is_ok() {
                 assert!(now.is_alone(), "call {nth}");
                 continue;
             }
             if !now.is_alone() {
-                renew(&env, &now).unwrap();
+                recover(&env, &now).unwrap();
             }
-            let done = look(&env);
+            let done = inspect(&env);
             assert_journal(&done);
             assert!(done.is_alone() && done.cluster != OLD);
             assert_eq!(done.address(), Some("new:1"));
-            assert!(done.end.term > TERMS_APART && done.end.index == END.index + 1);
+            assert!(done.end.term > TERM_GAP && done.end.index == END.index + 1);
         }
     }
     assert!(
-        cuts > 20 && halves > 2,
-        "{cuts} cuts, {halves} of them between the steps"
+        interruptions > 20 && half_done > 2,
+        "{interruptions} cuts, {half_done} of them between the steps"
     );
 }

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_repetition_of_an_unfinished_request_is_left_out() {
+    fn only_a_repetition_of_an_unfinished_request_is_omitted() {
         use Outcome::{Done, Refused, Started};
         let rows = [
             ("the first request", 0, "ann", "h:1", Started, true),

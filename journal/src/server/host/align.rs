@@ -5,8 +5,8 @@
 //! cost time, but never data.
 
 use super::Host;
-use super::survey::{Alignment, Plan};
-use crate::raft::said;
+use super::survey::{MemberSync, Plan};
+use crate::raft::describe_status;
 use redoubt_proto::v1::groups_client::GroupsClient;
 use redoubt_proto::v1::{AlignGroupRequest, AlignGroupResponse, JoinGroupRequest, RaftEnvelope};
 use redoubt_types::limits::RPC_DEADLINE;
@@ -21,7 +21,7 @@ const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
 /// How long a journal may show no progress before this task moves on to the next journal.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 /// The longest time that this task spends on one journal before it moves on.
-const TURN_MAX: Duration = Duration::from_secs(60);
+const TIME_PER_JOURNAL_MAX: Duration = Duration::from_secs(60);
 
 /// After every survey, works on each journal whose voters still differ from those of `default`.
 pub(in crate::server) async fn run(host: &Host) -> Infallible {
@@ -36,23 +36,23 @@ pub(in crate::server) async fn run(host: &Host) -> Infallible {
             .notes
             .send_modify(|notes| notes.retain(|number, _| unfinished.contains(number)));
         for number in unfinished {
-            take_turn(host, number).await;
+            sync_journal(host, number).await;
         }
     }
 }
 
-async fn take_turn(host: &Host, number: u64) {
+async fn sync_journal(host: &Host, number: u64) {
     let began = host.env.now();
-    let (mut last_note, mut progressed) = (String::new(), began);
+    let (mut last_note, mut last_progress) = (String::new(), began);
     while let Some(Plan::Align(alignment)) = host.latest_survey().map(|survey| survey.plan(number)) {
         let note = match host
             .env
             .timeout(STEP_DEADLINE, step(host, number, alignment))
             .await
         {
-            Ok(Ok(answer)) if answer.done => return,
-            Ok(Ok(answer)) => answer.note,
-            Ok(Err(status)) => said(&status),
+            Ok(Ok(response)) if response.done => return,
+            Ok(Ok(response)) => response.note,
+            Ok(Err(status)) => describe_status(&status),
             Err(elapsed) => elapsed.to_string(),
         };
         let now = host.env.now();
@@ -60,19 +60,19 @@ async fn take_turn(host: &Host, number: u64) {
             host.surveys
                 .notes
                 .send_modify(|notes| drop(notes.insert(number, note.clone())));
-            (last_note, progressed) = (note, now);
+            (last_note, last_progress) = (note, now);
         }
-        if now.since(progressed) >= STUCK_AFTER || now.since(began) >= TURN_MAX {
+        if now.since(last_progress) >= STUCK_AFTER || now.since(began) >= TIME_PER_JOURNAL_MAX {
             return;
         }
-        host.env.sleep(STEP_EVERY + now.since(progressed) / 4).await;
+        host.env.sleep(STEP_EVERY + now.since(last_progress) / 4).await;
     }
 }
 
-async fn step(host: &Host, number: u64, alignment: Alignment) -> Result<AlignGroupResponse, Status> {
-    let at = |address: &str| GroupsClient::new(host.peers.channel(address));
+async fn step(host: &Host, number: u64, alignment: MemberSync) -> Result<AlignGroupResponse, Status> {
+    let client_at = |address: &str| GroupsClient::new(host.peers.channel(address));
     for (address, join) in alignment.joins {
-        let joined = at(&address)
+        let joined = client_at(&address)
             .join_group(JoinGroupRequest {
                 number,
                 join: Some(join),
@@ -90,7 +90,7 @@ async fn step(host: &Host, number: u64, alignment: Alignment) -> Result<AlignGro
         }),
         voters: alignment.voters,
     };
-    Ok(at(&alignment.leader.address)
+    Ok(client_at(&alignment.leader.address)
         .align_group(request)
         .await?
         .into_inner())

@@ -2,9 +2,9 @@
 //!
 //! The copies on the disk start without the catalog, so a damaged `default` delays none of them.
 
-use super::{CopyState, Host, Slot, life};
+use super::{CopyHandle, CopyState, Host, life};
 use crate::catalog::{JOURNALS, copy_dir, parse_copy_dir};
-use crate::raft::{CopyConfig, MetadataStore, Named, NodeConfig};
+use crate::raft::{CopyConfig, MetadataStore, NamedJournal, NodeConfig};
 use crate::server::with_causes;
 use crate::storage::{MapMetadata, SharedDisk};
 use crate::workers;
@@ -21,12 +21,12 @@ use std::time::Duration;
 use tracing::Instrument;
 
 /// The pause after a disk error.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// The suffix of a directory that is being removed.
 const DELETED: &str = ".deleted";
 
 /// The tasks of the named journals. Dropping this value stops them as a crash would.
-pub(in crate::server) struct Roster {
+pub(in crate::server) struct CopyTasks {
     host: Arc<Host>,
     /// The disk that the named journals share. It is opened with the first named journal. Until then, the data directory keeps the layout
     /// of earlier versions.
@@ -34,9 +34,9 @@ pub(in crate::server) struct Roster {
     tasks: BTreeMap<u64, Task<()>>,
 }
 
-impl Roster {
+impl CopyTasks {
     pub(in crate::server) fn new(host: Arc<Host>) -> Self {
-        Roster {
+        CopyTasks {
             host,
             disk: None,
             tasks: BTreeMap::new(),
@@ -52,7 +52,7 @@ impl Roster {
         match self.host.env.files().list(&self.dir()) {
             Ok(names) => {
                 for (name, number) in names.iter().filter_map(|name| parse_copy_dir(name)) {
-                    self.host.add(&Slot::new(name, number));
+                    self.host.add(&CopyHandle::new(name, number));
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -63,20 +63,20 @@ impl Roster {
     }
 
     /// Starts the tasks of the named journals, and repeats that whenever the catalog changes.
-    pub(in crate::server) async fn follow(&mut self) -> Infallible {
+    pub(in crate::server) async fn follow_catalog(&mut self) -> Infallible {
         let mut catalogs = self.host.catalog.subscribe();
-        let mut told = String::new();
+        let mut last_error = String::new();
         loop {
             catalogs.mark_unchanged();
             match self.reconcile().await {
                 Ok(()) => drop(catalogs.changed().await),
                 Err(error) => {
                     let why = with_causes(&error);
-                    if why != told {
+                    if why != last_error {
                         tracing::error!("no named journal can be opened yet: {why}");
-                        told = why;
+                        last_error = why;
                     }
-                    self.host.env.sleep(AGAIN).await;
+                    self.host.env.sleep(RETRY_AFTER).await;
                 }
             }
         }
@@ -95,8 +95,8 @@ impl Roster {
         }
         self.tasks.retain(|_, task| !task.is_finished());
         for (number, entry) in catalog.journals() {
-            if host.numbered(*number).is_none() && !self.tasks.contains_key(number) {
-                host.add(&Slot::new(entry.name.clone(), *number));
+            if host.slot_by_number(*number).is_none() && !self.tasks.contains_key(number) {
+                host.add(&CopyHandle::new(entry.name.clone(), *number));
             }
         }
         let disk = self.disk().await?;
@@ -104,7 +104,7 @@ impl Roster {
             self.tasks.entry(slot.number).or_insert_with(|| {
                 let span = slot.span.clone();
                 host.env
-                    .spawn(keep(host.clone(), slot, disk.clone()).instrument(span))
+                    .spawn(run_copy(host.clone(), slot, disk.clone()).instrument(span))
             });
         }
         Ok(())
@@ -134,7 +134,7 @@ impl Roster {
 }
 
 /// Runs a named journal's copy until its slot is stopped, or removes it once the journal is deleted.
-async fn keep(host: Arc<Host>, slot: Arc<Slot>, disk: SharedDisk) {
+async fn run_copy(host: Arc<Host>, slot: Arc<CopyHandle>, disk: SharedDisk) {
     let running = async {
         if let Err(error) = life::run(&host, &slot, copy_config(&host, &slot, &disk)).await {
             let why = with_causes(&error);
@@ -168,7 +168,7 @@ async fn keep(host: Arc<Host>, slot: Arc<Slot>, disk: SharedDisk) {
     }
 }
 
-fn copy_config(host: &Host, slot: &Slot, disk: &SharedDisk) -> CopyConfig {
+fn copy_config(host: &Host, slot: &CopyHandle, disk: &SharedDisk) -> CopyConfig {
     CopyConfig {
         env: host.env.clone().with_files(disk.files()),
         config: NodeConfig {
@@ -181,7 +181,7 @@ fn copy_config(host: &Host, slot: &Slot, disk: &SharedDisk) -> CopyConfig {
             ..host.config.clone()
         },
         disk_needs: host.disk_needs.clone(),
-        named: Some(Named {
+        named: Some(NamedJournal {
             name: slot.name.clone(),
             number: slot.number,
             metadata: match host.config.metadata {

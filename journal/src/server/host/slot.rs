@@ -1,10 +1,10 @@
 //! Holds the state through which requests reach one journal.
 
-use crate::raft::{Node, RaftService, RepairService};
+use crate::raft::{JournalCopy, RaftService, RepairService};
 use crate::server::cells::Cells;
 use crate::server::cluster::ClusterService;
 use crate::server::journal::JournalService;
-use crate::server::replicas::ReplicaBoard;
+use crate::server::replicas::ReplicaReports;
 use crate::storage::{ClusterMembershipSeed, DiskTally};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_types::JournalName;
@@ -14,7 +14,7 @@ use tonic::Status;
 use tracing::Span;
 
 /// One journal's entry in this process. It persists while the copy is closed and opened again.
-pub(in crate::server) struct Slot {
+pub(in crate::server) struct CopyHandle {
     pub(in crate::server) name: JournalName,
     pub(in crate::server) number: u64,
     /// Puts a named journal's name into log lines.
@@ -28,7 +28,7 @@ pub(in crate::server) struct Slot {
 #[derive(Clone)]
 pub(in crate::server) enum CopyState {
     Opening,
-    WaitingForRoom,
+    WaitingForSpace,
     Repairing(Arc<RepairService>),
     Open(Arc<OpenCopy>),
     /// The copy has failed, and this process won't open it again.
@@ -37,10 +37,10 @@ pub(in crate::server) enum CopyState {
 
 impl CopyState {
     /// The reason why the copy does not serve.
-    pub(in crate::server) fn trouble(&self) -> &str {
+    pub(in crate::server) fn unavailable_reason(&self) -> &str {
         match self {
             CopyState::Opening => "this node is opening its log",
-            CopyState::WaitingForRoom => "this node waits for room on its disk",
+            CopyState::WaitingForSpace => "this node waits for room on its disk",
             CopyState::Repairing(_) => "this node is repairing its log",
             CopyState::Open(_) => "",
             CopyState::Failed(why) => why,
@@ -48,14 +48,14 @@ impl CopyState {
     }
 }
 
-impl Slot {
-    pub(super) fn new(name: JournalName, number: u64) -> Arc<Slot> {
+impl CopyHandle {
+    pub(super) fn new(name: JournalName, number: u64) -> Arc<CopyHandle> {
         let span = match name.is_default() {
             true => Span::none(),
             // Use the error level, so that no log filter drops the span.
             false => tracing::error_span!(parent: None, "journal", %name),
         };
-        Arc::new(Slot {
+        Arc::new(CopyHandle {
             name,
             number,
             span,
@@ -66,15 +66,15 @@ impl Slot {
     }
 
     /// Returns the copy if it is open. Otherwise the caller gets the same status as from a node that is down, and tries another node.
-    pub(in crate::server) fn open(&self) -> Result<Arc<OpenCopy>, Status> {
+    pub(in crate::server) fn open_copy(&self) -> Result<Arc<OpenCopy>, Status> {
         match &*self.state.borrow() {
             CopyState::Open(copy) => Ok(copy.clone()),
-            closed => Err(Status::unavailable(closed.trouble())),
+            closed => Err(Status::unavailable(closed.unavailable_reason())),
         }
     }
 
     /// Waits until an attempt to open the copy has had a result, or the slot is stopped.
-    pub(in crate::server) async fn first_attempt(&self) {
+    pub(in crate::server) async fn wait_for_first_open(&self) {
         let mut states = self.state.subscribe();
         tokio::select! {
             biased; // either ends the wait
@@ -100,50 +100,54 @@ impl Slot {
 
 /// An open copy and its services.
 pub(in crate::server) struct OpenCopy {
-    pub(in crate::server) node: Arc<Node>,
+    pub(in crate::server) node: Arc<JournalCopy>,
     pub(in crate::server) journal: JournalService,
     pub(in crate::server) cluster: ClusterService,
     pub(in crate::server) raft: RaftService,
-    pub(in crate::server) board: Arc<ReplicaBoard>,
+    pub(in crate::server) replica_reports: Arc<ReplicaReports>,
     /// The counts of disk damage and repairs from before the copy was last opened.
-    pub(in crate::server) earlier: DiskTally,
+    pub(in crate::server) earlier_counters: DiskTally,
     /// The tracing span of the journal.
     pub(in crate::server) span: Span,
-    life: watch::Receiver<()>,
+    open_signal: watch::Receiver<()>,
 }
 
 impl OpenCopy {
-    /// The copy counts as closed once the sender of `life` is dropped.
-    pub(super) fn new(node: Arc<Node>, earlier: DiskTally, life: watch::Receiver<()>) -> Self {
-        let (board, cells) = (Arc::new(ReplicaBoard::default()), Arc::new(Cells::default()));
+    /// The copy counts as closed once the sender of `open_signal` is dropped.
+    pub(super) fn new(
+        node: Arc<JournalCopy>,
+        earlier_counters: DiskTally,
+        open_signal: watch::Receiver<()>,
+    ) -> Self {
+        let (replica_reports, cells) = (Arc::new(ReplicaReports::default()), Arc::new(Cells::default()));
         OpenCopy {
-            journal: JournalService::new(node.clone(), board.clone(), cells.clone()),
-            cluster: ClusterService::new(node.clone(), board.clone(), cells, earlier),
+            journal: JournalService::new(node.clone(), replica_reports.clone(), cells.clone()),
+            cluster: ClusterService::new(node.clone(), replica_reports.clone(), cells, earlier_counters),
             raft: RaftService::new(node.clone()),
             span: Span::current(),
             node,
-            board,
-            earlier,
-            life,
+            replica_reports,
+            earlier_counters,
+            open_signal,
         }
     }
 
     /// Resolves when the copy is closed.
     pub(in crate::server) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut life = self.life.clone();
-        async move { while life.changed().await.is_ok() {} }
+        let mut open_signal = self.open_signal.clone();
+        async move { while open_signal.changed().await.is_ok() {} }
     }
 
-    /// Ends `answers` with an error when the copy is closed. The connection stays, since other journals use it.
+    /// Ends `responses` with an error when the copy is closed. The connection stays, since other journals use it.
     pub(in crate::server) fn while_open<T: Send + 'static>(
         &self,
-        answers: BoxStream<'static, Result<T, Status>>,
+        responses: BoxStream<'static, Result<T, Status>>,
     ) -> BoxStream<'static, Result<T, Status>> {
-        let life = self.life.clone();
+        let open_signal = self.open_signal.clone();
         // Add an error at the end. Without it, the client would take the stream for complete.
-        let last = std::iter::once_with(move || life.has_changed().err()).flatten();
+        let last = std::iter::once_with(move || open_signal.has_changed().err()).flatten();
         let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
-        answers
+        responses
             .take_until(self.closed())
             .chain(stream::iter(last))
             .boxed()

@@ -2,12 +2,12 @@
 
 mod plan;
 
-pub(in crate::server) use plan::{Alignment, Plan, Survey};
+pub(in crate::server) use plan::{MemberSync, Plan, Survey};
 
 use super::Host;
 use crate::append::Command;
 use crate::catalog::CatalogChange;
-use crate::raft::Node;
+use crate::raft::JournalCopy;
 use crate::server::listing;
 use crate::storage::{ClusterMembershipSeed, SeedMember};
 use futures_util::future::join_all;
@@ -26,9 +26,9 @@ use tonic::Status;
 /// The pause between two surveys while no journal needs a change.
 const SURVEY_EVERY: Duration = Duration::from_secs(5);
 /// The deadline of a voter's response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a new journal waits for the remaining copies, once a majority has one.
-const STRAGGLER_PATIENCE: Duration = Duration::from_secs(5);
+const MISSING_COPY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The survey results that this node has collected as the leader of `default`.
 #[derive(Default)]
@@ -37,19 +37,25 @@ pub(in crate::server) struct Surveys {
     /// For each journal whose membership change is unfinished, the latest progress note from that journal's leader.
     pub(super) notes: watch::Sender<BTreeMap<u64, String>>,
     /// Held during a survey, so that an older survey never replaces a newer one.
-    turn: Mutex<()>,
+    survey_lock: Mutex<()>,
 }
 
 impl Host {
     /// Lists the journals of the node at `address`.
-    pub(in crate::server) async fn list_at(&self, address: &str) -> Result<ListJournalsResponse, Status> {
+    pub(in crate::server) async fn list_journals_at(
+        &self,
+        address: &str,
+    ) -> Result<ListJournalsResponse, Status> {
         let mut peer =
             CatalogClient::new(self.peers.channel(address)).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let answer = self
+        let response = self
             .env
-            .timeout(ANSWER_WITHIN, peer.list_journals(ListJournalsRequest::default()))
+            .timeout(
+                RESPONSE_TIMEOUT,
+                peer.list_journals(ListJournalsRequest::default()),
+            )
             .await;
-        Ok(answer
+        Ok(response
             .map_err(|e| Status::unavailable(e.to_string()))??
             .into_inner())
     }
@@ -57,20 +63,20 @@ impl Host {
     /// Makes a survey. This needs a quorum to confirm that this node leads `default`, and voters that are not changing. Otherwise it
     /// returns `None`.
     pub(in crate::server) async fn survey(&self) -> Option<Arc<Survey>> {
-        let _turn = self.surveys.turn.lock().await;
+        let _guard = self.surveys.survey_lock.lock().await;
         let survey = async {
-            let node = self.default.open().ok()?.node.clone();
+            let node = self.default.open_copy().ok()?.node.clone();
             node.leads().ok()?;
             node.confirm().await.ok()?;
             let catalog = node.state().catalog.clone();
-            let asked = node
+            let requests = node
                 .consensus
                 .settled_voters()?
                 .into_iter()
-                .map(|member| self.ask(&node, member));
+                .map(|member| self.poll_voter(&node, member));
             Some(Arc::new(Survey {
                 catalog,
-                voters: join_all(asked).await,
+                voters: join_all(requests).await,
             }))
         };
         let survey = survey.await;
@@ -78,21 +84,24 @@ impl Host {
         survey
     }
 
-    async fn ask(&self, node: &Node, member: SeedMember) -> Voter {
-        let is_me = node.identity().node == member.node;
-        let answer = match is_me {
-            true => Some(listing::of_this_node(self, node)),
-            false => self.list_at(&member.address).await.ok(),
+    async fn poll_voter(&self, node: &JournalCopy, member: SeedMember) -> Voter {
+        let is_this_node = node.identity().node == member.node;
+        let response = match is_this_node {
+            true => Some(listing::list_journals(self, node)),
+            false => self.list_journals_at(&member.address).await.ok(),
         };
         // Ignore a response with another node id, because another node may listen at that address by now (H6).
-        let answer = answer.filter(|a| a.node.as_ref().is_some_and(|n| n.node_id == member.node.get()));
-        let journals = answer.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
+        let response = response.filter(|a| a.node.as_ref().is_some_and(|n| n.node_id == member.node.get()));
+        let journals = response.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
         Voter { member, journals }
     }
 
     /// The latest survey, if this node still leads and the voters are still the same.
     pub(in crate::server) fn latest_survey(&self) -> Option<Arc<Survey>> {
-        let (survey, copy) = (self.surveys.latest.borrow().clone()?, self.default.open().ok()?);
+        let (survey, copy) = (
+            self.surveys.latest.borrow().clone()?,
+            self.default.open_copy().ok()?,
+        );
         copy.node.leads().ok()?;
         let voters = copy.node.consensus.settled_voters()?;
         voters
@@ -139,11 +148,13 @@ pub(in crate::server) async fn run(host: &Host) -> Infallible {
     }
 }
 
-/// Proposes first voters for each journal that lacks them. `since` remembers when a majority first had its copies.
-async fn seed(host: &Host, survey: &Survey, since: &mut BTreeMap<u64, BootTime>) {
+/// Proposes first voters for each journal that lacks them. `majority_since` remembers when a majority first had its copies.
+async fn seed(host: &Host, survey: &Survey, majority_since: &mut BTreeMap<u64, BootTime>) {
     let (env, now) = (&host.env, host.env.now());
-    let Ok(default) = host.default.open() else { return };
-    let earlier = std::mem::take(since);
+    let Ok(default) = host.default.open_copy() else {
+        return;
+    };
+    let earlier = std::mem::take(majority_since);
     let mut proposals = Vec::new();
     for (number, _) in survey
         .catalog
@@ -155,9 +166,9 @@ async fn seed(host: &Host, survey: &Survey, since: &mut BTreeMap<u64, BootTime>)
             continue;
         };
         let began = earlier.get(number).copied().unwrap_or(now);
-        since.insert(*number, began);
-        if (survey.is_complete() && survey.straggler(*number).is_none())
-            || now.since(began) >= STRAGGLER_PATIENCE
+        majority_since.insert(*number, began);
+        if (survey.is_complete() && survey.missing_copy_reason(*number).is_none())
+            || now.since(began) >= MISSING_COPY_TIMEOUT
         {
             let seed = ClusterMembershipSeed {
                 cluster: ClusterId::new(env.random_bytes()),

@@ -5,7 +5,7 @@
 //!
 //! Only a refused connection shows that a node is down. A silent node may be serving on the other side of a network partition.
 
-use crate::raft::{Node, channel};
+use crate::raft::{JournalCopy, channel};
 use futures_util::future::join_all;
 use redoubt_env::Env;
 use redoubt_proto::v1::IdentifyRequest;
@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 
 /// The state of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Peer {
+enum PeerState {
     /// Its host refuses connections.
     Down,
     /// It runs, and belongs to no cluster.
@@ -25,59 +25,59 @@ enum Peer {
 }
 
 /// Whether so many nodes are down that none can serve. A node without a cluster knows the others from `--peers`.
-pub(super) async fn are_others_down(node: &Node) -> bool {
-    let (config, me) = (node.config(), node.identity().node);
+pub(super) async fn are_others_down(node: &JournalCopy) -> bool {
+    let (config, own_id) = (node.config(), node.identity().node);
     let is_empty = node.identity().cluster.is_none();
     let others: Vec<String> = if is_empty {
         let peers = config.peers.iter().filter(|peer| **peer != config.address);
         peers.cloned().collect()
     } else {
         let voters = node.consensus.settled_voters().unwrap_or_default();
-        if voters.iter().all(|voter| voter.node != me) {
+        if voters.iter().all(|voter| voter.node != own_id) {
             return false;
         }
-        let others = voters.into_iter().filter(|voter| voter.node != me);
+        let others = voters.into_iter().filter(|voter| voter.node != own_id);
         others.map(|voter| voter.address).collect()
     };
-    let peers = join_all(others.iter().map(|address| look_at(node.env(), address))).await;
+    let peers = join_all(others.iter().map(|address| probe_peer(node.env(), address))).await;
     is_outage(is_empty, &peers)
 }
 
-fn is_outage(is_empty: bool, others: &[Peer]) -> bool {
-    let down = others.iter().filter(|peer| **peer == Peer::Down).count();
+fn is_outage(is_empty: bool, others: &[PeerState]) -> bool {
+    let down = others.iter().filter(|peer| **peer == PeerState::Down).count();
     match is_empty {
         // A bootstrap needs every node.
-        true => down > 0 && !others.contains(&Peer::MayServe),
+        true => down > 0 && !others.contains(&PeerState::MayServe),
         // This node and the other nodes that are not down do not form a majority.
         false => 2 * down > others.len(),
     }
 }
 
-async fn look_at(env: &Env, address: &str) -> Peer {
+async fn probe_peer(env: &Env, address: &str) -> PeerState {
     match env.connect_to_node(address, CONNECT_DEADLINE).await {
         Ok(_) => {}
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Peer::Down,
-        Err(_) => return Peer::MayServe,
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => return PeerState::Down,
+        Err(_) => return PeerState::MayServe,
     }
     let mut peer = ClusterClient::new(channel(env, address));
     match env
         .timeout(CONNECT_DEADLINE, peer.identify(IdentifyRequest {}))
         .await
     {
-        Ok(Ok(identity)) if identity.get_ref().cluster_id.is_none() => Peer::Empty,
-        _ => Peer::MayServe,
+        Ok(Ok(identity)) if identity.get_ref().cluster_id.is_none() => PeerState::Empty,
+        _ => PeerState::MayServe,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Peer::{Down, Empty, MayServe};
+    use super::PeerState::{Down, Empty, MayServe};
     use super::*;
 
     #[test]
     fn an_outage_needs_proof_that_no_quorum_can_serve() {
         // Each row has the other nodes' states, and the expected results for a voter and for an empty node.
-        let rows: [(&[Peer], [bool; 2]); 8] = [
+        let rows: [(&[PeerState], [bool; 2]); 8] = [
             (&[], [false, false]),
             (&[Down, Down], [true, true]),
             (&[Down, Empty], [false, true]),

@@ -1,6 +1,6 @@
 //! Implements the gRPC service `redoubt.v1.Audit`, which lists the actions of admins.
 
-use super::{Answer, Router};
+use super::{Router, RpcResult};
 use crate::server::gate::Access;
 use crate::server::request::check;
 use redoubt_proto::v1;
@@ -12,13 +12,13 @@ impl Audit for Router {
     async fn list_actions(
         &self,
         request: Request<v1::ListActionsRequest>,
-    ) -> Answer<v1::ListActionsResponse> {
-        let (copy, r) = (self.copy(&request, |r| &r.journal)?, request.get_ref());
+    ) -> RpcResult<v1::ListActionsResponse> {
+        let (copy, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
         Ok(Response::new(
             match check(&copy.node, &r.cluster_id, &r.journal) {
                 Ok(()) => v1::ListActionsResponse {
                     node: self.0.config.name.clone(),
-                    ..self.0.audit.list(r, &Access::of(&request)?)
+                    ..self.0.audit.list(r, &Access::from_request(&request)?)
                 },
                 Err(refused) => v1::ListActionsResponse {
                     refused: Some(refused),

@@ -1,8 +1,8 @@
 //! Implements the gRPC service `redoubt.v1.Cluster`: status, checks, bootstrap and membership changes.
 
-use super::{Answer, Answers, Router};
-use crate::catalog::member_from;
-use crate::raft::{Change, Changing};
+use super::{ResponseStream, Router, RpcResult};
+use crate::catalog::member_from_wire;
+use crate::raft::{Change, ChangeProgress};
 use crate::server::audit;
 use crate::storage::SeedMember;
 use redoubt_proto::v1::cluster_server::Cluster;
@@ -11,25 +11,25 @@ use redoubt_types::JournalName;
 use tonic::{Request, Response, Status};
 use tracing::Instrument;
 
-fn member(field: &'static str, member: Option<&v1::Member>) -> Result<SeedMember, InvalidField> {
-    member_from(member.ok_or_else(|| InvalidField::new(field, "is missing"))?)
+fn parse_member(field: &'static str, wire_member: Option<&v1::Member>) -> Result<SeedMember, InvalidField> {
+    member_from_wire(wire_member.ok_or_else(|| InvalidField::new(field, "is missing"))?)
 }
 
-fn change_of(change: Option<&v1::change_member_request::Change>) -> Result<Change, InvalidField> {
+fn parse_change(change: Option<&v1::change_member_request::Change>) -> Result<Change, InvalidField> {
     use v1::change_member_request::Change as Wire;
     Ok(match change {
-        Some(Wire::Add(new)) => Change::Add(member_from(new)?),
+        Some(Wire::Add(new)) => Change::Add(member_from_wire(new)?),
         Some(Wire::Remove(name)) => Change::Remove(name.clone()),
         Some(Wire::Move(v1::MoveMember { name, at })) => Change::Move {
             name: name.clone(),
-            at: member("move.at", at.as_ref())?,
+            at: parse_member("move.at", at.as_ref())?,
         },
         None => return Err(InvalidField::new("change", "is missing")),
     })
 }
 
 /// Formats a membership change for the audit log.
-fn change_shown(change: Result<&Change, &InvalidField>) -> String {
+fn format_change(change: Result<&Change, &InvalidField>) -> String {
     match change {
         Ok(Change::Add(new)) => format!("add the member {} at {}", new.name, new.address),
         Ok(Change::Remove(old)) => format!("remove the member {old}"),
@@ -48,16 +48,16 @@ impl Router {
         request: &Request<T>,
         cluster: &str,
         change: Result<Change, InvalidField>,
-    ) -> Result<Result<Changing, v1::Refusal>, Status> {
+    ) -> Result<Result<ChangeProgress, v1::Refusal>, Status> {
         let default = self.default_copy(request)?;
         let action = self
             .0
             .audit
-            .begin(request, JournalName::DEFAULT, &change_shown(change.as_ref()))?;
+            .begin(request, JournalName::DEFAULT, &format_change(change.as_ref()))?;
         let changing = self.change(&default.node, cluster, change).await;
         match &changing {
-            Ok(Changing::GoesOn(_)) => action.end(audit::Outcome::Started),
-            changing => action.answered(changing.as_ref().err()),
+            Ok(ChangeProgress::GoesOn(_)) => action.end(audit::Outcome::Started),
+            changing => action.end_with_response(changing.as_ref().err()),
         }
         Ok(changing)
     }
@@ -65,58 +65,61 @@ impl Router {
 
 #[tonic::async_trait]
 impl Cluster for Router {
-    type CheckStream = Answers<v1::CheckResponse>;
+    type CheckStream = ResponseStream<v1::CheckResponse>;
 
-    async fn identify(&self, _: Request<v1::IdentifyRequest>) -> Answer<v1::IdentifyResponse> {
-        Ok(Response::new(self.0.default.open()?.cluster.identity()))
+    async fn identify(&self, _: Request<v1::IdentifyRequest>) -> RpcResult<v1::IdentifyResponse> {
+        Ok(Response::new(self.0.default.open_copy()?.cluster.identity()))
     }
 
-    async fn status(&self, request: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
-        self.copy(&request, |r| &r.journal)?.cluster.status(request).await
+    async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
+        self.copy_for(&request, |r| &r.journal)?
+            .cluster
+            .status(request)
+            .await
     }
 
-    async fn check(&self, request: Request<v1::CheckRequest>) -> Answer<Self::CheckStream> {
-        let copy = self.copy(&request, |r| &r.journal)?;
+    async fn check(&self, request: Request<v1::CheckRequest>) -> RpcResult<Self::CheckStream> {
+        let copy = self.copy_for(&request, |r| &r.journal)?;
         let action = self
             .0
             .audit
             .begin(&request, &request.get_ref().journal, "verify the node's files")?;
         action.end(audit::Outcome::Started);
-        let answer = copy.cluster.check(request).instrument(copy.span.clone()).await?;
-        Ok(answer.map(|answers| copy.while_open(answers)))
+        let response = copy.cluster.check(request).instrument(copy.span.clone()).await?;
+        Ok(response.map(|responses| copy.while_open(responses)))
     }
 
-    async fn bootstrap(&self, request: Request<v1::BootstrapRequest>) -> Answer<v1::BootstrapResponse> {
+    async fn bootstrap(&self, request: Request<v1::BootstrapRequest>) -> RpcResult<v1::BootstrapResponse> {
         let default = self.default_copy(&request)?;
         let action = format!("bootstrap the cluster {}", request.get_ref().cluster_id);
         let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
-        let answer = default.cluster.bootstrap(request).await?;
-        action.answered(answer.get_ref().refused.as_ref());
-        Ok(answer)
+        let response = default.cluster.bootstrap(request).await?;
+        action.end_with_response(response.get_ref().refused.as_ref());
+        Ok(response)
     }
 
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Answer<v1::JoinResponse> {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> RpcResult<v1::JoinResponse> {
         let default = self.default_copy(&request)?;
         let action = format!("join the cluster {}", request.get_ref().cluster_id);
         let action = self.0.audit.begin(&request, JournalName::DEFAULT, &action)?;
-        let answer = default.cluster.join(request).await?;
-        action.answered(answer.get_ref().refused.as_ref());
-        Ok(answer)
+        let response = default.cluster.join(request).await?;
+        action.end_with_response(response.get_ref().refused.as_ref());
+        Ok(response)
     }
 
     async fn replace_member(
         &self,
         request: Request<v1::ReplaceMemberRequest>,
-    ) -> Answer<v1::ReplaceMemberResponse> {
+    ) -> RpcResult<v1::ReplaceMemberResponse> {
         use v1::replace_member_response::Outcome;
         let r = request.get_ref();
-        let change = member("new", r.new.as_ref()).map(|new| Change::Replace {
+        let change = parse_member("new", r.new.as_ref()).map(|new| Change::Replace {
             old: r.old.clone(),
             new,
         });
         let outcome = match self.change_and_record(&request, &r.cluster_id, change).await? {
-            Ok(Changing::Done) => Outcome::Done(true),
-            Ok(Changing::GoesOn(how_far)) => Outcome::GoesOn(how_far),
+            Ok(ChangeProgress::Done) => Outcome::Done(true),
+            Ok(ChangeProgress::GoesOn(progress)) => Outcome::GoesOn(progress),
             Err(refused) => Outcome::Refused(refused),
         };
         Ok(Response::new(v1::ReplaceMemberResponse {
@@ -127,13 +130,13 @@ impl Cluster for Router {
     async fn change_member(
         &self,
         request: Request<v1::ChangeMemberRequest>,
-    ) -> Answer<v1::ChangeMemberResponse> {
+    ) -> RpcResult<v1::ChangeMemberResponse> {
         use v1::change_member_response::Outcome;
         let r = request.get_ref();
-        let change = change_of(r.change.as_ref());
+        let change = parse_change(r.change.as_ref());
         let outcome = match self.change_and_record(&request, &r.cluster_id, change).await? {
-            Ok(Changing::Done) => Outcome::Done(true),
-            Ok(Changing::GoesOn(how_far)) => Outcome::GoesOn(how_far),
+            Ok(ChangeProgress::Done) => Outcome::Done(true),
+            Ok(ChangeProgress::GoesOn(progress)) => Outcome::GoesOn(progress),
             Err(refused) => Outcome::Refused(refused),
         };
         Ok(Response::new(v1::ChangeMemberResponse {

@@ -1,8 +1,8 @@
 //! Implements the gRPC service `redoubt.v1.Groups`, with which nodes manage the Raft groups of named journals.
 
-use super::{Answer, Router};
-use crate::catalog::member_from;
-use crate::raft::Changing;
+use super::{Router, RpcResult};
+use crate::catalog::member_from_wire;
+use crate::raft::ChangeProgress;
 use crate::server::host::beats;
 use crate::storage::ClusterMembershipSeed;
 use redoubt_proto::v1::groups_server::Groups;
@@ -17,9 +17,9 @@ impl Router {
         let join = request.join.ok_or("field `join` is missing")?;
         let slot = self
             .0
-            .numbered(request.number)
+            .slot_by_number(request.number)
             .ok_or("this node has no such journal")?;
-        let copy = slot.open().map_err(|status| status.message().to_owned())?;
+        let copy = slot.open_copy().map_err(|status| status.message().to_owned())?;
         if copy.node.identity().node.get() != join.node_id {
             return Err("another copy is meant".to_owned());
         }
@@ -34,24 +34,27 @@ impl Router {
 
 #[tonic::async_trait]
 impl Groups for Router {
-    async fn beat(&self, request: Request<v1::BeatRequest>) -> Answer<v1::BeatResponse> {
-        Ok(Response::new(beats::answer(&self.0, request.get_ref())))
+    async fn beat(&self, request: Request<v1::BeatRequest>) -> RpcResult<v1::BeatResponse> {
+        Ok(Response::new(beats::respond(&self.0, request.get_ref())))
     }
 
-    async fn join_group(&self, request: Request<v1::JoinGroupRequest>) -> Answer<v1::JoinGroupResponse> {
+    async fn join_group(&self, request: Request<v1::JoinGroupRequest>) -> RpcResult<v1::JoinGroupResponse> {
         let refused = self.invite(request.into_inner()).err();
         Ok(Response::new(v1::JoinGroupResponse { refused }))
     }
 
-    async fn align_group(&self, request: Request<v1::AlignGroupRequest>) -> Answer<v1::AlignGroupResponse> {
+    async fn align_group(
+        &self,
+        request: Request<v1::AlignGroupRequest>,
+    ) -> RpcResult<v1::AlignGroupResponse> {
         let v1::AlignGroupRequest { envelope, voters } = request.into_inner();
-        let voters = voters.iter().map(member_from).collect::<Result<_, _>>();
+        let voters = voters.iter().map(member_from_wire).collect::<Result<_, _>>();
         let voters = voters.map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let slot = self.addressee(envelope.as_ref());
+        let slot = self.target_copy(envelope.as_ref());
         if slot.name.is_default() {
             return Err(Status::not_found("the journal's leader has no copy any more"));
         }
-        let copy = slot.open()?;
+        let copy = slot.open_copy()?;
         let (note, done) = match copy
             .node
             .member_changes
@@ -59,8 +62,8 @@ impl Groups for Router {
             .instrument(slot.span.clone())
             .await
         {
-            Ok(Changing::Done) => (String::new(), true),
-            Ok(Changing::GoesOn(note)) | Err(note) => (note, false),
+            Ok(ChangeProgress::Done) => (String::new(), true),
+            Ok(ChangeProgress::GoesOn(note)) | Err(note) => (note, false),
         };
         Ok(Response::new(v1::AlignGroupResponse { note, done }))
     }

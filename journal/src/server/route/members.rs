@@ -1,8 +1,8 @@
 //! Runs a membership change. It changes the members of `default` first, and is done when all named journals have the same members.
 
 use super::Router;
-use crate::raft::{Change, Changing, Node};
-use crate::server::answer::{invalid, not_proposed, refusal};
+use crate::raft::{Change, ChangeProgress, JournalCopy};
+use crate::server::answer::{invalid, proposal_refusal, refusal};
 use crate::storage::SeedMember;
 use redoubt_proto::InvalidField;
 use redoubt_proto::v1::{Reason, Refusal};
@@ -11,19 +11,19 @@ impl Router {
     /// Takes the next step of a membership change, if `cluster` is this node's cluster.
     pub(super) async fn change(
         &self,
-        default: &Node,
+        default: &JournalCopy,
         cluster: &str,
         change: Result<Change, InvalidField>,
-    ) -> Result<Changing, Refusal> {
-        let own = default.identity().cluster.as_ref().map(|c| c.cluster.to_string());
-        if own.is_some_and(|own| own != cluster) {
+    ) -> Result<ChangeProgress, Refusal> {
+        let own_cluster = default.identity().cluster.as_ref().map(|c| c.cluster.to_string());
+        if own_cluster.is_some_and(|own_cluster| own_cluster != cluster) {
             return Err(refusal(
                 Reason::WrongCluster,
                 format!("this node is not of cluster {cluster}"),
             ));
         }
         let change = change.map_err(invalid)?;
-        default.leads().map_err(not_proposed)?;
+        default.leads().map_err(proposal_refusal)?;
         let (old, new) = match &change {
             Change::Add(new) => (None, Some(new)),
             Change::Replace { old, new } => (Some(old), Some(new)),
@@ -32,22 +32,27 @@ impl Router {
         };
         let catalog = default.state().catalog.clone();
         if let Some(new) = new.filter(|_| !catalog.is_unused()) {
-            self.knows_catalogs(&new.name, &new.address).await?;
+            self.check_catalog_support(&new.name, &new.address).await?;
         }
         let has_named = !catalog.journals().is_empty();
         if let Some(old) = old.filter(|_| has_named)
-            && let Some(why) = self.must_stay(default, old, new).await
+            && let Some(why) = self.removal_blocker(default, old, new).await
         {
-            return Ok(Changing::GoesOn(why));
+            return Ok(ChangeProgress::GoesOn(why));
         }
-        match default.change_members(&change).await.map_err(not_proposed)? {
-            Ok(Changing::Done) if has_named => Ok(self.progress(new).await),
+        match default.change_members(&change).await.map_err(proposal_refusal)? {
+            Ok(ChangeProgress::Done) if has_named => Ok(self.progress(new).await),
             changed => changed.map_err(|why| refusal(Reason::Invalid, why)),
         }
     }
 
     /// Returns the reason why the voter `old` can't leave `default` yet, if any.
-    async fn must_stay(&self, default: &Node, old: &str, new: Option<&SeedMember>) -> Option<String> {
+    async fn removal_blocker(
+        &self,
+        default: &JournalCopy,
+        old: &str,
+        new: Option<&SeedMember>,
+    ) -> Option<String> {
         let mut voters = default
             .consensus
             .settled_voters()?
@@ -57,30 +62,30 @@ impl Router {
         let Some(survey) = self.0.survey().await else {
             return Some("no quorum confirms the list of journals".to_owned());
         };
-        let journal = survey.depends_on(leaving.node)?;
+        let journal = survey.journal_depending_on(leaving.node)?;
         Some(format!(
             "journal {journal} still needs {old}: see redoubt journal list"
         ))
     }
 
     /// Returns the progress of the change in the named journals.
-    async fn progress(&self, new: Option<&SeedMember>) -> Changing {
+    async fn progress(&self, new: Option<&SeedMember>) -> ChangeProgress {
         let Some(survey) = self.0.survey().await else {
-            return Changing::GoesOn("the named journals are next".to_owned());
+            return ChangeProgress::GoesOn("the named journals are next".to_owned());
         };
         // Wait for the new node's response. Nothing else distinguishes it from an earlier node with the same name and address.
-        if let Some(new) = new.filter(|new| !survey.has_heard(new.node)) {
-            return Changing::GoesOn(format!("{} does not answer", new.name));
+        if let Some(new) = new.filter(|new| !survey.has_responded(new.node)) {
+            return ChangeProgress::GoesOn(format!("{} does not answer", new.name));
         }
         let unfinished: Vec<_> = survey.unfinished().collect();
         let Some((number, name)) = unfinished.first() else {
-            return Changing::Done;
+            return ChangeProgress::Done;
         };
         let (all, note) = (
             survey.catalog.journals().len() + 1,
             self.0.members_note(&survey, *number).unwrap_or_default(),
         );
-        Changing::GoesOn(format!(
+        ChangeProgress::GoesOn(format!(
             "{} of {all} journals are done; {name}: {note}",
             all - unfinished.len()
         ))

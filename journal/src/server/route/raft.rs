@@ -1,8 +1,8 @@
 //! Implements the gRPC service `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
 
-use super::{Answer, Answers, Router};
+use super::{ResponseStream, Router, RpcResult};
 use crate::raft::frames::Messages;
-use crate::server::host::{CopyState, Slot};
+use crate::server::host::{CopyHandle, CopyState};
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;
@@ -11,9 +11,9 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::Instrument;
 
 impl Router {
-    pub(super) fn addressee(&self, envelope: Option<&v1::RaftEnvelope>) -> Arc<Slot> {
+    pub(super) fn target_copy(&self, envelope: Option<&v1::RaftEnvelope>) -> Arc<CopyHandle> {
         self.0
-            .of_cluster(envelope.map_or("", |envelope| &envelope.cluster_id))
+            .slot_by_cluster(envelope.map_or("", |envelope| &envelope.cluster_id))
     }
 
     /// Serves a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
@@ -24,35 +24,35 @@ impl Router {
         let Some(first) = requests.next().await.transpose()? else {
             return Ok(stream::empty().boxed());
         };
-        let copy = self.addressee(first.envelope.as_ref()).open()?;
+        let copy = self.target_copy(first.envelope.as_ref()).open_copy()?;
         Ok(copy.while_open(copy.raft.replicate(first, requests)))
     }
 }
 
 #[tonic::async_trait]
 impl Raft for Router {
-    type AppendEntriesStream = Answers<v1::RaftAppendResponse>;
+    type AppendEntriesStream = ResponseStream<v1::RaftAppendResponse>;
 
     async fn append_entries(
         &self,
         request: Request<Streaming<v1::RaftAppendRequest>>,
-    ) -> Answer<Self::AppendEntriesStream> {
-        let answers = self.replicate(request.into_inner().boxed()).await;
-        answers.map(Response::new)
+    ) -> RpcResult<Self::AppendEntriesStream> {
+        let responses = self.replicate(request.into_inner().boxed()).await;
+        responses.map(Response::new)
     }
 
-    async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> Answer<v1::RaftVoteResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .vote(request)
             .instrument(slot.span.clone())
             .await
     }
 
-    async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> Answer<v1::RaftVoteResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .pre_vote(request)
             .instrument(slot.span.clone())
@@ -62,9 +62,9 @@ impl Raft for Router {
     async fn transfer_leader(
         &self,
         request: Request<v1::RaftTransferRequest>,
-    ) -> Answer<v1::RaftTransferResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    ) -> RpcResult<v1::RaftTransferResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .transfer_leader(request)
             .instrument(slot.span.clone())
@@ -74,9 +74,9 @@ impl Raft for Router {
     async fn read_index(
         &self,
         request: Request<v1::RaftReadIndexRequest>,
-    ) -> Answer<v1::RaftReadIndexResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    ) -> RpcResult<v1::RaftReadIndexResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .read_index(request)
             .instrument(slot.span.clone())
@@ -86,9 +86,9 @@ impl Raft for Router {
     async fn current_vote(
         &self,
         request: Request<v1::RaftCurrentVoteRequest>,
-    ) -> Answer<v1::RaftCurrentVoteResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    ) -> RpcResult<v1::RaftCurrentVoteResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .current_vote(request)
             .instrument(slot.span.clone())
@@ -98,9 +98,9 @@ impl Raft for Router {
     async fn install_snapshot(
         &self,
         request: Request<v1::RaftSnapshotRequest>,
-    ) -> Answer<v1::RaftSnapshotResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    ) -> RpcResult<v1::RaftSnapshotResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .install_snapshot(request)
             .instrument(slot.span.clone())
@@ -110,35 +110,38 @@ impl Raft for Router {
     async fn holds_base(
         &self,
         request: Request<v1::RaftHoldsBaseRequest>,
-    ) -> Answer<v1::RaftHoldsBaseResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
-        slot.open()?
+    ) -> RpcResult<v1::RaftHoldsBaseResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
+        slot.open_copy()?
             .raft
             .holds_base(request)
             .instrument(slot.span.clone())
             .await
     }
 
-    async fn fetch_entries(&self, request: Request<v1::RaftFetchRequest>) -> Answer<v1::RaftFetchResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
+    async fn fetch_entries(
+        &self,
+        request: Request<v1::RaftFetchRequest>,
+    ) -> RpcResult<v1::RaftFetchResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
         let state = slot.state.borrow().clone();
         if let CopyState::Repairing(repair) = state {
             return repair.fetch_entries(request).await;
         }
-        slot.open()?
+        slot.open_copy()?
             .raft
             .fetch_entries(request)
             .instrument(slot.span.clone())
             .await
     }
 
-    async fn meet(&self, request: Request<v1::RaftMeetRequest>) -> Answer<v1::RaftMeetResponse> {
-        let slot = self.addressee(request.get_ref().envelope.as_ref());
+    async fn meet(&self, request: Request<v1::RaftMeetRequest>) -> RpcResult<v1::RaftMeetResponse> {
+        let slot = self.target_copy(request.get_ref().envelope.as_ref());
         let state = slot.state.borrow().clone();
         if let CopyState::Repairing(repair) = state {
             return repair.meet(request).await;
         }
-        slot.open()?
+        slot.open_copy()?
             .raft
             .meet(request)
             .instrument(slot.span.clone())

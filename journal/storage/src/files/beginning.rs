@@ -37,7 +37,7 @@ const STATE_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Beginning {
     /// The log's first editlog.
-    pub(crate) segment: u32,
+    pub(crate) editlog: u32,
     /// The last trimmed record. It may be in the first editlog.
     pub(crate) trimmed: LogId,
     /// The state machine at the last trimmed record.
@@ -45,16 +45,16 @@ pub(crate) struct Beginning {
 }
 
 /// Whether `name` belongs to a beginning file, finished or not.
-pub(crate) fn is_one(name: &str) -> bool {
-    segment_of(name.strip_suffix(".new").unwrap_or(name)).is_some()
+pub(crate) fn is_beginning_file(name: &str) -> bool {
+    editlog_number_of(name.strip_suffix(".new").unwrap_or(name)).is_some()
 }
 
-fn segment_of(name: &str) -> Option<u32> {
+fn editlog_number_of(name: &str) -> Option<u32> {
     name.strip_prefix(PREFIX)?.parse().ok()
 }
 
-fn path_of(dir: &Path, segment: u32) -> PathBuf {
-    dir.join(format!("{PREFIX}{segment:010}"))
+fn path_of(dir: &Path, editlog: u32) -> PathBuf {
+    dir.join(format!("{PREFIX}{editlog:010}"))
 }
 
 impl Beginning {
@@ -62,7 +62,7 @@ impl Beginning {
     fn encode(&self) -> Vec<u8> {
         let mut b = MAGIC.to_vec();
         b.extend_from_slice(&VERSION.to_le_bytes());
-        b.extend_from_slice(&self.segment.to_le_bytes());
+        b.extend_from_slice(&self.editlog.to_le_bytes());
         for n in [self.trimmed.term, self.trimmed.leader, self.trimmed.index] {
             b.extend_from_slice(&n.to_le_bytes());
         }
@@ -82,7 +82,7 @@ impl Beginning {
         let state = &b[STATE_AT..];
         (state.len() == get_u32(b, STATE_AT - 4) as usize).then_some(())?;
         Some(Beginning {
-            segment: get_u32(b, 12),
+            editlog: get_u32(b, 12),
             trimmed: LogId {
                 term: get_u64(b, 16),
                 leader: get_u64(b, 24),
@@ -100,7 +100,7 @@ impl Beginning {
             space.take().map(|spare| spare.path)
         }];
         for take in spares {
-            if matches!(&published, Err(failure) if failure.is_for_want_of_room())
+            if matches!(&published, Err(failure) if failure.is_out_of_space())
                 && let Some(spare) = take()
             {
                 published = self.publish_in(files, dir, Some(&spare));
@@ -114,7 +114,7 @@ impl Beginning {
     }
 
     fn publish_in(&self, files: &dyn Files, dir: &Path, spare: Option<&Path>) -> Result<(), Failure> {
-        let path = path_of(dir, self.segment);
+        let path = path_of(dir, self.editlog);
         let fresh = path.with_extension("new");
         file::remove(files, &fresh)?;
         let create = Failure::new("create", &fresh);
@@ -140,11 +140,11 @@ impl Beginning {
 }
 
 /// The result of the search for a directory's beginning file.
-pub(crate) struct Told {
+pub(crate) struct LogStartSources {
     /// `None` if nothing has been trimmed yet.
     pub(crate) beginning: Option<Beginning>,
     /// Whether one of the two copies is damaged.
-    pub(crate) is_spoilt: bool,
+    pub(crate) has_damaged_copy: bool,
     /// The names of obsolete beginning files.
     pub(crate) leftovers: Vec<String>,
 }
@@ -154,30 +154,30 @@ pub(crate) struct Told {
 /// # Errors
 /// When the newest file can't be read, or both of its copies are damaged. An older file is no substitute, because the editlogs that follow
 /// it may be gone.
-pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<Told, OpenError> {
-    let newest = names.iter().filter_map(|n| segment_of(n)).max();
+pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<LogStartSources, OpenError> {
+    let newest = names.iter().filter_map(|n| editlog_number_of(n)).max();
     let leftovers = names
         .iter()
-        .filter(|n| is_one(n) && segment_of(n) != newest)
+        .filter(|n| is_beginning_file(n) && editlog_number_of(n) != newest)
         .cloned()
         .collect();
-    let Some(segment) = newest else {
-        return Ok(Told {
+    let Some(editlog) = newest else {
+        return Ok(LogStartSources {
             beginning: None,
-            is_spoilt: false,
+            has_damaged_copy: false,
             leftovers,
         });
     };
-    let path = path_of(dir, segment);
+    let path = path_of(dir, editlog);
     let opened = files
         .open(&path, Mode::Write)
         .map_err(OpenError::io("open", &path))?;
     // The contents may be only in the page cache. Sync them, because from here on they count as durable.
     opened.sync_data().map_err(OpenError::io("sync", &path))?;
-    let bytes = file::read_what_can_be(&*opened, &path)?;
+    let bytes = file::read_all_zeroing_unreadable(&*opened, &path)?;
     let rot = || OpenError::Rot {
         path: path.clone(),
-        segment,
+        segment: editlog,
         position: 0,
         index: 0,
     };
@@ -186,27 +186,27 @@ pub(crate) fn find(files: &dyn Files, dir: &Path, names: &[String]) -> Result<To
     }
     let (first, second) = bytes.split_at(bytes.len() / 2);
     let (first, second) = (Beginning::decode(first), Beginning::decode(second));
-    let is_spoilt = first.is_none() || first != second;
+    let has_damaged_copy = first.is_none() || first != second;
     let found = first
         .or(second)
-        .filter(|b| b.segment == segment)
+        .filter(|b| b.editlog == editlog)
         .ok_or_else(rot)?;
-    Ok(Told {
+    Ok(LogStartSources {
         beginning: Some(found),
-        is_spoilt,
+        has_damaged_copy,
         leftovers,
     })
 }
 
-/// Removes the beginning files of editlogs before `segment`.
-pub(crate) fn remove_earlier(files: &dyn Files, dir: &Path, segment: u32) -> Result<(), Failure> {
+/// Removes the beginning files of editlogs before `editlog`.
+pub(crate) fn remove_earlier(files: &dyn Files, dir: &Path, editlog: u32) -> Result<(), Failure> {
     let names = match files.list(dir) {
         Ok(names) => names,
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(Failure::new("list", dir)(e)),
     };
     for name in names {
-        if segment_of(&name).is_some_and(|n| n < segment) {
+        if editlog_number_of(&name).is_some_and(|n| n < editlog) {
             file::remove(files, &dir.join(name))?;
         }
     }
@@ -228,21 +228,21 @@ mod tests {
         }
     }
 
-    fn beginning(segment: u32) -> Beginning {
+    fn beginning(editlog: u32) -> Beginning {
         Beginning {
-            segment,
+            editlog,
             trimmed: id(9),
-            state: vec![segment as u8; 5],
+            state: vec![editlog as u8; 5],
         }
     }
 
-    fn found(files: &SimFiles) -> Result<Told, OpenError> {
+    fn found(files: &SimFiles) -> Result<LogStartSources, OpenError> {
         let dir = Path::new("/node");
         find(files, dir, &files.list(dir).unwrap())
     }
 
     #[test]
-    fn the_newest_counts_and_one_damaged_copy_is_told() {
+    fn the_newest_file_counts_and_a_damaged_copy_is_reported() {
         let (files, dir) = (SimFiles::new(1), Path::new("/node"));
         files.create_dir(dir).unwrap();
         assert_eq!(found(&files).unwrap().beginning, None);
@@ -257,20 +257,20 @@ mod tests {
             &options,
         )
         .unwrap();
-        for segment in [1, 7] {
-            beginning(segment).publish(&files, dir, &space).unwrap();
+        for editlog in [1, 7] {
+            beginning(editlog).publish(&files, dir, &space).unwrap();
         }
-        let told = found(&files).unwrap();
-        assert_eq!(told.beginning, Some(beginning(7)));
-        assert!(!told.is_spoilt);
-        assert_eq!(told.leftovers, ["beginning-0000000001"]);
+        let sources = found(&files).unwrap();
+        assert_eq!(sources.beginning, Some(beginning(7)));
+        assert!(!sources.has_damaged_copy);
+        assert_eq!(sources.leftovers, ["beginning-0000000001"]);
         let path = path_of(dir, 7);
         let half = files.contents(&path).unwrap().len() as u64 / 2;
         for byte in [0, half - 1] {
             files.flip_bit(&path, byte, 2);
-            let told = found(&files).unwrap();
+            let sources = found(&files).unwrap();
             assert_eq!(
-                (told.beginning, told.is_spoilt),
+                (sources.beginning, sources.has_damaged_copy),
                 (Some(beginning(7)), true),
                 "{byte}"
             );

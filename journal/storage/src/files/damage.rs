@@ -1,7 +1,7 @@
 //! Describes where corruption was found, and which patches replace earlier corruption.
 
 use super::file::PATCH_BIT;
-use super::layout::Lies;
+use super::layout::EditlogLocation;
 use super::patch::Patches;
 use std::path::PathBuf;
 
@@ -17,18 +17,18 @@ pub struct Rot {
 }
 
 impl Rot {
-    /// Locates byte `offset` of the editlog or patch `number`. `lies` says where that editlog or patch is stored.
-    pub(crate) fn at(lies: &Lies, number: u32, offset: u32) -> Rot {
+    /// Locates byte `offset` of the editlog or patch `number`. `location` says where that editlog or patch is stored.
+    pub(crate) fn at(location: &EditlogLocation, number: u32, offset: u32) -> Rot {
         Rot {
-            path: lies.path.to_path_buf(),
+            path: location.path.to_path_buf(),
             segment: (number & PATCH_BIT == 0).then_some(number),
-            offset: lies.byte(offset),
+            offset: location.file_offset(offset),
         }
     }
 }
 
 /// The facts that recovery finds at start. They do not change while the node runs.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct RecoveredFacts {
     pub(crate) patches: Patches,
 }

@@ -8,31 +8,31 @@ use std::sync::{Arc, Mutex};
 
 /// A handle on the lock.
 #[derive(Clone)]
-pub(crate) struct Held(Arc<Mutex<Option<Box<dyn DirLock>>>>);
+pub(crate) struct DirLockHandle(Arc<Mutex<Option<Box<dyn DirLock>>>>);
 
 /// The lock's owner. Dropping it waits for any change in progress, and then releases the lock.
-pub(crate) struct Hold(Held);
+pub(crate) struct DirLockOwner(DirLockHandle);
 
-impl Hold {
-    pub(crate) fn new(of_dir: Box<dyn DirLock>) -> Self {
-        Hold(Held(Arc::new(Mutex::new(Some(of_dir)))))
+impl DirLockOwner {
+    pub(crate) fn new(dir_lock: Box<dyn DirLock>) -> Self {
+        DirLockOwner(DirLockHandle(Arc::new(Mutex::new(Some(dir_lock)))))
     }
 
-    pub(crate) fn handle(&self) -> Held {
+    pub(crate) fn handle(&self) -> DirLockHandle {
         self.0.clone()
     }
 }
 
-impl Drop for Hold {
+impl Drop for DirLockOwner {
     fn drop(&mut self) {
         lock(&self.0.0).take();
     }
 }
 
-impl Held {
-    /// Runs `make` under the lock. Returns `None` if the lock has been released.
-    pub(crate) fn change<T>(&self, make: impl FnOnce() -> T) -> Option<T> {
+impl DirLockHandle {
+    /// Runs `change` under the lock. Returns `None` if the lock has been released.
+    pub(crate) fn run_if_locked<T>(&self, change: impl FnOnce() -> T) -> Option<T> {
         let held = lock(&self.0);
-        held.is_some().then(make)
+        held.is_some().then(change)
     }
 }

@@ -6,7 +6,7 @@
 
 use super::slots::Slots;
 use crate::record::error::{Failure, OpenError};
-use crate::record::format::{HEADER_FRONT_BYTES, Position, SegmentHeader};
+use crate::record::format::{EditlogHeader, HEADER_FIELDS_BYTES, Position};
 use redoubt_env::files::{Files, is_unreadable};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,32 +21,32 @@ pub(crate) struct Witness {
     /// Everything before this position was durable.
     pub(crate) durable: Position,
     /// The header of the last editlog.
-    pub(crate) header: SegmentHeader,
+    pub(crate) header: EditlogHeader,
 }
 
 impl Witness {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut b = self.durable.to_u64().to_le_bytes().to_vec();
-        b.extend_from_slice(&self.header.encode_front());
+        b.extend_from_slice(&self.header.encode_fields());
         b
     }
 
     pub(crate) fn decode(b: &[u8]) -> Option<Self> {
         let (durable, front) = b.split_first_chunk::<8>()?;
-        (front.len() == HEADER_FRONT_BYTES).then_some(())?;
+        (front.len() == HEADER_FIELDS_BYTES).then_some(())?;
         let witness = Witness {
             durable: Position::from_u64(u64::from_le_bytes(*durable)),
-            header: SegmentHeader::decode_front(front)?,
+            header: EditlogHeader::decode_fields(front)?,
         };
         // The durable position can't be beyond the last editlog.
-        (witness.durable.segment <= witness.header.segment).then_some(witness)
+        (witness.durable.editlog <= witness.header.editlog).then_some(witness)
     }
 }
 
 /// The open file `end`.
 pub(crate) struct EndFile {
     slots: Slots,
-    said: Witness,
+    saved: Witness,
 }
 
 /// Reads the file without changing it. Returns the witness, unless it is lost, and whether any copy is damaged or lost.
@@ -78,47 +78,50 @@ fn is_lost(e: &OpenError) -> bool {
 }
 
 impl EndFile {
-    /// Opens the file and saves `now` in it. Recreates a lost file.
-    pub(crate) fn open(files: &dyn Files, dir: &Path, now: Witness) -> Result<Self, OpenError> {
+    /// Opens the file and saves `current` in it. Recreates a lost file.
+    pub(crate) fn open(files: &dyn Files, dir: &Path, current: Witness) -> Result<Self, OpenError> {
         let loaded = match Slots::load(files, &path(dir), MAGIC) {
-            Ok((slots, payload)) => Witness::decode(&payload).map(|said| EndFile { slots, said }),
+            Ok((slots, payload)) => Witness::decode(&payload).map(|saved| EndFile { slots, saved }),
             Err(e) if is_lost(&e) => None,
             Err(e) => return Err(e),
         };
         let Some(mut end) = loaded else {
             tracing::warn!(dir = %dir.display(), "the file that tells where the log ends is lost: it is made anew");
-            return Self::create(files, dir, now);
+            return Self::create(files, dir, current);
         };
-        end.say(now).map_err(crate::record::error::from_failure)?;
+        end.save(current).map_err(crate::record::error::from_failure)?;
         Ok(end)
     }
 
-    /// Creates the file with the contents `now`.
-    pub(crate) fn create(files: &dyn Files, dir: &Path, now: Witness) -> Result<Self, OpenError> {
-        let slots = Slots::create(files, &path(dir), MAGIC, &now.encode())?;
+    /// Creates the file with the contents `current`.
+    pub(crate) fn create(files: &dyn Files, dir: &Path, current: Witness) -> Result<Self, OpenError> {
+        let slots = Slots::create(files, &path(dir), MAGIC, &current.encode())?;
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
-        Ok(EndFile { slots, said: now })
+        Ok(EndFile {
+            slots,
+            saved: current,
+        })
     }
 
-    /// Whether the saved witness differs from `now`.
-    pub(crate) fn is_behind(&self, now: Witness) -> bool {
-        self.said != now
+    /// Whether the saved witness differs from `current`.
+    pub(crate) fn is_outdated(&self, current: Witness) -> bool {
+        self.saved != current
     }
 
-    /// Saves `now` durably. Everything before its position MUST be durable.
+    /// Saves `current` durably. Everything before its position MUST be durable.
     ///
     /// # Errors
     /// When a write or sync fails, which is fatal.
-    pub(crate) fn say(&mut self, now: Witness) -> Result<(), Failure> {
-        if self.said != now {
-            self.slots.save(&now.encode())?;
-            self.said = now;
+    pub(crate) fn save(&mut self, current: Witness) -> Result<(), Failure> {
+        if self.saved != current {
+            self.slots.save(&current.encode())?;
+            self.saved = current;
         }
         Ok(())
     }
 
-    /// Rewrites a damaged slot. See [`Slots::mend`].
-    pub(crate) fn mend(&mut self) -> Result<bool, Failure> {
-        self.slots.mend()
+    /// Rewrites a damaged slot. See [`Slots::repair`].
+    pub(crate) fn repair(&mut self) -> Result<bool, Failure> {
+        self.slots.repair()
     }
 }

@@ -2,7 +2,7 @@
 
 use super::spares::Spare;
 use crate::record::error::{Failure, OpenError, SYNC};
-use crate::record::format::{FORMAT_VERSION, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, FORMAT_VERSION, HeaderError};
 use redoubt_env::files::{File, Files, Mode, is_unreadable};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 pub(crate) const PREFIX: &str = "editlog-";
 const PATCH_PREFIX: &str = "patch-";
-pub(crate) const BESIDE_PREFIX: &str = "contents-";
+pub(crate) const CONTENTS_PREFIX: &str = "contents-";
 /// The bit that distinguishes a patch's number from an editlog's.
 pub(crate) const PATCH_BIT: u32 = 1 << 31;
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -28,15 +28,15 @@ pub(crate) fn path_of(dir: &Path, number: u32) -> PathBuf {
 
 /// Returns the number of the editlog in the file `name`.
 pub(crate) fn number_of(name: &str) -> Option<u32> {
-    number_behind(PREFIX, name)
+    number_after_prefix(PREFIX, name)
 }
 
 /// Returns the number of the patch in the file `name`, with [`PATCH_BIT`] set.
-pub(crate) fn patch_of(name: &str) -> Option<u32> {
-    number_behind(PATCH_PREFIX, name).map(|n| n | PATCH_BIT)
+pub(crate) fn patch_number_of(name: &str) -> Option<u32> {
+    number_after_prefix(PATCH_PREFIX, name).map(|n| n | PATCH_BIT)
 }
 
-fn number_behind(prefix: &str, name: &str) -> Option<u32> {
+fn number_after_prefix(prefix: &str, name: &str) -> Option<u32> {
     let digits = name.strip_prefix(prefix)?;
     (digits.len() == 10).then_some(())?;
     digits.parse().ok().filter(|n| n & PATCH_BIT == 0)
@@ -46,7 +46,7 @@ fn number_behind(prefix: &str, name: &str) -> Option<u32> {
 pub(crate) fn range_of(name: &str) -> Option<(u32, u32)> {
     let range = name
         .strip_prefix(PREFIX)
-        .or_else(|| name.strip_prefix(BESIDE_PREFIX))?;
+        .or_else(|| name.strip_prefix(CONTENTS_PREFIX))?;
     let (first, last) = range.split_once('-')?;
     let number = |digits: &str| (digits.len() == 10).then(|| digits.parse().ok())?;
     let range = (number(first)?, number(last)?);
@@ -56,7 +56,8 @@ pub(crate) fn range_of(name: &str) -> Option<(u32, u32)> {
 /// Returns the total size of the log's files in `dir`.
 pub(crate) fn bytes_in(files: &dyn Files, dir: &Path) -> io::Result<u64> {
     let names = files.list(dir)?;
-    let is_ours = |n: &&String| number_of(n).or_else(|| patch_of(n)).is_some() || range_of(n).is_some();
+    let is_ours =
+        |n: &&String| number_of(n).or_else(|| patch_number_of(n)).is_some() || range_of(n).is_some();
     let bytes = names.iter().filter(is_ours).map(|name| {
         match files.open(&dir.join(name), Mode::Read) {
             // The file has just been merged. The next call counts its bytes in the merged file.
@@ -140,7 +141,7 @@ pub(crate) fn publish_as(
 }
 
 /// A newly created editlog.
-pub(crate) struct Created {
+pub(crate) struct NewEditlog {
     pub(crate) file: Arc<dyn File>,
     pub(crate) header_crc: u32,
     /// Length of the file.
@@ -152,19 +153,19 @@ pub(crate) struct Created {
 pub(crate) fn create(
     files: &dyn Files,
     dir: &Path,
-    header: &SegmentHeader,
+    header: &EditlogHeader,
     bytes: u32,
     spare: Option<Spare>,
-) -> Result<Created, Failure> {
-    let path = path_of(dir, header.segment);
+) -> Result<NewEditlog, Failure> {
+    let path = path_of(dir, header.editlog);
     let fail = |verb| Failure::new(verb, &path);
     let (block, header_crc) = header.encode();
     let filled = spare.as_ref().map_or(0, |s| s.filled.min(u32::MAX.into()) as u32);
-    let from = filled.max(SEGMENT_HEADER_BYTES);
+    let from = filled.max(EDITLOG_HEADER_BYTES);
     let file = publish(
         files,
         dir,
-        header.segment,
+        header.editlog,
         spare.as_ref().map(|s| &*s.path),
         |file| {
             file.write_at(&[IoSlice::new(&block)], 0)
@@ -172,7 +173,7 @@ pub(crate) fn create(
             write_zeros(file, from.into(), bytes.into()).map_err(fail("fill"))
         },
     )?;
-    Ok(Created {
+    Ok(NewEditlog {
         file,
         header_crc,
         bytes: from.max(bytes),
@@ -184,15 +185,15 @@ pub(crate) fn read_header(
     file: &dyn File,
     path: &Path,
     number: u32,
-) -> Result<(SegmentHeader, u32), OpenError> {
-    let mut block = vec![0; SEGMENT_HEADER_BYTES as usize];
+) -> Result<(EditlogHeader, u32), OpenError> {
+    let mut block = vec![0; EDITLOG_HEADER_BYTES as usize];
     let read = file.read_at(&mut block, 0).map_err(OpenError::io("read", path))?;
     let path = path.to_owned();
-    match SegmentHeader::decode(&block[..read]) {
-        Ok((header, crc)) if header.segment == number => Ok((header, crc)),
+    match EditlogHeader::decode(&block[..read]) {
+        Ok((header, crc)) if header.editlog == number => Ok((header, crc)),
         Ok((header, _)) => {
-            let what = format!("its header is that of segment {}", header.segment);
-            Err(OpenError::Contradiction { path, what })
+            let detail = format!("its header is that of segment {}", header.editlog);
+            Err(OpenError::Contradiction { path, what: detail })
         }
         Err(HeaderError::Version(found)) => Err(OpenError::Version {
             path,
@@ -211,7 +212,7 @@ pub(crate) fn read_header(
 
 /// Reads a whole file, with zeros for unreadable pages. The record checks then find these zeros, and they are repaired like any other
 /// damage. Must not be used for the active editlog, where zeros would look like the end of the log.
-pub(crate) fn read_what_can_be(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
+pub(crate) fn read_all_zeroing_unreadable(file: &dyn File, path: &Path) -> Result<Vec<u8>, OpenError> {
     match read_all(file, path) {
         Err(OpenError::Io { source, .. }) if is_unreadable(&source) => {}
         read => return read,
@@ -223,7 +224,7 @@ pub(crate) fn read_what_can_be(file: &dyn File, path: &Path) -> Result<Vec<u8>, 
 }
 
 /// Fills `buf` from `pos`, with zeros for unreadable pages and for bytes after the end of the file.
-pub(crate) fn fill_with_what_can_be_read(
+pub(crate) fn read_at_zeroing_unreadable(
     file: &dyn File,
     path: &Path,
     buf: &mut [u8],

@@ -35,7 +35,7 @@ impl LogIds {
     }
 
     /// Returns an empty log that begins after `before`.
-    pub(crate) fn behind(before: Option<LogId>) -> Self {
+    pub(crate) fn empty_after(before: Option<LogId>) -> Self {
         LogIds {
             runs: Vec::new(),
             end: before.map_or(0, |id| id.index + 1),
@@ -57,15 +57,16 @@ impl LogIds {
     #[must_use]
     pub(crate) fn trim(&mut self, before: LogId) -> bool {
         let begins = before.index + 1;
-        let knows = self.end > before.index && self.first_index().is_some_and(|first| first < begins);
-        if knows && self.get(before.index) != Some(before) {
+        let contains_before =
+            self.end > before.index && self.first_index().is_some_and(|first| first < begins);
+        if contains_before && self.get(before.index) != Some(before) {
             return false;
         }
         if self.end <= begins {
-            *self = LogIds::behind(Some(before));
+            *self = LogIds::empty_after(Some(before));
             return true;
         }
-        if !knows && self.first_index() != Some(begins) {
+        if !contains_before && self.first_index() != Some(begins) {
             return false;
         }
         let keep = self
@@ -101,12 +102,12 @@ impl LogIds {
 
     /// Whether a record with this id may come next: it must have the next index, and at least the last term. An empty log accepts any id,
     /// because it may continue a snapshot.
-    pub(crate) fn takes(&self, id: LogId) -> bool {
+    pub(crate) fn accepts(&self, id: LogId) -> bool {
         self.last()
             .is_none_or(|last| id.index == last.index + 1 && id.term >= last.term)
     }
 
-    /// Adds the next record, which must satisfy [`LogIds::takes`].
+    /// Adds the next record, which must satisfy [`LogIds::accepts`].
     pub(crate) fn push(&mut self, id: LogId) {
         let same = self
             .runs
@@ -146,15 +147,15 @@ pub(crate) struct Place {
 
 impl Place {
     /// Returns the placeholder for all places of an editlog whose first live record is `first_index`.
-    pub(crate) const fn somewhere_in(segment: u32, first_index: u64) -> Self {
+    pub(crate) const fn placeholder(editlog: u32, first_index: u64) -> Self {
         Place {
             first_index,
-            at: Position { segment, offset: 0 },
+            at: Position { editlog, offset: 0 },
         }
     }
 
     /// Whether this is the placeholder for all places of its editlog.
-    pub(crate) const fn is_somewhere(&self) -> bool {
+    pub(crate) const fn is_placeholder(&self) -> bool {
         self.at.offset == 0
     }
 }
@@ -164,36 +165,39 @@ impl Place {
 pub(crate) struct Places {
     pub(crate) list: Vec<Place>,
     /// Whether the next record needs a new place, because it does not directly follow the last noted record.
-    broken: bool,
+    needs_new_place: bool,
 }
 
 impl Places {
-    /// Replaces the places of `segment` with one placeholder. They must be last in the list.
-    pub(crate) fn fold(&mut self, segment: u32) {
-        let of_others = self.list.iter().rposition(|p| p.at.segment != segment);
-        let from = of_others.map_or(0, |last| last + 1);
+    /// Replaces the places of `editlog` with one placeholder. They must be last in the list.
+    pub(crate) fn replace_with_placeholder(&mut self, editlog: u32) {
+        let last_of_other_editlog = self.list.iter().rposition(|p| p.at.editlog != editlog);
+        let from = last_of_other_editlog.map_or(0, |last| last + 1);
         if let Some(first) = self.list.get(from).copied() {
             self.list.truncate(from);
-            self.list.push(Place::somewhere_in(segment, first.first_index));
-            self.broken = true;
+            self.list.push(Place::placeholder(editlog, first.first_index));
+            self.needs_new_place = true;
         }
     }
 
     /// Wraps the places of a sealed editlog.
     pub(crate) const fn from_list(list: Vec<Place>) -> Self {
-        Places { list, broken: false }
+        Places {
+            list,
+            needs_new_place: false,
+        }
     }
 
-    pub(crate) fn note(&mut self, index: u64, at: Position) {
+    pub(crate) fn record_position(&mut self, index: u64, at: Position) {
         let near = self.list.last().is_some_and(|p| {
-            p.at.segment == at.segment && at.offset.saturating_sub(p.at.offset) < PLACE_EVERY_BYTES
+            p.at.editlog == at.editlog && at.offset.saturating_sub(p.at.offset) < PLACE_EVERY_BYTES
         });
-        if self.broken || !near {
+        if self.needs_new_place || !near {
             self.list.push(Place {
                 first_index: index,
                 at,
             });
-            self.broken = false;
+            self.needs_new_place = false;
         }
     }
 
@@ -201,17 +205,17 @@ impl Places {
         while self.list.last().is_some_and(|p| p.first_index >= first_removed) {
             self.list.pop();
         }
-        self.broken = true;
+        self.needs_new_place = true;
     }
 
-    /// Removes the places in editlogs before `segment`.
-    pub(crate) fn trim(&mut self, segment: u32) {
-        self.list.retain(|p| p.at.segment >= segment);
+    /// Removes the places in editlogs before `editlog`.
+    pub(crate) fn trim(&mut self, editlog: u32) {
+        self.list.retain(|p| p.at.editlog >= editlog);
     }
 
     /// Notes a missing record, so that the next record gets a new place.
-    pub(crate) fn miss(&mut self) {
-        self.broken = true;
+    pub(crate) fn record_missing(&mut self) {
+        self.needs_new_place = true;
     }
 
     /// Returns the place from which to search for `index`, and the first index that this place does not cover.
@@ -224,7 +228,7 @@ impl Places {
 
 /// The changes that one editlog makes to the log of the editlogs before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SegmentLog {
+pub(crate) struct EditlogChanges {
     /// The index from which the editlog first truncates the log, if it does.
     pub(crate) removes_from: Option<u64>,
     /// The records that it then appends.
@@ -235,25 +239,25 @@ pub(crate) struct SegmentLog {
     pub(crate) committed_end: u64,
 }
 
-impl SegmentLog {
+impl EditlogChanges {
     pub(crate) fn push(&mut self, id: LogId, at: Position) {
         self.ids.push(id);
-        self.places.note(id.index, at);
+        self.places.record_position(id.index, at);
     }
 
     /// Notes a record that can't be read. The record still takes up its index, so that the later records keep their indexes.
-    pub(crate) fn miss(&mut self, id: LogId) {
+    pub(crate) fn record_missing(&mut self, id: LogId) {
         self.ids.push(id);
-        self.places.miss();
+        self.places.record_missing();
     }
 
     /// Whether the records of `patch` may come next. `before` is the log before this editlog.
-    pub(crate) fn takes_all(&self, before: &LogIds, patch: &Patch) -> bool {
+    pub(crate) fn accepts_patch(&self, before: &LogIds, patch: &Patch) -> bool {
         let ids = || patch.records.iter().map(|(id, _)| *id);
         let dense = ids()
             .zip(ids().skip(1))
             .all(|(a, b)| b.index == a.index + 1 && b.term >= a.term);
-        dense && ids().next().is_none_or(|first| self.takes(before, first))
+        dense && ids().next().is_none_or(|first| self.accepts(before, first))
     }
 
     pub(crate) fn truncate(&mut self, first_removed: u64) {
@@ -273,12 +277,12 @@ impl SegmentLog {
     }
 
     /// Whether a record with this id may come next in this editlog. `before` is the log before this editlog.
-    pub(crate) fn takes(&self, before: &LogIds, id: LogId) -> bool {
+    pub(crate) fn accepts(&self, before: &LogIds, id: LogId) -> bool {
         if !self.ids.runs.is_empty() {
-            return self.ids.takes(id);
+            return self.ids.accepts(id);
         }
         let Some(removed) = self.removes_from else {
-            return before.takes(id);
+            return before.accepts(id);
         };
         match removed
             .checked_sub(1)
@@ -301,35 +305,35 @@ pub(crate) struct LogIndex {
 impl LogIndex {
     /// Applies the next editlog to the index. Returns `false` and changes nothing if the editlog does not continue the log.
     #[must_use]
-    pub(crate) fn absorb(&mut self, segment: &SegmentLog) -> bool {
+    pub(crate) fn apply_editlog(&mut self, editlog: &EditlogChanges) -> bool {
         let mut ids = self.ids.clone();
-        if let Some(from) = segment.removes_from {
+        if let Some(from) = editlog.removes_from {
             ids.truncate(from);
         }
-        for (i, run) in segment.ids.runs.iter().enumerate() {
-            let end = segment
+        for (i, run) in editlog.ids.runs.iter().enumerate() {
+            let end = editlog
                 .ids
                 .runs
                 .get(i + 1)
-                .map_or(segment.ids.end, |next| next.first_index);
+                .map_or(editlog.ids.end, |next| next.first_index);
             let first = LogId {
                 term: run.term,
                 leader: run.leader,
                 index: run.first_index,
             };
-            if end <= run.first_index || !ids.takes(first) {
+            if end <= run.first_index || !ids.accepts(first) {
                 return false;
             }
             ids.push(first);
             ids.end = end;
         }
         self.ids = ids;
-        if let Some(from) = segment.removes_from {
+        if let Some(from) = editlog.removes_from {
             self.places.truncate(from);
         }
-        self.places.list.extend_from_slice(&segment.places.list);
-        self.places.broken = true;
-        self.committed_end = self.committed_end.max(segment.committed_end);
+        self.places.list.extend_from_slice(&editlog.places.list);
+        self.places.needs_new_place = true;
+        self.committed_end = self.committed_end.max(editlog.committed_end);
         true
     }
 }

@@ -4,7 +4,7 @@
 //! renamed or removed.
 
 use super::file;
-use super::merged::Merged;
+use super::merged::MergeTable;
 use redoubt_env::files::{File, Files, Mode};
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 /// The location of one editlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Lies {
+pub(crate) struct EditlogLocation {
     pub(crate) path: Arc<Path>,
     /// The editlog's part of a merged file, or `None` if it has its own file.
     pub(crate) part: Option<Part>,
@@ -33,10 +33,10 @@ impl Part {
     }
 }
 
-impl Lies {
+impl EditlogLocation {
     /// Returns the location of an editlog or patch in its own file.
-    pub(crate) fn alone(dir: &Path, number: u32) -> Self {
-        Lies {
+    pub(crate) fn in_own_file(dir: &Path, number: u32) -> Self {
+        EditlogLocation {
             path: file::path_of(dir, number).into(),
             part: None,
         }
@@ -47,7 +47,7 @@ impl Lies {
     }
 
     /// Converts `offset` within the editlog to an offset within the file.
-    pub(crate) fn byte(&self, offset: u32) -> u64 {
+    pub(crate) fn file_offset(&self, offset: u32) -> u64 {
         self.part.map_or(0, |part| part.from) + u64::from(offset)
     }
 }
@@ -69,8 +69,8 @@ struct PartFile {
 
 impl File for PartFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        let has = u64::from(self.part.bytes).saturating_sub(pos);
-        let len = has.min(buf.len() as u64) as usize;
+        let remaining = u64::from(self.part.bytes).saturating_sub(pos);
+        let len = remaining.min(buf.len() as u64) as usize;
         self.file.read_at(&mut buf[..len], self.part.from + pos)
     }
 
@@ -83,8 +83,8 @@ impl File for PartFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        let behind = self.file.len()?.saturating_sub(self.part.from);
-        Ok(behind.min(self.part.bytes.into()))
+        let remaining = self.file.len()?.saturating_sub(self.part.from);
+        Ok(remaining.min(self.part.bytes.into()))
     }
 
     fn set_len(&self, _len: u64) -> io::Result<()> {
@@ -108,41 +108,41 @@ impl File for PartFile {
 #[derive(Clone, Default)]
 pub(crate) struct Layout {
     /// The editlogs that are in merged files.
-    pub(crate) merged: BTreeMap<u32, Lies>,
+    pub(crate) merged: BTreeMap<u32, EditlogLocation>,
     /// The end of each sealed editlog, according to the next editlog's header.
     pub(crate) ends: BTreeMap<u32, u32>,
     /// The number of merges and trims so far.
-    pub(crate) moves: u64,
+    pub(crate) change_count: u64,
     /// The files that readers have opened, each with its editlog's number.
     pub(crate) opened: Vec<(u32, Weak<dyn File>)>,
 }
 
 impl Layout {
     /// Returns the location of editlog or patch `number` in `dir`.
-    pub(crate) fn find(&self, dir: &Path, number: u32) -> Lies {
+    pub(crate) fn find(&self, dir: &Path, number: u32) -> EditlogLocation {
         let merged = self.merged.get(&number).cloned();
-        merged.unwrap_or_else(|| Lies::alone(dir, number))
+        merged.unwrap_or_else(|| EditlogLocation::in_own_file(dir, number))
     }
 
-    /// Forgets the editlogs before `segment`.
-    pub(crate) fn trim(&mut self, segment: u32) {
-        self.merged.retain(|number, _| *number >= segment);
-        self.ends.retain(|number, _| *number >= segment);
-        self.moves += 1;
+    /// Forgets the editlogs before `editlog`.
+    pub(crate) fn trim(&mut self, editlog: u32) {
+        self.merged.retain(|number, _| *number >= editlog);
+        self.ends.retain(|number, _| *number >= editlog);
+        self.change_count += 1;
     }
 
     /// Whether a registered reader has the file of editlog `number` open.
     pub(crate) fn is_open(&self, number: u32) -> bool {
         let mut opened = self.opened.iter();
-        opened.any(|(of, file)| *of == number && file.strong_count() > 0)
+        opened.any(|(editlog_number, file)| *editlog_number == number && file.strong_count() > 0)
     }
 
     /// Records that the editlogs of `merged` are now in that file.
-    pub(crate) fn adopt(&mut self, dir: &Path, merged: &Merged) {
-        let lie = merged
-            .lie(dir)
-            .map(|(member, lies)| (member.header.segment, lies));
-        self.merged.extend(lie);
-        self.moves += 1;
+    pub(crate) fn record_merge(&mut self, dir: &Path, merged: &MergeTable) {
+        let locations = merged
+            .locations(dir)
+            .map(|(member, location)| (member.header.editlog, location));
+        self.merged.extend(locations);
+        self.change_count += 1;
     }
 }

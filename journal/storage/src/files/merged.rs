@@ -3,11 +3,11 @@
 //! A merged file begins with a table of its editlogs. A `contents-` file holds a copy of the table, so either copy may be corrupted or
 //! lost. Each editlog is read, checked and repaired as if it had its own file. Records keep their positions, so no checksum changes.
 
-use super::file::{self, BESIDE_PREFIX, range_of};
-use super::layout::{Lies, Part};
+use super::file::{self, CONTENTS_PREFIX, range_of};
+use super::layout::{EditlogLocation, Part};
 use crate::record::error::{Failure, OpenError, from_failure};
 use crate::record::format::{
-    FORMAT_VERSION, HEADER_FRONT_BYTES, HeaderError, SEGMENT_HEADER_BYTES, SegmentHeader, check_block,
+    EDITLOG_HEADER_BYTES, EditlogHeader, FORMAT_VERSION, HEADER_FIELDS_BYTES, HeaderError, check_block,
     get_u32, get_u64, put_u32, put_u64, seal_block,
 };
 use redoubt_env::files::{Files, Mode, is_unreadable};
@@ -17,16 +17,16 @@ use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"RDBTMERG";
 /// The table and each editlog begin at a multiple of this.
-const ALIGN: u64 = SEGMENT_HEADER_BYTES as u64;
+const ALIGN: u64 = EDITLOG_HEADER_BYTES as u64;
 const ENTRIES_AT: usize = 24;
-const ENTRY_BYTES: usize = 16 + HEADER_FRONT_BYTES;
+const ENTRY_BYTES: usize = 16 + HEADER_FIELDS_BYTES;
 /// The maximum number of editlogs in one file.
 pub(crate) const MEMBERS_MAX: usize = 1024;
 
 /// One editlog of a merged file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
-    pub(crate) header: SegmentHeader,
+    pub(crate) header: EditlogHeader,
     /// Checksum of the header's block.
     pub(crate) header_crc: u32,
     /// The editlog's length, according to the next editlog's header. Any later bytes of its original file are not part of the log.
@@ -35,7 +35,7 @@ pub(crate) struct Member {
 
 /// The table of a merged file: one or more editlogs with consecutive numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Merged {
+pub(crate) struct MergeTable {
     members: Vec<Member>,
 }
 
@@ -49,24 +49,24 @@ fn count(table: &[u8]) -> usize {
     if count > MEMBERS_MAX { 0 } else { count }
 }
 
-impl Merged {
+impl MergeTable {
     /// Returns `None` if `members` is empty or too long, if their numbers are not consecutive, or if one is shorter than a header.
     pub(crate) fn new(members: Vec<Member>) -> Option<Self> {
-        let first = members.first()?.header.segment;
+        let first = members.first()?.header.editlog;
         let dense = (u64::from(first)..)
             .zip(&members)
-            .all(|(n, m)| n == u64::from(m.header.segment) && m.bytes >= SEGMENT_HEADER_BYTES);
-        (dense && members.len() <= MEMBERS_MAX).then_some(Merged { members })
+            .all(|(n, m)| n == u64::from(m.header.editlog) && m.bytes >= EDITLOG_HEADER_BYTES);
+        (dense && members.len() <= MEMBERS_MAX).then_some(MergeTable { members })
     }
 
     /// Returns the editlogs' numbers.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = u32> {
-        self.members.iter().map(|m| m.header.segment)
+        self.members.iter().map(|m| m.header.editlog)
     }
 
     /// Returns the numbers of the first and the last editlog.
     pub(crate) fn range(&self) -> (u32, u32) {
-        let number = |m: Option<&Member>| m.map_or(0, |m| m.header.segment);
+        let number = |m: Option<&Member>| m.map_or(0, |m| m.header.editlog);
         (number(self.members.first()), number(self.members.last()))
     }
 
@@ -78,13 +78,13 @@ impl Merged {
         for (member, at) in self.members.iter().zip((ENTRIES_AT..).step_by(ENTRY_BYTES)) {
             put_u64(&mut b, at, member.bytes.into());
             put_u32(&mut b, at + 8, member.header_crc);
-            b[at + 16..at + ENTRY_BYTES].copy_from_slice(&member.header.encode_front());
+            b[at + 16..at + ENTRY_BYTES].copy_from_slice(&member.header.encode_fields());
         }
         seal_block(&mut b);
         b
     }
 
-    /// Decodes the output of [`Merged::encode`], and ignores any bytes after it.
+    /// Decodes the output of [`MergeTable::encode`], and ignores any bytes after it.
     pub(crate) fn decode(b: &[u8]) -> Result<Self, HeaderError> {
         let count = count(b);
         let bytes = table_bytes(count);
@@ -92,14 +92,14 @@ impl Merged {
         check_block(b, bytes, &MAGIC)?;
         let member = |at: usize| {
             Some(Member {
-                header: SegmentHeader::decode_front(&b[at + 16..at + ENTRY_BYTES])?,
+                header: EditlogHeader::decode_fields(&b[at + 16..at + ENTRY_BYTES])?,
                 header_crc: get_u32(b, at + 8),
                 bytes: u32::try_from(get_u64(b, at)).ok()?,
             })
         };
         let at = (ENTRIES_AT..).step_by(ENTRY_BYTES).take(count);
         let members = at.map(member).collect::<Option<Vec<_>>>();
-        members.and_then(Merged::new).ok_or(HeaderError::Damaged)
+        members.and_then(MergeTable::new).ok_or(HeaderError::Damaged)
     }
 
     /// Returns each editlog with its part of the file.
@@ -116,11 +116,11 @@ impl Merged {
     }
 
     /// Returns each editlog with its location, for a merged file in `dir`.
-    pub(crate) fn lie(&self, dir: &Path) -> impl Iterator<Item = (&Member, Lies)> {
+    pub(crate) fn locations(&self, dir: &Path) -> impl Iterator<Item = (&Member, EditlogLocation)> {
         let path: Arc<Path> = path_of(dir, self.range()).into();
         self.parts().map(move |(member, part)| {
             let (path, part) = (path.clone(), Some(part));
-            (member, Lies { path, part })
+            (member, EditlogLocation { path, part })
         })
     }
 
@@ -131,14 +131,14 @@ impl Merged {
     }
 
     /// Durably publishes the `contents-` file, which holds the copy of the table.
-    pub(crate) fn write_beside(&self, files: &dyn Files, dir: &Path) -> Result<(), Failure> {
-        let path = beside(dir, self.range());
+    pub(crate) fn write_contents_file(&self, files: &dyn Files, dir: &Path) -> Result<(), Failure> {
+        let path = contents_path(dir, self.range());
         let table = self.encode();
-        let made = file::publish_as(files, dir, &path, None, |file| {
+        let published = file::publish_as(files, dir, &path, None, |file| {
             file.write_at(&[IoSlice::new(&table)], 0)
                 .map_err(Failure::new("write", &path))
         });
-        made.map(drop)
+        published.map(drop)
     }
 }
 
@@ -148,24 +148,24 @@ pub(crate) fn path_of(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
 }
 
 /// Returns the path of the `contents-` file for this range of editlogs.
-pub(crate) fn beside(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
-    dir.join(format!("{BESIDE_PREFIX}{first:010}-{last:010}"))
+pub(crate) fn contents_path(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
+    dir.join(format!("{CONTENTS_PREFIX}{first:010}-{last:010}"))
 }
 
 /// The state in which a merged file was found on disk.
 #[derive(Clone, Debug)]
-pub(crate) struct Found {
-    pub(crate) merged: Merged,
+pub(crate) struct FoundMergedFile {
+    pub(crate) merged: MergeTable,
     /// The file's length, or `None` if the file is missing.
     file_bytes: Option<u64>,
     /// Whether the table in the merged file is damaged or missing.
-    front_is_spoilt: bool,
+    front_is_damaged: bool,
     /// Whether the `contents-` file is damaged or missing.
-    beside_is_spoilt: bool,
+    contents_is_damaged: bool,
 }
 
 /// Reads the table at the start of `path`. Returns the table unless it is damaged or missing, and the file's length if the file exists.
-fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>), OpenError> {
+fn read(files: &dyn Files, path: &Path) -> Result<(Option<MergeTable>, Option<u64>), OpenError> {
     let io = |verb| OpenError::io(verb, path);
     let file = match files.open(path, Mode::Read) {
         Ok(file) => file,
@@ -191,7 +191,7 @@ fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>),
     if bytes > ALIGN as usize {
         table = front(bytes)?;
     }
-    match Merged::decode(&table) {
+    match MergeTable::decode(&table) {
         Ok(merged) => Ok((Some(merged), Some(len))),
         Err(HeaderError::Damaged) => Ok((None, Some(len))),
         Err(HeaderError::Version(found)) => Err(OpenError::Version {
@@ -203,7 +203,7 @@ fn read(files: &dyn Files, path: &Path) -> Result<(Option<Merged>, Option<u64>),
 }
 
 /// Parses the range of editlogs from the path of a merged file or a `contents-` file.
-pub(crate) fn range_at(path: &Path) -> Option<(u32, u32)> {
+pub(crate) fn range_of_path(path: &Path) -> Option<(u32, u32)> {
     range_of(path.file_name()?.to_str()?)
 }
 
@@ -219,28 +219,32 @@ pub(crate) fn ranges(names: &[String]) -> Vec<(u32, u32)> {
 ///
 /// # Errors
 /// When a file can't be read or has an unknown version. [`OpenError::Rot`] if both copies of the table are damaged or missing.
-pub(crate) fn find_one(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<Found, OpenError> {
+pub(crate) fn read_tables(
+    files: &dyn Files,
+    dir: &Path,
+    range: (u32, u32),
+) -> Result<FoundMergedFile, OpenError> {
     let path = path_of(dir, range);
-    let of_this = |m: &Merged| m.range() == range;
+    let matches_range = |m: &MergeTable| m.range() == range;
     let (front, file_bytes) = read(files, &path)?;
-    let (besides, _) = read(files, &beside(dir, range))?;
-    let (front, besides) = (front.filter(of_this), besides.filter(of_this));
-    let (front_is_spoilt, beside_is_spoilt) = (front.is_none(), besides.is_none());
-    let merged = front.or(besides).ok_or(OpenError::Rot {
+    let (contents_table, _) = read(files, &contents_path(dir, range))?;
+    let (front, contents_table) = (front.filter(matches_range), contents_table.filter(matches_range));
+    let (front_is_damaged, contents_is_damaged) = (front.is_none(), contents_table.is_none());
+    let merged = front.or(contents_table).ok_or(OpenError::Rot {
         path,
         segment: range.0,
         position: 0,
         index: 0,
     })?;
-    Ok(Found {
+    Ok(FoundMergedFile {
         merged,
         file_bytes,
-        front_is_spoilt,
-        beside_is_spoilt,
+        front_is_damaged,
+        contents_is_damaged,
     })
 }
 
-impl Found {
+impl FoundMergedFile {
     /// Returns the merged file's name.
     pub(crate) fn name(&self) -> String {
         let path = path_of(Path::new(""), self.merged.range());
@@ -248,24 +252,24 @@ impl Found {
     }
 
     /// Whether the file is long enough to hold all of `part`.
-    pub(crate) fn has(&self, part: Part) -> bool {
+    pub(crate) fn contains_part(&self, part: Part) -> bool {
         self.file_bytes.is_some_and(|len| part.end() <= len)
     }
 
     /// Whether the file is long enough to hold all of its editlogs.
     pub(crate) fn is_whole(&self) -> bool {
-        self.merged.parts().all(|(_, part)| self.has(part))
+        self.merged.parts().all(|(_, part)| self.contains_part(part))
     }
 
     /// Whether a copy of the table is damaged or missing.
-    pub(crate) fn is_spoilt(&self) -> bool {
-        self.front_is_spoilt || self.beside_is_spoilt
+    pub(crate) fn has_damaged_table(&self) -> bool {
+        self.front_is_damaged || self.contents_is_damaged
     }
 
     /// Rewrites each damaged or missing copy of the table. The copy in the merged file is overwritten in place: a crash can only leave it
     /// damaged, as it was before.
-    pub(crate) fn mend(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
-        if self.front_is_spoilt {
+    pub(crate) fn repair_tables(&self, files: &dyn Files, dir: &Path) -> Result<(), OpenError> {
+        if self.front_is_damaged {
             let path = path_of(dir, self.merged.range());
             let file = files
                 .open(&path, Mode::Write)
@@ -275,8 +279,10 @@ impl Found {
                 .and_then(|()| file::sync(&*file, &path))
                 .map_err(from_failure)?;
         }
-        if self.beside_is_spoilt {
-            self.merged.write_beside(files, dir).map_err(from_failure)?;
+        if self.contents_is_damaged {
+            self.merged
+                .write_contents_file(files, dir)
+                .map_err(from_failure)?;
         }
         Ok(())
     }
@@ -285,5 +291,5 @@ impl Found {
 /// Removes the merged file for `range` and its `contents-` file. The removal is durable once the directory is synced.
 pub(crate) fn remove(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<(), Failure> {
     file::remove(files, &path_of(dir, range))?;
-    file::remove(files, &beside(dir, range))
+    file::remove(files, &contents_path(dir, range))
 }

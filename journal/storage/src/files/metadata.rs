@@ -57,7 +57,7 @@ pub trait Metadata: Send + Sync {
 }
 
 /// Removes the keys from `from` to `to`, inclusive. A failure only wastes space, so it is just logged.
-pub(crate) fn forget_between(metadata: &dyn Metadata, from: &[u8], to: &[u8]) {
+pub(crate) fn remove_between(metadata: &dyn Metadata, from: &[u8], to: &[u8]) {
     let remove_all = || {
         let mut to = to.to_vec();
         while let Some((key, _)) = metadata.last_between(from, &to)? {
@@ -174,7 +174,7 @@ impl SledMetadata {
     fn try_open(dir: &Path) -> io::Result<sled::Db> {
         let open = || {
             let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES);
-            contained(|| config.open())
+            catch_sled_failure(|| config.open())
         };
         match open() {
             Err(e) if e.kind() != ErrorKind::InvalidData => return Err(e),
@@ -187,32 +187,32 @@ impl SledMetadata {
         open()
     }
 
-    /// Runs `of_sled`, or `of_memory` while sled is unusable. sled becomes unusable at its first error.
-    fn kept<T>(
+    /// Runs `on_sled`, or `on_memory` while sled is unusable. sled becomes unusable at its first error.
+    fn with_sled_or_memory<T>(
         &self,
-        of_sled: impl FnOnce(&sled::Db) -> sled::Result<T>,
-        of_memory: impl FnOnce(&MapMetadata) -> io::Result<T>,
+        on_sled: impl FnOnce(&sled::Db) -> sled::Result<T>,
+        on_memory: impl FnOnce(&MapMetadata) -> io::Result<T>,
     ) -> io::Result<T> {
         self.opened.call_once(|| self.open());
         let done = {
             let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
-            db.as_ref().map(|db| contained(|| of_sled(db)))
+            db.as_ref().map(|db| catch_sled_failure(|| on_sled(db)))
         };
         let error = match done {
             Some(Ok(done)) => return Ok(done),
             Some(Err(error)) => error,
-            None => return of_memory(&self.memory),
+            None => return on_memory(&self.memory),
         };
         if let Some(db) = self.db.write().unwrap_or_else(PoisonError::into_inner).take() {
             tracing::warn!(%error, "the metadata can't be used: it is kept in memory until it can be");
             *lock(&self.failed) = Some(db);
         }
-        of_memory(&self.memory)
+        on_memory(&self.memory)
     }
 }
 
 /// Calls sled, and turns its damage reports and panics into `InvalidData`. sled panics on some kinds of damage and on some failed writes.
-fn contained<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
+fn catch_sled_failure<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
     match std::panic::catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(done)) => Ok(done),
         Ok(Err(sled::Error::Io(e))) => Err(e),
@@ -223,7 +223,7 @@ fn contained<T>(call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
 
 impl Metadata for SledMetadata {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.kept(
+        self.with_sled_or_memory(
             |db| Ok(db.get(key)?.map(|v| v.to_vec())),
             |memory| memory.get(key),
         )
@@ -238,7 +238,7 @@ impl Metadata for SledMetadata {
             }
             Ok(())
         };
-        self.kept(|db| db.insert(key, value).map(drop), in_memory)
+        self.with_sled_or_memory(|db| db.insert(key, value).map(drop), in_memory)
     }
 
     fn remove(&self, key: &[u8]) -> io::Result<()> {
@@ -251,7 +251,7 @@ impl Metadata for SledMetadata {
             }
             memory.remove(key)
         };
-        self.kept(|db| db.remove(key).map(drop), in_memory)
+        self.with_sled_or_memory(|db| db.remove(key).map(drop), in_memory)
     }
 
     fn last_between(&self, from: &[u8], to: &[u8]) -> io::Result<Option<KeyValue>> {
@@ -262,11 +262,11 @@ impl Metadata for SledMetadata {
             let last = db.range(from..=to).next_back().transpose()?;
             Ok(last.map(|(k, v)| (k.to_vec(), v.to_vec())))
         };
-        self.kept(last, |memory| memory.last_between(from, to))
+        self.with_sled_or_memory(last, |memory| memory.last_between(from, to))
     }
 
     fn flush(&self) -> io::Result<()> {
-        self.kept(|db| db.flush().map(drop), Metadata::flush)
+        self.with_sled_or_memory(|db| db.flush().map(drop), Metadata::flush)
     }
 
     fn needs_revival(&self) -> bool {
@@ -285,15 +285,15 @@ impl Metadata for SledMetadata {
         // Dropping the failed database closes its files. It may panic again.
         drop(std::panic::catch_unwind(AssertUnwindSafe(|| drop(failed))));
         let Ok(db) = Self::try_open(&self.dir) else { return };
-        let mut place = self.db.write().unwrap_or_else(PoisonError::into_inner);
-        let kept = std::mem::take(&mut *self.memory.map());
-        for (key, value) in kept {
+        let mut db_slot = self.db.write().unwrap_or_else(PoisonError::into_inner);
+        let in_memory = std::mem::take(&mut *self.memory.map());
+        for (key, value) in in_memory {
             // The store may lose values at any time, so it may lose them here too.
-            if contained(|| db.insert(key, value)).is_err() {
+            if catch_sled_failure(|| db.insert(key, value)).is_err() {
                 return;
             }
         }
-        *place = Some(db);
+        *db_slot = Some(db);
         tracing::info!("the metadata is kept on the disk again");
     }
 }

@@ -16,35 +16,35 @@ const KEPT_BYTES: u64 = 32 * 1024 * 1024;
 /// How many bytes are dropped at a time.
 const PART_BYTES: u64 = 1024 * 1024;
 
-struct Part {
-    segment: u32,
+struct CachedRange {
+    editlog: u32,
     from: u64,
     to: u64,
 }
 
 /// The synced bytes that may still be cached, oldest first.
 #[derive(Default)]
-pub(crate) struct Behind {
-    parts: VecDeque<Part>,
+pub(crate) struct CachedRanges {
+    parts: VecDeque<CachedRange>,
     bytes: u64,
 }
 
-impl Behind {
-    /// Notes that bytes `from` to `to` of `segment` in `dir` are synced, and drops the oldest cached bytes.
-    pub(crate) fn synced(&mut self, files: &dyn Files, dir: &Path, segment: u32, from: u64, to: u64) {
+impl CachedRanges {
+    /// Notes that bytes `from` to `to` of `editlog` in `dir` are synced, and drops the oldest cached bytes.
+    pub(crate) fn record_sync(&mut self, files: &dyn Files, dir: &Path, editlog: u32, from: u64, to: u64) {
         self.bytes += to - from;
         match self.parts.back_mut() {
-            Some(last) if last.segment == segment && last.to == from && last.to - last.from < PART_BYTES => {
+            Some(last) if last.editlog == editlog && last.to == from && last.to - last.from < PART_BYTES => {
                 last.to = to;
             }
-            _ => self.parts.push_back(Part { segment, from, to }),
+            _ => self.parts.push_back(CachedRange { editlog, from, to }),
         }
         while self.bytes > KEPT_BYTES
             && let Some(part) = self.parts.pop_front()
         {
             self.bytes -= part.to - part.from;
             // A missing file has been merged or trimmed.
-            if let Ok(file) = files.open(&file::path_of(dir, part.segment), Mode::Read) {
+            if let Ok(file) = files.open(&file::path_of(dir, part.editlog), Mode::Read) {
                 file.forget(part.from, part.to - part.from);
             }
         }

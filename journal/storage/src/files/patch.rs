@@ -9,9 +9,9 @@
 use super::file::{self, PATCH_BIT};
 use crate::record::error::{Failure, OpenError};
 use crate::record::format::{
-    Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader, checksum,
+    EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, checksum,
 };
-use crate::record::image::{Cursor, Image, record_at};
+use crate::record::image::{Cursor, EditlogImage, record_at};
 use crate::record::model::{LogId, LogRecord, RecordKind};
 use redoubt_env::files::{Files, Mode};
 use redoubt_types::NodeId;
@@ -21,9 +21,9 @@ use std::path::Path;
 
 /// The leader id of a filler: a blank record that takes the index of a truncated record. No node wrote a filler, so it must never be
 /// served.
-pub const NOBODY: u64 = u64::MAX;
+pub const FILLER_LEADER: u64 = u64::MAX;
 /// The leader id that marks a record as missing.
-pub(crate) const MISSING: u64 = u64::MAX - 1;
+pub(crate) const MISSING_LEADER: u64 = u64::MAX - 1;
 
 /// An unreadable range of an editlog, with the facts that its repair needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,20 +54,20 @@ pub struct Gap {
     /// The id of the record before [`Gap::first_wanted`].
     pub(crate) before: Option<LogId>,
     /// Whether the log has an earlier gap.
-    pub(crate) behind_another: bool,
+    pub(crate) has_earlier_gap: bool,
     /// Whether the file may have been shortened here or is lost, so that the gap's length is unknown.
     pub(crate) cut_short: bool,
 }
 
 impl Gap {
     /// Returns the maximum number of records that fit in the gap.
-    pub(crate) fn room(&self) -> u64 {
+    pub(crate) fn record_capacity(&self) -> u64 {
         u64::from(self.resume.offset.saturating_sub(self.from.offset) / RECORD_HEADER_BYTES)
     }
 
     /// Returns where the gap begins: the editlog's number and the byte offset in it.
     pub fn place(&self) -> (u32, u32) {
-        (self.from.segment, self.from.offset)
+        (self.from.editlog, self.from.offset)
     }
 
     /// Returns the first index to fetch from a peer. No earlier record is missing, but the gap may have contained a truncation of earlier
@@ -80,12 +80,12 @@ impl Gap {
     /// current `committed_end` that could fit in the gap.
     pub fn end_wanted(&self, committed_end: impl FnOnce() -> u64) -> u64 {
         let end = self.end.unwrap_or_else(|| {
-            let room = match self.cut_short {
+            let capacity = match self.cut_short {
                 true => u64::MAX,
-                false => self.room(),
+                false => self.record_capacity(),
             };
             committed_end()
-                .min(self.first.saturating_add(room))
+                .min(self.first.saturating_add(capacity))
                 .max(self.first)
         });
         self.removed_from
@@ -103,7 +103,7 @@ impl Gap {
         };
         format!(
             "editlog {} is damaged at byte {}: {records}",
-            self.from.segment, self.from.offset
+            self.from.editlog, self.from.offset
         )
     }
 
@@ -125,7 +125,7 @@ impl Gap {
     /// Whether [`Gap::stepped_back`] is allowed. It is forbidden while an earlier gap is open. That gap may have contained the truncation
     /// that explains why the records before this gap differ from the peer's.
     pub fn may_step_back(&self) -> bool {
-        !self.behind_another
+        !self.has_earlier_gap
     }
 
     /// Returns this gap, extended back to `index`, where this node's record differs from the committed record. `term` is the committed
@@ -148,7 +148,7 @@ impl Gap {
     /// a record after the gap has a lower term. Terms never fall within a log, so that record can only have been written after a
     /// truncation, whether its index is higher or the same.
     pub fn is_later(&self, term: u64) -> bool {
-        self.lowest_term.is_some_and(|behind| term > behind)
+        self.lowest_term.is_some_and(|lowest| term > lowest)
     }
 
     /// Returns this gap, noting that the missing records from `index` on were truncated later.
@@ -167,7 +167,7 @@ impl Gap {
 
     /// Whether the preceding record is missing too, so that another gap must be closed first.
     pub fn waits(&self) -> bool {
-        self.before.is_some_and(|id| id.leader == MISSING)
+        self.before.is_some_and(|id| id.leader == MISSING_LEADER)
     }
 
     /// Returns the term of all missing records, if the records on both sides of the gap have the same term. Any node's record with that
@@ -198,12 +198,12 @@ pub(crate) struct Patch {
 
 impl Patch {
     /// Returns a placeholder patch for the open `gap`. Its ids belong to no real record, but they let the records after the gap be read.
-    pub(crate) fn of_gap(gap: &Gap) -> Patch {
+    pub(crate) fn placeholder_for(gap: &Gap) -> Patch {
         let term = gap.last.map_or(0, |id| id.term);
         let missing = gap.first..gap.end.unwrap_or(gap.first);
         let id = |index| LogId {
             term,
-            leader: MISSING,
+            leader: MISSING_LEADER,
             index,
         };
         Patch {
@@ -235,24 +235,24 @@ impl Patches {
         self.list.push(patch);
     }
 
-    /// Removes and returns the patches of editlogs before `segment`.
-    pub(crate) fn take_before(&mut self, segment: u32) -> Vec<Patch> {
+    /// Removes and returns the patches of editlogs before `editlog`.
+    pub(crate) fn take_before(&mut self, editlog: u32) -> Vec<Patch> {
         let all = std::mem::take(self).list.into_iter();
-        let (stale, kept) = all.partition(|p| p.from.segment < segment);
+        let (stale, kept) = all.partition(|p| p.from.editlog < editlog);
         let kept: Vec<Patch> = kept;
         kept.into_iter().for_each(|patch| self.push(patch));
         stale
     }
 
     /// Returns the patch that continues an editlog of `generation` at `at`, after a record with the checksum `link`.
-    pub(crate) fn continuing(&self, generation: u64, at: Position, link: u32) -> Option<&Patch> {
+    pub(crate) fn find_continuation(&self, generation: u64, at: Position, link: u32) -> Option<&Patch> {
         let found = self.by_place.get(&(generation, at, link))?;
         self.list.get(*found)
     }
 
-    /// Whether `segment` has any patch.
-    pub(crate) fn any_in(&self, segment: u32) -> bool {
-        self.list.iter().any(|p| p.from.segment == segment)
+    /// Whether `editlog` has any patch.
+    pub(crate) fn any_in(&self, editlog: u32) -> bool {
+        self.list.iter().any(|p| p.from.editlog == editlog)
     }
 
     /// Returns all patches, oldest first.
@@ -272,15 +272,15 @@ pub(crate) fn write(
 ) -> Result<(), Failure> {
     let number = number | PATCH_BIT;
     let path = file::path_of(dir, number);
-    let header = SegmentHeader {
-        segment: number,
+    let header = EditlogHeader {
+        editlog: number,
         generation: file_generation,
         node: node.get(),
         follows: Follows::Gap,
         previous_end: gap.from,
         previous_link: gap.from_link,
         durable: Position {
-            segment: gap.from.segment,
+            editlog: gap.from.editlog,
             offset: gap.resume.offset,
         },
         next_index: gap.first,
@@ -288,8 +288,8 @@ pub(crate) fn write(
     };
     let (mut block, crc) = header.encode();
     let mut end = Cursor::start(crc);
-    let from_here = records.last().map_or(gap.first, |r| r.id.index + 1);
-    let next_index = gap.end.unwrap_or(from_here).max(from_here);
+    let records_end = records.last().map_or(gap.first, |r| r.id.index + 1);
+    let next_index = gap.end.unwrap_or(records_end).max(records_end);
     let last = LogId {
         term: gap.resume.link.into(),
         leader: gap.generation,
@@ -297,10 +297,10 @@ pub(crate) fn write(
     };
     // Records that were truncated later may exist on no node. Blanks fill their indexes.
     let term = records.last().map(|r| r.id).or(gap.last).map_or(0, |id| id.term);
-    let filler = (from_here..next_index).map(|index| {
+    let filler = (records_end..next_index).map(|index| {
         let id = LogId {
             term,
-            leader: NOBODY,
+            leader: FILLER_LEADER,
             index,
         };
         (Kind::Log(RecordKind::Blank), id, &[][..])
@@ -322,7 +322,7 @@ pub(crate) fn write(
         let mut written = 0;
         for (kind, id, payload) in all {
             let at = Position {
-                segment: number,
+                editlog: number,
                 offset: end.offset,
             };
             let record = RecordHeader {
@@ -333,7 +333,7 @@ pub(crate) fn write(
                 leader: id.leader,
                 index: id.index,
                 durable: Position {
-                    segment: 0,
+                    editlog: 0,
                     offset: 0,
                 },
                 committed_end: 0,
@@ -362,13 +362,13 @@ pub(crate) fn write(
 pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patches, u32), OpenError> {
     let names = files.list(dir).map_err(OpenError::io("list", dir))?;
     let (mut patches, mut highest) = (Patches::default(), 0);
-    for number in names.iter().filter_map(|n| file::patch_of(n)) {
+    for number in names.iter().filter_map(|n| file::patch_number_of(n)) {
         highest = number & !PATCH_BIT;
         let path = file::path_of(dir, number);
         let file = files
             .open(&path, Mode::Read)
             .map_err(OpenError::io("open", &path))?;
-        let bytes = file::read_what_can_be(&*file, &path)?;
+        let bytes = file::read_all_zeroing_unreadable(&*file, &path)?;
         match decode(&bytes, number, node) {
             Some(patch) => patches.push(patch),
             None => tracing::warn!(patch = %path.display(), "a patch is damaged itself, and counts as none"),
@@ -378,16 +378,16 @@ pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patch
 }
 
 fn decode(bytes: &[u8], number: u32, node: NodeId) -> Option<Patch> {
-    let (header, crc) = SegmentHeader::decode(bytes.get(..SEGMENT_HEADER_BYTES as usize)?).ok()?;
-    if header.segment != number || header.node != node.get() || header.follows != Follows::Gap {
+    let (header, crc) = EditlogHeader::decode(bytes.get(..EDITLOG_HEADER_BYTES as usize)?).ok()?;
+    if header.editlog != number || header.node != node.get() || header.follows != Follows::Gap {
         return None;
     }
-    let image = Image::new(&header, crc, bytes);
+    let image = EditlogImage::new(&header, crc, bytes);
     let mut end = Cursor::start(crc);
     let (mut removes_from, mut records) = (None, Vec::new());
     loop {
         let at = Position {
-            segment: number,
+            editlog: number,
             offset: end.offset,
         };
         let (record, link) = record_at(&image, at).filter(|(r, _)| r.link == end.link)?;
@@ -416,7 +416,7 @@ fn decode(bytes: &[u8], number: u32, node: NodeId) -> Option<Patch> {
                     records,
                 });
             }
-            Kind::Truncate if end.offset == SEGMENT_HEADER_BYTES => removes_from = Some(id.index),
+            Kind::Truncate if end.offset == EDITLOG_HEADER_BYTES => removes_from = Some(id.index),
             Kind::Truncate | Kind::Mark => return None,
         }
         end = Cursor {

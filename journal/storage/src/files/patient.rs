@@ -8,57 +8,57 @@
 //! A sync is never retried, regardless of its error. After a failed sync, the state of the earlier writes is unknown.
 
 use super::spares::Space;
-use redoubt_env::files::{DirLock, File, Files, Mode, Volume, is_no_room};
+use redoubt_env::files::{DirLock, File, Files, Mode, Volume, is_out_of_space};
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
 /// A file system whose calls wait for space.
-pub(crate) struct PatientFiles {
+pub(crate) struct RetryingFiles {
     files: Arc<dyn Files>,
     space: Arc<Space>,
 }
 
-struct PatientFile {
+struct RetryingFile {
     file: Arc<dyn File>,
     space: Arc<Space>,
 }
 
 /// Retries `call` until it finds space. The argument of `call` is true on a retry, because the failed attempt may have taken effect.
-fn patiently<T>(space: &Space, mut call: impl FnMut(bool) -> io::Result<T>) -> io::Result<T> {
-    let mut again = false;
+fn retry_when_full<T>(space: &Space, mut call: impl FnMut(bool) -> io::Result<T>) -> io::Result<T> {
+    let mut is_retry = false;
     loop {
-        let mut done = call(again);
-        if matches!(&done, Err(e) if is_no_room(e.kind())) {
-            match space.makes_way() {
+        let mut result = call(is_retry);
+        if matches!(&result, Err(e) if is_out_of_space(e.kind())) {
+            match space.free_or_wait_for_space() {
                 Ok(true) => {
-                    again = true;
+                    is_retry = true;
                     continue;
                 }
                 Ok(false) => {}
-                Err(failure) => done = Err(failure.into()),
+                Err(failure) => result = Err(failure.into()),
             }
         }
-        if again {
-            space.found_room();
+        if is_retry {
+            space.release_claim();
         }
-        return done;
+        return result;
     }
 }
 
-impl PatientFiles {
+impl RetryingFiles {
     pub(crate) fn new(files: Arc<dyn Files>, space: Arc<Space>) -> Self {
-        PatientFiles { files, space }
+        RetryingFiles { files, space }
     }
 }
 
-impl Files for PatientFiles {
+impl Files for RetryingFiles {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
-        let opened = patiently(&self.space, |again| match self.files.open(path, mode) {
-            Err(e) if again && e.kind() == ErrorKind::AlreadyExists => self.files.open(path, Mode::Write),
+        let opened = retry_when_full(&self.space, |is_retry| match self.files.open(path, mode) {
+            Err(e) if is_retry && e.kind() == ErrorKind::AlreadyExists => self.files.open(path, Mode::Write),
             opened => opened,
         });
-        Ok(Arc::new(PatientFile {
+        Ok(Arc::new(RetryingFile {
             file: opened?,
             space: self.space.clone(),
         }))
@@ -69,19 +69,19 @@ impl Files for PatientFiles {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        patiently(&self.space, |_| self.files.create_dir(dir))
+        retry_when_full(&self.space, |_| self.files.create_dir(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        patiently(&self.space, |again| match self.files.rename(from, to) {
-            Err(e) if again && e.kind() == ErrorKind::NotFound => Ok(()),
+        retry_when_full(&self.space, |is_retry| match self.files.rename(from, to) {
+            Err(e) if is_retry && e.kind() == ErrorKind::NotFound => Ok(()),
             renamed => renamed,
         })
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        patiently(&self.space, |again| match self.files.remove(path) {
-            Err(e) if again && e.kind() == ErrorKind::NotFound => Ok(()),
+        retry_when_full(&self.space, |is_retry| match self.files.remove(path) {
+            Err(e) if is_retry && e.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
         })
     }
@@ -99,14 +99,14 @@ impl Files for PatientFiles {
     }
 }
 
-impl File for PatientFile {
+impl File for RetryingFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
         self.file.read_at(buf, pos)
     }
 
     fn write_at(&self, bufs: &[IoSlice<'_>], pos: u64) -> io::Result<()> {
         // A retry writes the same bytes at the same position, so it changes no written byte.
-        patiently(&self.space, |_| self.file.write_at(bufs, pos))
+        retry_when_full(&self.space, |_| self.file.write_at(bufs, pos))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -118,7 +118,7 @@ impl File for PatientFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        patiently(&self.space, |_| self.file.set_len(len))
+        retry_when_full(&self.space, |_| self.file.set_len(len))
     }
 
     /// Fails at once if space is short, because callers can work without preallocation.

@@ -52,7 +52,7 @@ pub(crate) struct Slots {
     magic: [u8; 8],
     sequence: u64,
     /// The slot to write first. It is never the only good slot.
-    first: usize,
+    first_to_write: usize,
     /// The value that both slots hold.
     payload: Vec<u8>,
 }
@@ -85,7 +85,7 @@ impl Slots {
             file,
             magic,
             sequence: 1,
-            first: 0,
+            first_to_write: 0,
             payload: payload.to_vec(),
         })
     }
@@ -101,7 +101,7 @@ impl Slots {
             file,
             magic,
             sequence: read.sequence,
-            first: read.stale.unwrap_or(0),
+            first_to_write: read.stale.unwrap_or(0),
             payload: read.payload,
         };
         // A process that was killed during a save may have left the value only in the page cache. Sync it before writing the other slot, or
@@ -139,17 +139,17 @@ impl Slots {
             self.write(self.sequence as usize % 2, &block)?;
             return Ok(());
         }
-        self.write(self.first, &block)?;
-        self.write(1 - self.first, &block)
+        self.write(self.first_to_write, &block)?;
+        self.write(1 - self.first_to_write, &block)
     }
 
     /// Rereads both slots, and rewrites any that differs from the last saved value. Returns whether it rewrote a slot.
     ///
     /// # Errors
     /// When a write or sync fails, which is fatal.
-    pub(crate) fn mend(&mut self) -> Result<bool, Failure> {
+    pub(crate) fn repair(&mut self) -> Result<bool, Failure> {
         let block = encode(&self.magic, self.sequence, &self.payload);
-        let mut mended = false;
+        let mut repaired = false;
         for slot in 0..2 {
             let mut found = vec![0; SLOT_BYTES];
             let read = self.file.read_at(&mut found, (slot * SLOT_BYTES) as u64);
@@ -160,9 +160,9 @@ impl Slots {
                 Err(e) => return Err(Failure::new("read", &self.path)(e)),
             }
             self.write(slot, &block)?;
-            mended = true;
+            repaired = true;
         }
-        Ok(mended)
+        Ok(repaired)
     }
 
     fn write(&self, slot: usize, block: &[u8]) -> Result<(), Failure> {
@@ -175,7 +175,7 @@ impl Slots {
 }
 
 /// The contents of the two slots.
-struct Read {
+struct SlotContents {
     /// The sequence number of the newest value.
     sequence: u64,
     payload: Vec<u8>,
@@ -185,7 +185,7 @@ struct Read {
     damaged: bool,
 }
 
-fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<Read, OpenError> {
+fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<SlotContents, OpenError> {
     let mut both = vec![0; 2 * SLOT_BYTES];
     let read = file.read_at(&mut both, 0).map_err(OpenError::io("read", path))?;
     both.truncate(read);
@@ -220,7 +220,7 @@ fn read(file: &dyn File, path: &Path, magic: [u8; 8]) -> Result<Read, OpenError>
         }
     };
     let (sequence, payload) = newest;
-    Ok(Read {
+    Ok(SlotContents {
         sequence,
         payload,
         stale,

@@ -14,7 +14,7 @@
 //! next base, if the disk has that much ([`NextBase`]).
 //!
 //! An essential call may still find no space (`patient.rs`). Spares are then removed for it, and no new spares are made until it succeeds.
-//! The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare, [`FOR_BEGINNING`].
+//! The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare, [`BEGINNING_SPARE`].
 
 mod provide;
 
@@ -22,9 +22,9 @@ use super::file;
 use crate::mutex::lock;
 use crate::record::error::Failure;
 use crate::record::model::{Execution, Options};
-use crate::workers::Duty;
+use crate::workers::RecurringJob;
 use redoubt_env::Env;
-use redoubt_env::files::{File, Files, Mode, is_no_room, set_aside};
+use redoubt_env::files::{File, Files, Mode, is_out_of_space, set_aside};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,12 +35,12 @@ use tokio::sync::watch;
 const PREFIX: &str = "spare-";
 const USED_PREFIX: &str = "used-";
 /// The spare that holds the log's next beginning if the disk has no space for a new file.
-const FOR_BEGINNING: &str = "spare-beginning";
+const BEGINNING_SPARE: &str = "spare-beginning";
 /// The size of the beginning's spare, unless editlogs are smaller. The file holds the journal's state twice. A state with a thousand events
 /// and the data that identifies retried appends takes 100 KB.
-const FOR_BEGINNING_BYTES: u64 = 512 * 1024;
+const BEGINNING_SPARE_BYTES: u64 = 512 * 1024;
 /// How long a call that found no space waits before its retry.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The extra bytes that are preallocated for an editlog. Marks, truncations and a seal may follow its last record.
 const MARKS_BYTES: u64 = 4096;
 /// The maximum number of spares, regardless of the sizes of editlogs and the reserve.
@@ -48,7 +48,7 @@ const SPARES_MAX: u64 = 64;
 
 /// How much space a log has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum FreeSpace {
     /// The reserve is complete.
     #[default]
     Plenty,
@@ -69,7 +69,7 @@ pub struct NextBase {
 
 impl NextBase {
     /// Whether the log may take `bytes` of the `free` bytes.
-    const fn spares(self, bytes: u64, free: u64) -> bool {
+    const fn leaves_space_for(self, bytes: u64, free: u64) -> bool {
         free < self.at_least || free >= self.at_most.saturating_add(bytes)
     }
 }
@@ -83,11 +83,11 @@ pub(crate) struct Spare {
 }
 
 #[derive(Default)]
-struct State {
+struct SpareState {
     /// The length of each spare, by its number.
     spares: BTreeMap<u32, u64>,
     /// The number of a former editlog that is being recycled, and how many of its bytes are zeroed.
-    used: Option<(u32, u64)>,
+    recycling: Option<(u32, u64)>,
     /// The next spare's number. No number is reused, because a spare that the writer has taken may still have its old name.
     next: u32,
     /// Whether the last attempt to make a spare failed.
@@ -99,19 +99,19 @@ struct State {
     has_large_batches: bool,
     next_base: NextBase,
     /// Whether the spare for the next beginning exists.
-    for_beginning: bool,
+    has_beginning_spare: bool,
     /// Whether an essential call has found no space. All space that is free or can be freed goes to that call.
     is_claimed: bool,
     /// Whether an essential call is waiting for space.
     is_starved: bool,
     /// Whether an essential call may wait for space. This is false during the log's start and shutdown.
-    waits: bool,
-    is_over: bool,
+    may_wait: bool,
+    is_shutting_down: bool,
 }
 
-impl State {
+impl SpareState {
     /// Returns an unused number for a spare.
-    const fn number(&mut self) -> u32 {
+    const fn allocate_number(&mut self) -> u32 {
         self.next += 1;
         self.next - 1
     }
@@ -121,18 +121,18 @@ impl State {
 pub(crate) struct Space {
     files: Arc<dyn Files>,
     dir: PathBuf,
-    segment_bytes: u64,
+    editlog_bytes: u64,
     reserve_bytes: u64,
     /// Whether a background thread makes spares.
-    is_provided: bool,
+    has_provider_thread: bool,
     /// Held while a spare is filled or taken, so that no zeros are written to a spare that has become an editlog. It is locked before
     /// `state`. `state` is never held during I/O, because the writer locks it for every batch.
     filling: Mutex<()>,
-    state: Mutex<State>,
+    state: Mutex<SpareState>,
     /// A call that found no space waits here.
-    taken: Condvar,
-    provider: Duty,
-    room: watch::Sender<Room>,
+    space_freed: Condvar,
+    provider: RecurringJob,
+    free_space: watch::Sender<FreeSpace>,
 }
 
 fn number_of(prefix: &str, name: &str) -> Option<u32> {
@@ -146,14 +146,14 @@ impl Space {
         let space = Space {
             files: files.clone(),
             dir: dir.to_owned(),
-            segment_bytes: options.segment_bytes.into(),
+            editlog_bytes: options.segment_bytes.into(),
             reserve_bytes: options.reserve_bytes,
-            is_provided: options.execution == Execution::Threads,
+            has_provider_thread: options.execution == Execution::Threads,
             filling: Mutex::default(),
             state: Mutex::default(),
-            taken: Condvar::new(),
-            provider: Duty::new(env),
-            room: watch::Sender::default(),
+            space_freed: Condvar::new(),
+            provider: RecurringJob::new(env),
+            free_space: watch::Sender::default(),
         };
         let mut found = BTreeMap::new();
         let names = files.list(dir)?;
@@ -165,21 +165,21 @@ impl Space {
                 false => Ok(()),
             };
             let whole = fits
-                .and_then(|()| space.set_aside(&*file))
+                .and_then(|()| space.preallocate(&*file))
                 .and_then(|()| file.len());
             match whole {
-                Ok(filled) if filled <= space.segment_bytes => drop(found.insert(number, filled)),
+                Ok(filled) if filled <= space.editlog_bytes => drop(found.insert(number, filled)),
                 _ => files.remove(&space.path(number))?,
             }
         }
         let mut used: Vec<u32> = names.iter().filter_map(|n| number_of(USED_PREFIX, n)).collect();
         let highest = found.keys().chain(&used).max().copied();
         // It is unknown how much of the file was zeroed, so start again.
-        let one = used.pop().map(|number| (number, 0));
+        let recycling = used.pop().map(|number| (number, 0));
         for number in used {
             files.remove(&space.used_path(number))?;
         }
-        if space.is_provided {
+        if space.has_provider_thread {
             // Make this spare before anything can need it.
             space.provide_for_beginning();
         }
@@ -187,13 +187,13 @@ impl Space {
             let mut state = lock(&space.state);
             state.next = highest.map_or(1, |number| number.saturating_add(1));
             state.spares = found;
-            state.used = one;
+            state.recycling = recycling;
         }
         Ok(space)
     }
 
-    /// Returns the background job that is woken whenever [`Space::provide`] has work.
-    pub(crate) const fn provider(&self) -> &Duty {
+    /// Returns the background job that is woken whenever [`Space::allocate_step`] has work.
+    pub(crate) const fn provider(&self) -> &RecurringJob {
         &self.provider
     }
 
@@ -203,20 +203,20 @@ impl Space {
 
     /// Returns a new path for an obsolete editlog, and the number to pass to [`Space::reuse`]. Returns `None` if no file can be recycled
     /// now.
-    pub(crate) fn place_for_used(&self) -> Option<(u32, PathBuf)> {
+    pub(crate) fn path_for_recycling(&self) -> Option<(u32, PathBuf)> {
         let mut state = lock(&self.state);
-        if state.used.is_some() || state.is_claimed {
+        if state.recycling.is_some() || state.is_claimed {
             return None;
         }
-        let number = state.number();
+        let number = state.allocate_number();
         Some((number, self.used_path(number)))
     }
 
     /// Starts recycling the file that was moved to the path for `number`. The rename MUST be durable and the file MUST have no reader. It
     /// is overwritten from now on, and under its old name it would be mistaken for an editlog.
     pub(crate) fn reuse(&self, number: u32) {
-        lock(&self.state).used = Some((number, 0));
-        self.taken.notify_all();
+        lock(&self.state).recycling = Some((number, 0));
+        self.space_freed.notify_all();
         self.provider.wake();
     }
 
@@ -225,8 +225,8 @@ impl Space {
     }
 
     /// Returns the number of spares to keep: the next editlog, plus the reserve.
-    fn wanted(&self) -> usize {
-        let reserve = self.reserve_bytes.div_ceil(self.segment_bytes.max(1));
+    fn spares_wanted(&self) -> usize {
+        let reserve = self.reserve_bytes.div_ceil(self.editlog_bytes.max(1));
         (1 + reserve).min(SPARES_MAX) as usize
     }
 
@@ -236,7 +236,7 @@ impl Space {
         let mut state = lock(&self.state);
         let number = *state.spares.iter().max_by_key(|(_, filled)| **filled)?.0;
         let filled = state.spares.remove(&number)?;
-        self.tell(&mut state);
+        self.publish_free_space(&mut state);
         self.provider.wake();
         Some(Spare {
             path: self.path(number),
@@ -245,49 +245,49 @@ impl Space {
     }
 
     /// Notes that the active editlog has `left` free, preallocated bytes.
-    pub(crate) fn active_has(&self, left: u64) {
+    pub(crate) fn set_active_free_bytes(&self, left: u64) {
         let mut state = lock(&self.state);
-        let half = self.segment_bytes / 2;
+        let half = self.editlog_bytes / 2;
         if left <= half && state.active_left > half {
             self.provider.wake();
         }
         state.active_left = left;
-        self.tell(&mut state);
+        self.publish_free_space(&mut state);
     }
 
     /// Notes whether the writer's batches are large. While they are, spares are not filled with zeros.
-    pub(crate) fn batches_are_large(&self, are_large: bool) {
+    pub(crate) fn set_large_batches(&self, are_large: bool) {
         if std::mem::replace(&mut lock(&self.state).has_large_batches, are_large) && !are_large {
             self.provider.wake();
         }
     }
 
     /// Preallocates all the space that an editlog needs.
-    pub(crate) fn set_aside(&self, segment: &dyn File) -> io::Result<()> {
-        let all = self.segment_bytes + MARKS_BYTES;
-        match set_aside(&*self.files, &self.dir, segment, all) {
+    pub(crate) fn preallocate(&self, editlog: &dyn File) -> io::Result<()> {
+        let all = self.editlog_bytes + MARKS_BYTES;
+        match set_aside(&*self.files, &self.dir, editlog, all) {
             // A file from an earlier version lacks the extra bytes, and is good enough.
-            Err(e) if is_no_room(e.kind()) && segment.taken()? >= self.segment_bytes => Ok(()),
+            Err(e) if is_out_of_space(e.kind()) && editlog.taken()? >= self.editlog_bytes => Ok(()),
             done => done,
         }
     }
 
     /// Sets how much free space to leave for the next base.
-    pub(crate) fn keep_for(&self, next_base: NextBase) {
+    pub(crate) fn reserve_for_next_base(&self, next_base: NextBase) {
         lock(&self.state).next_base = next_base;
     }
 
     /// Takes the spare for the log's next beginning, if there is one.
     pub(crate) fn take_for_beginning(&self) -> Option<PathBuf> {
-        let had = std::mem::take(&mut lock(&self.state).for_beginning);
+        let had_spare = std::mem::take(&mut lock(&self.state).has_beginning_spare);
         self.provider.wake();
-        had.then(|| self.dir.join(FOR_BEGINNING))
+        had_spare.then(|| self.dir.join(BEGINNING_SPARE))
     }
 
     /// Makes the spare for the next beginning, if there is space.
     fn provide_for_beginning(&self) {
-        let path = self.dir.join(FOR_BEGINNING);
-        let bytes = FOR_BEGINNING_BYTES.min(self.segment_bytes);
+        let path = self.dir.join(BEGINNING_SPARE);
+        let bytes = BEGINNING_SPARE_BYTES.min(self.editlog_bytes);
         let make = || {
             let file = match self.files.open(&path, Mode::Write) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -304,7 +304,7 @@ impl Space {
             self.files.sync_dir(&self.dir)
         };
         match make() {
-            Ok(()) => lock(&self.state).for_beginning = true,
+            Ok(()) => lock(&self.state).has_beginning_spare = true,
             // A later call makes the spare once there is more space.
             Err(_) => drop(self.files.remove(&path)),
         }
@@ -312,13 +312,13 @@ impl Space {
 
     /// Whether the log has space for `bytes` of entries that free disk space, after it has stopped accepting all other entries. Such
     /// entries may use half of the reserve that was left when the log stopped.
-    pub(crate) fn has_last_room(&self, bytes: u64) -> bool {
+    pub(crate) fn has_emergency_space(&self, bytes: u64) -> bool {
         let state = lock(&self.state);
-        !state.is_starved && self.in_hand(&state) >= self.reserve_bytes / 4 + bytes
+        !state.is_starved && self.reserved_bytes(&state) >= self.reserve_bytes / 4 + bytes
     }
 
-    fn in_hand(&self, state: &State) -> u64 {
-        state.active_left + state.spares.len() as u64 * self.segment_bytes
+    fn reserved_bytes(&self, state: &SpareState) -> u64 {
+        state.active_left + state.spares.len() as u64 * self.editlog_bytes
     }
 
     /// Whether an essential call is waiting for space.
@@ -332,21 +332,21 @@ impl Space {
         state.refused || state.is_starved
     }
 
-    /// Lets calls that find no space wait from now on. See [`Space::makes_way`].
-    pub(crate) fn waits(&self) {
-        lock(&self.state).waits = true;
+    /// Lets calls that find no space wait from now on. See [`Space::free_or_wait_for_space`].
+    pub(crate) fn allow_waiting(&self) {
+        lock(&self.state).may_wait = true;
     }
 
     /// Ends all waits for space, because the log is shutting down.
-    pub(crate) fn ends(&self) {
+    pub(crate) fn shut_down(&self) {
         let mut state = lock(&self.state);
-        (state.waits, state.is_over) = (false, true);
-        self.taken.notify_all();
+        (state.may_wait, state.is_shutting_down) = (false, true);
+        self.space_freed.notify_all();
     }
 
     /// Whether the log is shutting down.
-    pub(crate) fn is_over(&self) -> bool {
-        lock(&self.state).is_over
+    pub(crate) fn is_shutting_down(&self) -> bool {
+        lock(&self.state).is_shutting_down
     }
 
     /// Removes a spare for a call that found no space. If there is no spare, waits a moment for space to become free. Returns `true` if the
@@ -354,7 +354,7 @@ impl Space {
     ///
     /// # Errors
     /// When the removal fails for a reason other than a lack of space.
-    pub(crate) fn makes_way(&self) -> Result<bool, Failure> {
+    pub(crate) fn free_or_wait_for_space(&self) -> Result<bool, Failure> {
         // Claim the space first. Otherwise a new spare would take the space that the old one frees.
         lock(&self.state).is_claimed = true;
         if let Some(spare) = self.take() {
@@ -366,7 +366,7 @@ impl Space {
                     return Ok(true);
                 }
                 // On a copy-on-write file system, even a removal needs space.
-                Err(failure) if failure.is_for_want_of_room() => {}
+                Err(failure) if failure.is_out_of_space() => {}
                 Err(failure) => {
                     lock(&self.state).is_claimed = false;
                     return Err(failure);
@@ -374,67 +374,71 @@ impl Space {
             }
         }
         let mut state = lock(&self.state);
-        if !state.waits {
+        if !state.may_wait {
             state.is_claimed = false;
             return Ok(false);
         }
         state.is_starved = true;
         self.provider.wake();
-        self.tell(&mut state);
-        let woken = self.taken.wait_timeout(state, ASK_AGAIN);
+        self.publish_free_space(&mut state);
+        let woken = self.space_freed.wait_timeout(state, RETRY_PAUSE);
         let (mut state, _) = woken.unwrap_or_else(std::sync::PoisonError::into_inner);
-        state.is_claimed = state.waits;
-        Ok(state.waits)
+        state.is_claimed = state.may_wait;
+        Ok(state.may_wait)
     }
 
     /// Notes that the call that lacked space has finished.
-    pub(crate) fn found_room(&self) {
+    pub(crate) fn release_claim(&self) {
         let mut state = lock(&self.state);
         state.is_claimed = false;
         state.is_starved = false;
         self.provider.wake();
-        self.tell(&mut state);
+        self.publish_free_space(&mut state);
     }
 
-    fn tell(&self, state: &mut State) {
-        let in_hand = self.in_hand(state);
+    fn publish_free_space(&self, state: &mut SpareState) {
+        let reserved_bytes = self.reserved_bytes(state);
         // One spare may be missing while its replacement is made.
-        let complete = state.spares.len() + 1 >= self.wanted();
-        let room = if state.is_starved {
-            Room::None
+        let complete = state.spares.len() + 1 >= self.spares_wanted();
+        let free_space = if state.is_starved {
+            FreeSpace::None
         } else if complete && !state.refused {
-            Room::Plenty
-        } else if in_hand >= self.reserve_bytes / 2 {
-            Room::Low
+            FreeSpace::Plenty
+        } else if reserved_bytes >= self.reserve_bytes / 2 {
+            FreeSpace::Low
         } else {
-            Room::None
+            FreeSpace::None
         };
-        let changed = self.room.send_if_modified(|r| std::mem::replace(r, room) != room);
+        let changed = self
+            .free_space
+            .send_if_modified(|r| std::mem::replace(r, free_space) != free_space);
         let was_full = state.was_full;
-        state.was_full = room != Room::Plenty && (was_full || state.refused || state.is_starved);
+        state.was_full = free_space != FreeSpace::Plenty && (was_full || state.refused || state.is_starved);
         if changed {
-            match room {
-                Room::Plenty if was_full => tracing::info!("there is room on the disk again"),
-                Room::Plenty => {}
+            match free_space {
+                FreeSpace::Plenty if was_full => tracing::info!("there is room on the disk again"),
+                FreeSpace::Plenty => {}
                 _ if state.is_starved => {
                     tracing::error!("the disk is full: nothing is written until there is room");
                 }
                 _ if state.refused => {
                     let next_base = state.next_base.at_most;
                     tracing::error!(
-                        in_hand,
+                        in_hand = reserved_bytes,
                         next_base,
-                        ?room,
+                        "room" = ?free_space,
                         "the disk is full: no data is admitted. What is left is kept for the next base"
                     );
                 }
-                _ => tracing::debug!(in_hand, ?room, "spares are used faster than they are made"),
+                _ => {
+                    tracing::debug!(in_hand = reserved_bytes, "room" = ?free_space, "spares are used faster than they are made")
+                }
             }
         }
     }
 
     /// Returns a receiver that follows how much space the log has.
-    pub(crate) fn room(&self) -> watch::Receiver<Room> {
-        self.room.subscribe()
+    pub(crate) fn free_space(&self) -> watch::Receiver<FreeSpace> {
+        self.free_space.subscribe()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A summary is trusted only if its checksum is valid and it matches the file's generation and seal. Otherwise the file is scanned.
 
-use super::index::{LogIds, Place, Places, Run, SegmentLog};
+use super::index::{EditlogChanges, LogIds, Place, Places, Run};
 use crate::record::format::{FORMAT_VERSION, Position};
 use crate::record::image::{Cursor, Sealed};
 
@@ -13,12 +13,12 @@ pub(crate) struct Summary {
     /// The position after the seal.
     pub(crate) end: Cursor,
     pub(crate) sealed: Sealed,
-    pub(crate) log: SegmentLog,
+    pub(crate) log: EditlogChanges,
 }
 
 /// Returns the key of an editlog's summary.
-pub(crate) fn key(segment: u32) -> Vec<u8> {
-    format!("segment/{segment:010}").into_bytes()
+pub(crate) fn key(editlog: u32) -> Vec<u8> {
+    format!("segment/{editlog:010}").into_bytes()
 }
 
 impl Summary {
@@ -31,7 +31,7 @@ impl Summary {
             self.generation,
             self.end.offset.into(),
             self.end.link.into(),
-            self.sealed.next_segment,
+            self.sealed.next_editlog,
             self.sealed.next_generation,
             log.removes_from.is_some().into(),
             log.removes_from.unwrap_or(0),
@@ -53,8 +53,8 @@ impl Summary {
         b
     }
 
-    /// Decodes the summary of `segment`. Returns `None` if it is invalid or belongs to another generation.
-    pub(crate) fn decode(b: &[u8], segment: u32, of_generation: u64) -> Option<Self> {
+    /// Decodes the summary of `editlog`. Returns `None` if it is invalid or belongs to another generation.
+    pub(crate) fn decode(b: &[u8], editlog: u32, expected_generation: u64) -> Option<Self> {
         let (b, crc) = b.split_last_chunk::<4>()?;
         if crc32fast::hash(b) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
             return None;
@@ -74,7 +74,7 @@ impl Summary {
             link: u32::try_from(next()?).ok()?,
         };
         let sealed = Sealed {
-            next_segment: next()?,
+            next_editlog: next()?,
             next_generation: next()?,
         };
         let removes = next()? == 1;
@@ -101,10 +101,10 @@ impl Summary {
                 at: Position::from_u64(next()?),
             });
         }
-        if generation != of_generation || list.iter().any(|p| p.at.segment != segment) {
+        if generation != expected_generation || list.iter().any(|p| p.at.editlog != editlog) {
             return None;
         }
-        let log = SegmentLog {
+        let log = EditlogChanges {
             removes_from,
             ids,
             places: Places::from_list(list),

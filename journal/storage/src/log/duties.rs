@@ -1,34 +1,34 @@
 //! Lists the recurring background jobs of one log, and the events that make each job due.
 
-use crate::workers::Duty;
+use crate::workers::RecurringJob;
 use redoubt_env::Env;
 
 /// The duties of one log. They run only with [`Execution::Threads`](crate::Execution::Threads). Otherwise waking them does
 /// nothing.
-pub(crate) struct Duties {
+pub(crate) struct BackgroundJobs {
     /// Processes the write queue. Due with every operation.
-    pub(crate) write: Duty,
+    pub(crate) write: RecurringJob,
     /// Preallocates the files for future editlogs. Due when the writer takes such a file, and when the active editlog is half full.
-    pub(crate) provide: Duty,
+    pub(crate) make_spares: RecurringJob,
     /// Removes trimmed files. Due after a trim, and while the writer waits for space.
-    pub(crate) remove: Duty,
+    pub(crate) remove: RecurringJob,
     /// Merges small editlogs. Due after the log opens, and after the writer starts a new editlog.
-    pub(crate) merge: Duty,
+    pub(crate) merge: RecurringJob,
     /// Rereads all files. This is the only timer that an idle log has.
-    pub(crate) scrub: Duty,
+    pub(crate) scrub: RecurringJob,
     /// Reopens the metadata store. Due while the store has fallen back to memory.
-    pub(crate) revive: Duty,
+    pub(crate) reopen_metadata: RecurringJob,
 }
 
-impl Duties {
-    pub(crate) fn new(env: &Env, provide: Duty) -> Self {
-        Duties {
-            write: Duty::new(env),
-            provide,
-            remove: Duty::new(env),
-            merge: Duty::new(env),
-            scrub: Duty::new(env),
-            revive: Duty::new(env),
+impl BackgroundJobs {
+    pub(crate) fn new(env: &Env, make_spares: RecurringJob) -> Self {
+        BackgroundJobs {
+            write: RecurringJob::new(env),
+            make_spares,
+            remove: RecurringJob::new(env),
+            merge: RecurringJob::new(env),
+            scrub: RecurringJob::new(env),
+            reopen_metadata: RecurringJob::new(env),
         }
     }
 }

@@ -4,7 +4,7 @@ use super::reader::Reader;
 use crate::mutex::lock;
 use crate::record::error::ReadError;
 use crate::record::model::LogRecord;
-use crate::workers::Duty;
+use crate::workers::RecurringJob;
 use redoubt_env::Env;
 use std::io;
 use std::sync::{Mutex, mpsc};
@@ -12,38 +12,41 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long the files stay open after the last read.
-const READER_RESTS_AFTER: Duration = Duration::from_secs(5);
+const CLOSE_FILES_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) enum FileReads {
     Inline(Mutex<Reader>),
-    Queued(mpsc::Sender<ReadJob>, Duty),
+    Queued(mpsc::Sender<ReadJob>, RecurringJob),
 }
 
 pub(crate) struct ReadJob {
     start: u64,
     end: u64,
     bytes_max: u64,
-    answer: oneshot::Sender<Result<Vec<LogRecord>, ReadError>>,
+    result_sender: oneshot::Sender<Result<Vec<LogRecord>, ReadError>>,
 }
 
 impl FileReads {
     /// Runs the reads on workers, one at a time.
     pub(crate) fn queued(env: &Env, mut reader: Reader) -> io::Result<Self> {
         let (jobs, inbox) = mpsc::channel::<ReadJob>();
-        let (duty, env, mut last_read) = (Duty::new(env), env.clone(), env.now());
-        duty.assign(move || {
+        let (read_task, env, mut last_read) = (RecurringJob::new(env), env.clone(), env.now());
+        read_task.assign(move || {
             for job in inbox.try_iter() {
                 // The send fails if the caller has stopped waiting.
-                drop(job.answer.send(reader.read(job.start, job.end, job.bytes_max)));
+                drop(
+                    job.result_sender
+                        .send(reader.read(job.start, job.end, job.bytes_max)),
+                );
                 last_read = env.now();
             }
-            let until_rest = READER_RESTS_AFTER.checked_sub(env.now().since(last_read));
-            if until_rest.is_none() {
-                reader.rest();
+            let until_close = CLOSE_FILES_AFTER.checked_sub(env.now().since(last_read));
+            if until_close.is_none() {
+                reader.close_files();
             }
-            until_rest
+            until_close
         })?;
-        Ok(FileReads::Queued(jobs, duty))
+        Ok(FileReads::Queued(jobs, read_task))
     }
 
     /// Reads records from the files with [`Reader::read`].
@@ -53,23 +56,23 @@ impl FileReads {
         end: u64,
         bytes_max: u64,
     ) -> Result<Vec<LogRecord>, ReadError> {
-        let (jobs, duty) = match self {
+        let (jobs, read_task) = match self {
             FileReads::Inline(reader) => return lock(reader).read(start, end, bytes_max),
-            FileReads::Queued(jobs, duty) => (jobs, duty),
+            FileReads::Queued(jobs, read_task) => (jobs, read_task),
         };
-        let gone = || ReadError::Io {
+        let ended_error = || ReadError::Io {
             index: start,
             message: "the storage has ended".to_owned(),
         };
-        let (answer, answered) = oneshot::channel();
+        let (result_sender, result_receiver) = oneshot::channel();
         let job = ReadJob {
             start,
             end,
             bytes_max,
-            answer,
+            result_sender,
         };
-        jobs.send(job).map_err(|_| gone())?;
-        duty.wake();
-        answered.await.map_err(|_| gone())?
+        jobs.send(job).map_err(|_| ended_error())?;
+        read_task.wake();
+        result_receiver.await.map_err(|_| ended_error())?
     }
 }

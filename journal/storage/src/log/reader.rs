@@ -3,13 +3,13 @@
 //! A *place* is an entry of the sparse index: the file position of one record. A read starts at a place and walks on from there.
 
 use super::locate;
-use super::state::Shared;
+use super::state::LogState;
 use crate::files::index::{Place, Places};
 use crate::files::metadata::Metadata;
 use crate::files::summary::{self, Summary};
 use crate::mutex::lock;
 use crate::record::error::ReadError;
-use crate::record::format::{Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES};
+use crate::record::format::{EDITLOG_HEADER_BYTES, Kind, Position, RECORD_HEADER_BYTES, RecordHeader};
 use crate::record::model::{LogId, LogRecord, PAYLOAD_BYTES_MAX};
 use bytes::Bytes;
 use redoubt_env::files::{File, Files, is_unreadable};
@@ -31,30 +31,30 @@ const CHUNK_BYTES_MAX: u64 = 1024 * 1024 + CHUNK_BYTES_MIN;
 pub(crate) struct Reader {
     files: Arc<dyn Files>,
     dir: PathBuf,
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<LogState>>,
     /// Holds the summaries of sealed editlogs. The reference is weak, so that the store can be reopened once the storage is closed.
     metadata: Option<Weak<dyn Metadata>>,
     open: BTreeMap<u32, Arc<dyn File>>,
-    /// The value of [`Layout::moves`](crate::files::layout::Layout::moves) when the files in `open` were opened.
+    /// The value of [`Layout::change_count`](crate::files::layout::Layout::change_count) when the files in `open` were opened.
     moves: u64,
     /// The places of the most recently read sealed editlogs, newest first.
     places: VecDeque<(u32, u64, Arc<Places>)>,
 }
 
 /// The reason why reading through a file stopped early.
-pub(crate) enum Stop {
+pub(crate) enum ReadStop {
     Damaged,
     Io(std::io::Error),
 }
 
-impl From<std::io::Error> for Stop {
+impl From<std::io::Error> for ReadStop {
     /// An unreadable sector or a missing file counts as damage, just like wrong bytes.
     fn from(e: std::io::Error) -> Self {
         if is_unreadable(&e) || e.kind() == std::io::ErrorKind::NotFound {
             tracing::error!("the disk can't read a file: {e}");
-            return Stop::Damaged;
+            return ReadStop::Damaged;
         }
-        Stop::Io(e)
+        ReadStop::Io(e)
     }
 }
 
@@ -63,7 +63,7 @@ impl Reader {
     pub(crate) fn new(
         files: Arc<dyn Files>,
         dir: PathBuf,
-        shared: Arc<Mutex<Shared>>,
+        shared: Arc<Mutex<LogState>>,
         metadata: Option<Weak<dyn Metadata>>,
     ) -> Self {
         Reader {
@@ -78,7 +78,7 @@ impl Reader {
     }
 
     /// Closes all files and frees the cached places. A merged or removed file occupies disk space while it is open.
-    pub(crate) fn rest(&mut self) {
+    pub(crate) fn close_files(&mut self) {
         self.places = VecDeque::new();
         self.open.clear();
     }
@@ -106,7 +106,7 @@ impl Reader {
     }
 
     fn read_files(&mut self, start: u64, end: u64, bytes_max: u64) -> Result<Vec<LogRecord>, ReadError> {
-        let mut out = Out {
+        let mut out = ReadOutput {
             records: Vec::new(),
             bytes: 0,
             bytes_max,
@@ -120,17 +120,17 @@ impl Reader {
             let index = out.next;
             let found = lock(&self.shared).find(index);
             let Some((place, place_end, generation)) = found else {
-                return out.or(ReadError::NotFound { index });
+                return out.records_or(ReadError::NotFound { index });
             };
-            match self.walk(place, place_end, generation, &mut chunk, &mut out) {
+            match self.read_from_place(place, place_end, generation, &mut chunk, &mut out) {
                 Ok(()) => {}
-                Err(Stop::Damaged) => {
+                Err(ReadStop::Damaged) => {
                     let index = out.next;
-                    return out.or(ReadError::Damaged { index });
+                    return out.records_or(ReadError::Damaged { index });
                 }
-                Err(Stop::Io(e)) => {
+                Err(ReadStop::Io(e)) => {
                     let index = out.next;
-                    return out.or(ReadError::Io {
+                    return out.records_or(ReadError::Io {
                         index,
                         message: e.to_string(),
                     });
@@ -141,33 +141,33 @@ impl Reader {
     }
 
     /// Reads from `place` until `place_end`, or until `out` is full. `chunk` holds the bytes that were read for the previous place.
-    fn walk(
+    fn read_from_place(
         &mut self,
         mut place: Place,
         mut place_end: u64,
         generation: u64,
         chunk: &mut Option<Chunk>,
-        out: &mut Out,
-    ) -> Result<(), Stop> {
-        if place.is_somewhere() {
-            let places = self.places_in(place.at.segment, generation)?;
-            let (found, end) = places.find(out.next).ok_or(Stop::Damaged)?;
+        out: &mut ReadOutput,
+    ) -> Result<(), ReadStop> {
+        if place.is_placeholder() {
+            let places = self.places_in(place.at.editlog, generation)?;
+            let (found, end) = places.find(out.next).ok_or(ReadStop::Damaged)?;
             // A later editlog may have replaced records of this one.
             (place, place_end) = (found, end.min(place_end));
         }
-        let file = self.file(place.at.segment)?;
-        let want = out
+        let file = self.file(place.at.editlog)?;
+        let read_bytes = out
             .bytes_max
             .saturating_sub(out.bytes)
             .saturating_add(CHUNK_BYTES_MIN);
         chunk.take_if(|chunk| !Arc::ptr_eq(&chunk.file, &file));
         let chunk = chunk.get_or_insert_with(|| Chunk::new(file, 0));
-        chunk.want = want.min(CHUNK_BYTES_MAX);
+        chunk.read_bytes = read_bytes.min(CHUNK_BYTES_MAX);
         let mut at = place.at;
         let end = place_end.min(out.end);
         while out.next < end {
             let header = chunk.get(at.offset, RECORD_HEADER_BYTES as usize)?;
-            let (header, _) = RecordHeader::decode(&header, generation, at).ok_or(Stop::Damaged)?;
+            let (header, _) = RecordHeader::decode(&header, generation, at).ok_or(ReadStop::Damaged)?;
             let payload_bytes = header.payload_bytes as usize;
             match header.kind {
                 Kind::Log(kind) if header.index == out.next => {
@@ -177,8 +177,10 @@ impl Reader {
                     }
                     let payload = chunk.get(at.offset + RECORD_HEADER_BYTES, payload_bytes)?;
                     // H7: never return a corrupt record. The caller must get that record from another node.
-                    if !header.owns(&payload, generation, at) && !planted::on("h07_unverified_reads") {
-                        return Err(Stop::Damaged);
+                    if !header.matches_payload(&payload, generation, at)
+                        && !planted::on("h07_unverified_reads")
+                    {
+                        return Err(ReadStop::Damaged);
                     }
                     let id = LogId {
                         term: header.term,
@@ -187,8 +189,8 @@ impl Reader {
                     };
                     out.push(LogRecord { id, kind, payload });
                 }
-                Kind::Log(_) if header.index > out.next => return Err(Stop::Damaged),
-                Kind::Seal => return Err(Stop::Damaged),
+                Kind::Log(_) if header.index > out.next => return Err(ReadStop::Damaged),
+                Kind::Seal => return Err(ReadStop::Damaged),
                 Kind::Log(_) | Kind::Truncate | Kind::Mark => {}
             }
             at = Position {
@@ -200,73 +202,73 @@ impl Reader {
     }
 
     /// Returns the places of a sealed editlog, from its summary or else from its file.
-    fn places_in(&mut self, segment: u32, generation: u64) -> Result<Arc<Places>, Stop> {
-        let known = |p: &(u32, u64, Arc<Places>)| (p.0, p.1) == (segment, generation);
-        let at = self.places.iter().position(known);
+    fn places_in(&mut self, editlog: u32, generation: u64) -> Result<Arc<Places>, ReadStop> {
+        let is_wanted = |p: &(u32, u64, Arc<Places>)| (p.0, p.1) == (editlog, generation);
+        let at = self.places.iter().position(is_wanted);
         let recent = at.and_then(|at| self.places.remove(at)).map(|p| p.2);
-        let places = match recent.or_else(|| self.summarized(segment, generation)) {
+        let places = match recent.or_else(|| self.places_from_summary(editlog, generation)) {
             Some(places) => places,
-            None => Arc::new(self.walked(segment, generation)?),
+            None => Arc::new(self.places_from_file(editlog, generation)?),
         };
-        self.places.push_front((segment, generation, places.clone()));
+        self.places.push_front((editlog, generation, places.clone()));
         self.places.truncate(PLACES_MAX);
         Ok(places)
     }
 
-    fn summarized(&self, segment: u32, generation: u64) -> Option<Arc<Places>> {
+    fn places_from_summary(&self, editlog: u32, generation: u64) -> Option<Arc<Places>> {
         let metadata = self.metadata.as_ref()?.upgrade()?;
-        let value = metadata.get(&summary::key(segment)).ok()??;
-        let summary = Summary::decode(&value, segment, generation)?;
+        let value = metadata.get(&summary::key(editlog)).ok()??;
+        let summary = Summary::decode(&value, editlog, generation)?;
         Some(Arc::new(summary.log.places))
     }
 
     /// Scans the editlog for its places, up to the first damaged record. It checks only the headers, because each read verifies its own
     /// payloads.
-    fn walked(&mut self, segment: u32, generation: u64) -> Result<Places, Stop> {
-        let mut chunk = Chunk::new(self.file(segment)?, CHUNK_BYTES_MAX);
+    fn places_from_file(&mut self, editlog: u32, generation: u64) -> Result<Places, ReadStop> {
+        let mut chunk = Chunk::new(self.file(editlog)?, CHUNK_BYTES_MAX);
         let mut places = Places::default();
         let mut at = Position {
-            segment,
-            offset: SEGMENT_HEADER_BYTES,
+            editlog,
+            offset: EDITLOG_HEADER_BYTES,
         };
         loop {
             let header = match chunk.get(at.offset, RECORD_HEADER_BYTES as usize) {
                 Ok(bytes) => RecordHeader::decode(&bytes, generation, at),
-                Err(Stop::Damaged) => None,
+                Err(ReadStop::Damaged) => None,
                 Err(stop) => return Err(stop),
             };
             let Some((header, _)) = header else {
                 return Ok(places);
             };
             match header.kind {
-                Kind::Log(_) => places.note(header.index, at),
+                Kind::Log(_) => places.record_position(header.index, at),
                 Kind::Truncate => places.truncate(header.index),
                 Kind::Mark => {}
                 Kind::Seal => return Ok(places),
             }
             let next = u64::from(at.offset) + header.span();
-            at.offset = u32::try_from(next).map_err(|_| Stop::Damaged)?;
+            at.offset = u32::try_from(next).map_err(|_| ReadStop::Damaged)?;
         }
     }
 
-    fn file(&mut self, segment: u32) -> std::io::Result<Arc<dyn File>> {
-        let moves = lock(&self.shared).layout.moves;
+    fn file(&mut self, editlog: u32) -> std::io::Result<Arc<dyn File>> {
+        let moves = lock(&self.shared).layout.change_count;
         if std::mem::replace(&mut self.moves, moves) != moves {
-            self.rest();
+            self.close_files();
         }
-        if let Some(file) = self.open.get(&segment) {
+        if let Some(file) = self.open.get(&editlog) {
             return Ok(file.clone());
         }
-        let file = locate::open(&*self.files, &self.shared, &self.dir, segment)?;
+        let file = locate::open(&*self.files, &self.shared, &self.dir, editlog)?;
         if self.open.len() >= OPEN_FILES_MAX {
             self.open.pop_first();
         }
-        self.open.insert(segment, file.clone());
+        self.open.insert(editlog, file.clone());
         Ok(file)
     }
 }
 
-struct Out {
+struct ReadOutput {
     records: Vec<LogRecord>,
     bytes: u64,
     bytes_max: u64,
@@ -275,7 +277,7 @@ struct Out {
     full: bool,
 }
 
-impl Out {
+impl ReadOutput {
     fn is_full_for(&self, payload_bytes: usize) -> bool {
         !self.records.is_empty() && self.bytes + payload_bytes as u64 > self.bytes_max
     }
@@ -287,7 +289,7 @@ impl Out {
     }
 
     /// Returns the records that were read, or `error` if there are none.
-    fn or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
+    fn records_or(self, error: ReadError) -> Result<Vec<LogRecord>, ReadError> {
         if self.records.is_empty() {
             Err(error)
         } else {
@@ -301,28 +303,28 @@ pub(crate) struct Chunk {
     file: Arc<dyn File>,
     from: u32,
     bytes: Bytes,
-    want: u64,
+    read_bytes: u64,
 }
 
 impl Chunk {
-    /// Creates a window that reads `want` bytes at a time.
-    pub(crate) fn new(file: Arc<dyn File>, want: u64) -> Self {
+    /// Creates a window that reads `read_bytes` bytes at a time.
+    pub(crate) fn new(file: Arc<dyn File>, read_bytes: u64) -> Self {
         Chunk {
             file,
             from: 0,
             bytes: Bytes::new(),
-            want,
+            read_bytes,
         }
     }
 
     /// Returns the `len` bytes at `offset`.
-    pub(crate) fn get(&mut self, offset: u32, len: usize) -> Result<Bytes, Stop> {
+    pub(crate) fn get(&mut self, offset: u32, len: usize) -> Result<Bytes, ReadStop> {
         if len > PAYLOAD_BYTES_MAX {
-            return Err(Stop::Damaged);
+            return Err(ReadStop::Damaged);
         }
         let inside = offset >= self.from && (offset - self.from) as usize + len <= self.bytes.len();
         if !inside {
-            let mut buf = vec![0; len.max(self.want as usize)];
+            let mut buf = vec![0; len.max(self.read_bytes as usize)];
             let read = match self.file.read_at(&mut buf, offset.into()) {
                 // The unreadable sector may be after the requested bytes.
                 Err(e) if is_unreadable(&e) && buf.len() > len => {
@@ -339,7 +341,7 @@ impl Chunk {
         }
         let skip = (offset - self.from) as usize;
         if skip + len > self.bytes.len() {
-            return Err(Stop::Damaged);
+            return Err(ReadStop::Damaged);
         }
         Ok(self.bytes.slice(skip..skip + len))
     }

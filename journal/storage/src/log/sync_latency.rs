@@ -14,11 +14,11 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub(crate) struct SyncTimes {
     /// When the sync in progress began.
-    begun: Option<BootTime>,
+    started_at: Option<BootTime>,
     /// When the current series of slow syncs began.
     slow_since: Option<BootTime>,
     /// When the last sync ended.
-    ended: BootTime,
+    ended_at: BootTime,
 }
 
 impl SyncTimes {
@@ -27,30 +27,34 @@ impl SyncTimes {
         if self.is_idle(now) {
             self.slow_since = None;
         }
-        self.begun = Some(now);
+        self.started_at = Some(now);
     }
 
     /// Notes that the sync has ended.
     pub(crate) fn end(&mut self, now: BootTime) {
-        let Some(begun) = self.begun.take() else { return };
-        self.ended = now;
-        if now.since(begun) < SLOW_SYNC {
+        let Some(started_at) = self.started_at.take() else {
+            return;
+        };
+        self.ended_at = now;
+        if now.since(started_at) < SLOW_SYNC {
             self.slow_since = None;
         } else {
-            self.slow_since.get_or_insert(begun);
+            self.slow_since.get_or_insert(started_at);
         }
     }
 
     /// Whether the disk is slow. A sync in progress counts with its duration so far.
     pub(crate) fn is_slow(&self, now: BootTime) -> bool {
-        let hanging = self.begun.filter(|begun| now.since(*begun) >= SLOW_SYNC);
+        let hanging = self
+            .started_at
+            .filter(|started_at| now.since(*started_at) >= SLOW_SYNC);
         let since = self.slow_since.or(hanging);
-        let until = if hanging.is_some() { now } else { self.ended };
+        let until = if hanging.is_some() { now } else { self.ended_at };
         !self.is_idle(now) && since.is_some_and(|since| until.since(since) >= SLOW_FOR)
     }
 
     fn is_idle(&self, now: BootTime) -> bool {
-        self.begun.is_none() && now.since(self.ended) >= FORGOTTEN_AFTER
+        self.started_at.is_none() && now.since(self.ended_at) >= FORGOTTEN_AFTER
     }
 }
 
@@ -68,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_log_is_not_judged_by_its_last_sync_for_ever() {
+    fn an_idle_log_forgets_its_slow_syncs() {
         let mut times = SyncTimes::default();
         sync(&mut times, 0, 600);
         assert!(!times.is_slow(at(5000)), "a hiccup, however long ago");

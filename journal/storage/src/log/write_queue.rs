@@ -6,22 +6,22 @@
 mod drive;
 mod turn;
 
-use super::duties::Duties;
+use super::duties::BackgroundJobs;
 use super::locate;
-use super::state::Shared;
+use super::state::LogState;
 use super::sync_latency::SyncTimes;
 use super::tally::DiskTally;
 use super::writer::{Change, Writer};
 use crate::files::beginning::Beginning;
-use crate::files::damage::{Known, Rot};
-use crate::files::dir_lock::{Held, Hold};
+use crate::files::damage::{RecoveredFacts, Rot};
+use crate::files::dir_lock::{DirLockHandle, DirLockOwner};
 use crate::files::metadata::{KeyValue, Metadata};
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
 use crate::files::summary;
 use crate::mutex::lock;
 use crate::record::error::Failure;
-use crate::record::format::SEGMENT_HEADER_BYTES;
+use crate::record::format::EDITLOG_HEADER_BYTES;
 use crate::record::model::{Identity, LogId, LogRecord, Options, Vote};
 use redoubt_env::Env;
 use redoubt_env::files::Files;
@@ -48,7 +48,7 @@ pub(crate) enum Op {
         done: Done,
     },
     /// Trims the log, so that it begins after the record `trimmed`.
-    Begin {
+    Trim {
         trimmed: LogId,
         state: Vec<u8>,
         done: Done,
@@ -59,14 +59,14 @@ pub(crate) enum Op {
         end: u64,
     },
     /// Stores a rebuildable value in the metadata.
-    Keep {
+    PutMetadata {
         key: Vec<u8>,
         value: Vec<u8>,
     },
-    Forget {
+    RemoveMetadata {
         key: Vec<u8>,
     },
-    ForgetBetween {
+    RemoveMetadataRange {
         from: Vec<u8>,
         to: Vec<u8>,
     },
@@ -83,29 +83,29 @@ struct Queue {
 }
 
 /// The state that only the writing thread uses.
-pub(crate) struct Io {
+pub(crate) struct WriterState {
     pub(crate) writer: Writer,
     pub(crate) vote: Slots,
     pub(crate) identity: Slots,
     pub(crate) metadata: Arc<dyn Metadata>,
     /// The directory's lock, held until the storage closes. This field drops last, so that the next owner finds all other resources free.
-    pub(crate) hold: Hold,
+    pub(crate) dir_lock: DirLockOwner,
 }
 
 /// The queue, the writing thread's state, and the log's state for readers.
-pub(crate) struct Core {
+pub(crate) struct WriteQueue {
     queue: Mutex<Queue>,
     /// A busy log's thread waits here for the next operation.
     wake: Condvar,
     /// Background work waits here during a pause, so that the end of the storage can wake it.
     ended: Condvar,
-    pub(crate) duties: Duties,
-    io: Mutex<Option<Io>>,
-    pub(crate) shared: Arc<Mutex<Shared>>,
-    pub(crate) known: Arc<Known>,
+    pub(crate) jobs: BackgroundJobs,
+    io: Mutex<Option<WriterState>>,
+    pub(crate) shared: Arc<Mutex<LogState>>,
+    pub(crate) known_damage: Arc<RecoveredFacts>,
     pub(crate) space: Arc<Space>,
     pub(crate) files: Arc<dyn Files>,
-    pub(crate) held: Held,
+    pub(crate) dir_lock: DirLockHandle,
     /// Held while editlogs are merged or trimmed files are removed.
     pub(crate) merging: Mutex<()>,
     /// The files of all editlogs before this number have been removed.
@@ -116,7 +116,7 @@ pub(crate) struct Core {
     pub(crate) failed: watch::Sender<Option<Failure>>,
     /// The first damage that was found since the directory was opened.
     pub(crate) rot: watch::Sender<Option<Rot>>,
-    pub(crate) tally: Mutex<DiskTally>,
+    pub(crate) damage_counters: Mutex<DiskTally>,
     pub(crate) options: Options,
     pub(crate) dir: PathBuf,
     /// The reference is weak, so that the store can be reopened once the storage is closed.
@@ -126,46 +126,46 @@ pub(crate) struct Core {
 /// The delay between a trim and the removal of its files.
 const REMOVE_AFTER: Duration = Duration::from_millis(250);
 
-impl Core {
+impl WriteQueue {
     pub(crate) fn new(
-        io: Io,
-        shared: Arc<Mutex<Shared>>,
-        known: Known,
+        io: WriterState,
+        shared: Arc<Mutex<LogState>>,
+        known_damage: RecoveredFacts,
         space: Arc<Space>,
         env: &Env,
         options: Options,
         dir: PathBuf,
     ) -> Self {
-        let first_segment = lock(&shared).first_segment;
-        Core {
+        let first_editlog = lock(&shared).first_editlog;
+        WriteQueue {
             metadata: Arc::downgrade(&io.metadata),
-            held: io.hold.handle(),
+            dir_lock: io.dir_lock.handle(),
             merging: Mutex::default(),
             // Recovery has already removed the files of earlier editlogs.
-            removed_before: AtomicU32::new(first_segment),
+            removed_before: AtomicU32::new(first_editlog),
             sync_times: io.writer.sync_times(),
             queue: Mutex::default(),
             wake: Condvar::new(),
             ended: Condvar::new(),
-            duties: Duties::new(env, space.provider().clone()),
+            jobs: BackgroundJobs::new(env, space.provider().clone()),
             io: Mutex::new(Some(io)),
             shared,
-            known: Arc::new(known),
+            known_damage: Arc::new(known_damage),
             space,
             files: env.files().clone(),
             closed: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             rot: watch::Sender::new(None),
-            tally: Mutex::default(),
+            damage_counters: Mutex::default(),
             options,
             dir,
         }
     }
 
     /// Returns the last metadata key from `from` to `to` with its value, or `None` if there is none or the store can't be read.
-    pub(crate) fn kept(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
-        let kept = self.metadata.upgrade()?.last_between(from, to);
-        kept.unwrap_or_else(|error| {
+    pub(crate) fn last_metadata(&self, from: &[u8], to: &[u8]) -> Option<KeyValue> {
+        let last_metadata = self.metadata.upgrade()?.last_between(from, to);
+        last_metadata.unwrap_or_else(|error| {
             tracing::warn!(%error, "the metadata can't be read: what it lacks is rebuilt");
             None
         })
@@ -188,25 +188,25 @@ impl Core {
     /// Locates the damage that a read of `index` found.
     pub(crate) fn rot_at(&self, index: u64) -> Option<Rot> {
         let (place, ..) = lock(&self.shared).find(index)?;
-        let lies = locate::find(&self.shared, &self.dir, place.at.segment);
-        let offset = place.at.offset.max(SEGMENT_HEADER_BYTES);
-        Some(Rot::at(&lies, place.at.segment, offset))
+        let location = locate::find(&self.shared, &self.dir, place.at.editlog);
+        let offset = place.at.offset.max(EDITLOG_HEADER_BYTES);
+        Some(Rot::at(&location, place.at.editlog, offset))
     }
 
     /// Records corruption. Removes the editlog's summary, so that the next start scans the whole editlog and repairs it.
-    pub(crate) fn found(&self, rot: &Rot) {
-        let noted = match (rot.segment, self.metadata.upgrade()) {
-            (Some(segment), Some(metadata)) => metadata.remove(&summary::key(segment)),
+    pub(crate) fn record_rot(&self, rot: &Rot) {
+        let removed = match (rot.segment, self.metadata.upgrade()) {
+            (Some(editlog), Some(metadata)) => metadata.remove(&summary::key(editlog)),
             _ => Ok(()),
         };
         let (path, offset) = (rot.path.display(), rot.offset);
-        match noted {
+        match removed {
             Ok(()) => tracing::error!(%path, offset, "what was durable can't be read any more"),
             Err(error) => {
                 tracing::error!(%path, offset, %error, "what was durable can't be read any more, and that can't be noted")
             }
         }
-        lock(&self.tally).rot_met += 1;
+        lock(&self.damage_counters).rot_met += 1;
         keep_first(&self.rot, rot.clone());
     }
 
@@ -219,7 +219,7 @@ impl Core {
     /// Queues the end of the committed records without waking the writer. The value reaches the disk only with the next batch or mark.
     pub(crate) fn submit_committed(&self, end: u64) {
         lock(&self.queue).ops.push_back(Op::Committed { end });
-        self.duties.write.wake_lazily(self.options.idle_after);
+        self.jobs.write.wake_lazily(self.options.idle_after);
         self.fail_if_closed();
     }
 
@@ -227,13 +227,13 @@ impl Core {
     /// time. If an operation comes too late for that drain, its submitter therefore sees the flag.
     fn fail_if_closed(&self) {
         if self.is_closed() {
-            while self.turn() > 0 {}
+            while self.process_batch() > 0 {}
         }
     }
 
     /// Lets `make` change the log, and submits the operation that it returns. Operations are thus queued in the order in which they changed
     /// the log.
-    pub(crate) fn submit_with(&self, make: impl FnOnce(&mut Shared) -> Op) {
+    pub(crate) fn submit_with(&self, make: impl FnOnce(&mut LogState) -> Op) {
         let mut queue = lock(&self.queue);
         let op = make(&mut lock(&self.shared));
         queue.ops.push_back(op);
@@ -249,7 +249,7 @@ impl Core {
 
     /// Stops the worker after its current step.
     pub(crate) fn abandon(&self) {
-        self.space.ends();
+        self.space.shut_down();
         lock(&self.queue).abandoned = true;
         self.ended.notify_all();
         self.wake_writer();
@@ -262,66 +262,66 @@ impl Core {
 
     /// Wakes at most one thread. The writer either has a thread that waits on `wake`, or has no thread and needs a worker.
     fn wake_writer(&self) {
-        self.duties.write.wake();
+        self.jobs.write.wake();
         self.wake.notify_one();
     }
 
     /// Shows readers the changes that `writer` has made durable, up to the record with `number`.
-    fn written(&self, writer: &mut Writer, number: u64) {
+    fn publish_written(&self, writer: &mut Writer, number: u64) {
         let changes = writer.take_changes();
         let has_rolled = changes
             .iter()
             .any(|change| matches!(change, Change::Opened { .. }));
-        lock(&self.shared).written(changes, number, writer.durable(), self.options.cache_bytes);
+        lock(&self.shared).apply_written(changes, number, writer.durable(), self.options.cache_bytes);
         if has_rolled {
-            self.duties.merge.wake_within(self.options.merge_every);
+            self.jobs.merge.wake_within(self.options.merge_every);
         }
     }
 
     /// Processes at most one batch from the queue. Returns the number of operations.
-    pub(crate) fn turn(&self) -> usize {
-        self.turn_counting(|_| true)
+    pub(crate) fn process_batch(&self) -> usize {
+        self.process_batch_counting(|_| true)
     }
 
-    /// Like [`Core::turn`], but returns only the number of operations that `counts` accepts.
-    fn turn_counting(&self, counts: impl Fn(&Op) -> bool) -> usize {
+    /// Like [`WriteQueue::process_batch`], but returns only the number of operations that `counts` accepts.
+    fn process_batch_counting(&self, counts: impl Fn(&Op) -> bool) -> usize {
         let mut io = lock(&self.io);
         let ops = self.take_batch();
         let count = ops.iter().filter(|op| counts(op)).count();
-        let answers = turn::work_off(self, &mut io, ops);
+        let completions = turn::process_ops(self, &mut io, ops);
         // Run the callbacks without the lock, because a callback may submit again.
         drop(io);
-        for (done, result) in answers {
+        for (done, result) in completions {
             done(result.map_err(io::Error::from));
         }
         count
     }
 
     /// Writes a mark, which is a record that states that the log is durable up to its end. Does nothing if the log already ends with one.
-    pub(crate) fn idle(&self) {
-        self.unless_failed(|io| io.writer.mark());
+    pub(crate) fn write_mark(&self) {
+        self.unless_failed(|io| io.writer.write_mark());
     }
 
-    /// Updates the file `end` if it is behind the log and was last saved at least `at_least` ago.
+    /// Updates the file `end` if it is behind the log and was last saved at least `min_age` ago.
     ///
     /// This also runs under load, and when lease renewals keep the log busy. The reason is that recovery could not detect the loss of
     /// records newer than `end` if an editlog were shortened.
-    pub(crate) fn testify(&self, at_least: Duration) {
+    pub(crate) fn update_end_file(&self, min_age: Duration) {
         self.unless_failed(|io| {
-            match io.writer.wants_witness() && io.writer.testimony_due_in(at_least).is_zero() {
-                true => io.writer.testify(),
+            match io.writer.is_end_file_behind() && io.writer.end_file_due_in(min_age).is_zero() {
+                true => io.writer.save_end_file(),
                 false => Ok(()),
             }
         });
     }
 
-    fn unless_failed(&self, write: impl FnOnce(&mut Io) -> Result<(), Failure>) {
+    fn unless_failed(&self, write: impl FnOnce(&mut WriterState) -> Result<(), Failure>) {
         if self.failed.borrow().is_some() {
             return;
         }
         let mut io = lock(&self.io);
         match io.as_mut().map(write) {
-            Some(Err(failure)) if failure.is_for_want_of_room() && self.space.is_over() => {
+            Some(Err(failure)) if failure.is_out_of_space() && self.space.is_shutting_down() => {
                 // The storage is closing anyway, and every acknowledged operation is durable.
                 tracing::warn!(%failure, "the log's end is not noted");
                 *io = None;
@@ -336,10 +336,10 @@ impl Core {
         let mut bytes = 0;
         let mut ops = Vec::new();
         while bytes < self.options.batch_bytes {
-            // If this batch already writes records, leave a following trim in the queue. `begin_meanwhile` can then run the trim while
+            // If this batch already writes records, leave a following trim in the queue. `trim_while_starved` can then run the trim while
             // those records wait for space.
             let writes = |op: &Op| matches!(op, Op::Append { .. } | Op::Truncate { .. });
-            if matches!(queue.ops.front(), Some(Op::Begin { .. })) && ops.iter().any(writes) {
+            if matches!(queue.ops.front(), Some(Op::Trim { .. })) && ops.iter().any(writes) {
                 break;
             }
             let Some(op) = queue.ops.pop_front() else { break };
@@ -356,35 +356,38 @@ impl Core {
         keep_first(&self.failed, failure);
     }
 
-    /// Makes the log begin after `trimmed`. It begins in the editlog `anew` if that is given, or else in the file with the next record.
-    fn begin_in(&self, anew: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
-        // Do all this under one lock, so that no merged file can span the new beginning. `Merge::make` checks whether the log was trimmed.
-        let begun = self.held.change(|| {
-            let segment = anew.unwrap_or_else(|| lock(&self.shared).start_before(trimmed.index + 1));
+    /// Makes the log begin after `trimmed`. It begins in the editlog `new_editlog` if that is given, or else in the file with the next record.
+    fn trim_log(&self, new_editlog: Option<u32>, trimmed: LogId, state: &[u8]) -> Result<(), Failure> {
+        // Do all this under one lock, so that no merged file can span the new beginning. `Merge::write_and_publish` checks whether the log was trimmed.
+        let result = self.dir_lock.run_if_locked(|| {
+            let editlog =
+                new_editlog.unwrap_or_else(|| lock(&self.shared).file_start_before(trimmed.index + 1));
             let beginning = Beginning {
-                segment,
+                editlog,
                 trimmed,
                 state: state.to_vec(),
             };
-            if !lock(&self.shared).can_begin_behind(trimmed) {
-                let what = format!("{trimmed:?} is not a record of it");
-                return Err(Failure::new("trim the log in", &self.dir)(io::Error::other(what)));
+            if !lock(&self.shared).can_begin_after(trimmed) {
+                let description = format!("{trimmed:?} is not a record of it");
+                return Err(Failure::new("trim the log in", &self.dir)(io::Error::other(
+                    description,
+                )));
             }
             if !redoubt_env::planted::on("trimmed_without_a_beginning") {
                 beginning.publish(&*self.files, &self.dir, &self.space)?;
             }
-            lock(&self.shared).trim(segment, trimmed);
-            self.duties.remove.wake_within(REMOVE_AFTER);
+            lock(&self.shared).trim(editlog, trimmed);
+            self.jobs.remove.wake_within(REMOVE_AFTER);
             Ok(())
         });
-        begun.unwrap_or_else(|| Err(self.closed()))
+        result.unwrap_or_else(|| Err(self.closed()))
     }
 
     /// Runs a queued trim while the writer waits for space. Without this, the writer could wait for space that only the trim can free,
     /// while the trim waits for the writer.
     ///
     /// The trim overtakes the queue, so the record after `trimmed` must already be durable. All queued records come after that record.
-    pub(crate) fn begin_meanwhile(&self) {
+    pub(crate) fn trim_while_starved(&self) {
         if !self.space.is_starved() {
             return;
         }
@@ -396,26 +399,26 @@ impl Core {
                 let found = shared.find(index);
                 found.is_some_and(|(place, end, _)| end != u64::MAX || place.first_index == index)
             };
-            let can = |op: &Op| matches!(op, Op::Begin { trimmed, .. } if is_durable(trimmed.index + 1));
-            let at = queue.ops.iter().position(can);
+            let can_run = |op: &Op| matches!(op, Op::Trim { trimmed, .. } if is_durable(trimmed.index + 1));
+            let at = queue.ops.iter().position(can_run);
             at.and_then(|at| queue.ops.remove(at))
         };
-        let Some(Op::Begin { trimmed, state, done }) = op else {
+        let Some(Op::Trim { trimmed, state, done }) = op else {
             return;
         };
-        match self.begin_in(None, trimmed, &state) {
-            Err(failure) if failure.is_for_want_of_room() => {
+        match self.trim_log(None, trimmed, &state) {
+            Err(failure) if failure.is_out_of_space() => {
                 lock(&self.queue)
                     .ops
-                    .push_front(Op::Begin { trimmed, state, done });
+                    .push_front(Op::Trim { trimmed, state, done });
                 self.wake_writer();
                 self.fail_if_closed();
             }
-            begun => {
-                if let Err(failure) = &begun {
+            result => {
+                if let Err(failure) = &result {
                     self.fail(failure.clone());
                 }
-                done(begun.map_err(io::Error::from));
+                done(result.map_err(io::Error::from));
             }
         }
     }
@@ -431,8 +434,8 @@ impl Core {
 }
 
 /// Publishes `value`, unless the channel already has a value.
-fn keep_first<T>(told: &watch::Sender<Option<T>>, value: T) {
-    told.send_if_modified(|first| {
+fn keep_first<T>(channel: &watch::Sender<Option<T>>, value: T) {
+    channel.send_if_modified(|first| {
         let is_first = first.is_none();
         first.get_or_insert(value);
         is_first

@@ -6,16 +6,16 @@
 use super::sync_latency::SyncTimes;
 use crate::files::end::{EndFile, Witness};
 use crate::files::file;
-use crate::files::index::SegmentLog;
+use crate::files::index::EditlogChanges;
 use crate::files::metadata::Metadata;
-use crate::files::page_cache::Behind;
+use crate::files::page_cache::CachedRanges;
 use crate::files::spares::Space;
 use crate::files::summary::{self, Summary};
 use crate::mutex::lock;
 use crate::record::batch::Batch;
 use crate::record::error::{Failure, OpenError};
 use crate::record::format::{
-    Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+    EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader,
 };
 use crate::record::format::{checksum, record_span};
 use crate::record::image::{Cursor, Sealed};
@@ -29,9 +29,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// A batch counts as large if its size is at least `zero_ahead_bytes` divided by this number.
-const LARGE_PART: u32 = 4;
+const LARGE_BATCH_DIVISOR: u32 = 4;
 /// How many unused preallocated bytes a sealed editlog may keep. Freeing so few is not worth a system call.
-const KEPT_BYTES: u64 = 256 * 1024;
+const UNUSED_BYTES_MAX: u64 = 256 * 1024;
 
 /// A change that readers must see once its batch is in the file. Changes come in log order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,20 +45,20 @@ pub(crate) enum Change {
     },
     /// The editlog is sealed, and its summary is stored.
     Sealed {
-        segment: u32,
+        editlog: u32,
     },
     /// The log continues in this editlog. The previous one ends at `previous_end`.
     Opened {
-        segment: u32,
+        editlog: u32,
         generation: u64,
         previous_end: Position,
     },
 }
 
 /// The editlog that is being written. It comes from recovery or from a roll.
-pub(crate) struct Active {
+pub(crate) struct ActiveEditlog {
     pub(crate) file: Arc<dyn File>,
-    pub(crate) header: SegmentHeader,
+    pub(crate) header: EditlogHeader,
     /// Checksum of the header's block.
     pub(crate) header_crc: u32,
     /// The position after the last record.
@@ -66,14 +66,14 @@ pub(crate) struct Active {
     /// The length of the file.
     pub(crate) file_bytes: u32,
     /// The changes that this editlog's records make to the log.
-    pub(crate) log: SegmentLog,
+    pub(crate) log: EditlogChanges,
     /// Whether patches (records fetched from other nodes) replace unreadable parts of this editlog.
     pub(crate) is_patched: bool,
 }
 
 /// How far a log extends, and how far it is committed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reached {
+pub(crate) struct LogExtent {
     pub(crate) next_index: u64,
     pub(crate) committed_end: u64,
 }
@@ -86,15 +86,15 @@ pub(crate) struct Writer {
     metadata: Arc<dyn Metadata>,
     space: Arc<Space>,
     sync_times: Arc<Mutex<SyncTimes>>,
-    active: Active,
+    active: ActiveEditlog,
     end_file: EndFile,
     /// When `end_file` was last saved.
-    testified: BootTime,
+    end_file_saved_at: BootTime,
     /// Whether the whole active editlog is preallocated.
-    allotted: bool,
+    is_preallocated: bool,
     path: PathBuf,
     batch: Batch,
-    behind: Behind,
+    cached_ranges: CachedRanges,
     changes: Vec<Change>,
     durable: Position,
     next_index: u64,
@@ -119,12 +119,12 @@ impl Writer {
         options: Options,
         metadata: Arc<dyn Metadata>,
         space: Arc<Space>,
-        active: Active,
-        reached: Reached,
+        active: ActiveEditlog,
+        extent: LogExtent,
     ) -> Result<Self, OpenError> {
         let header = active.header;
         let durable = Position {
-            segment: header.segment,
+            editlog: header.editlog,
             offset: active.end.offset,
         };
         // Update `end` first: its copy of the last editlog's header must be correct before the first record is written.
@@ -136,44 +136,44 @@ impl Writer {
             metadata,
             space,
             sync_times: Arc::default(),
-            allotted: false,
-            path: file::path_of(dir, active.header.segment),
+            is_preallocated: false,
+            path: file::path_of(dir, active.header.editlog),
             active,
             end_file,
-            testified: env.now(),
+            end_file_saved_at: env.now(),
             batch: Batch::default(),
-            behind: Behind::default(),
+            cached_ranges: CachedRanges::default(),
             changes: Vec::new(),
             durable,
-            next_index: reached.next_index,
-            committed_end: reached.committed_end,
-            committed_stated: reached.committed_end,
+            next_index: extent.next_index,
+            committed_end: extent.committed_end,
+            committed_stated: extent.committed_end,
             marked: false,
             batches_since_mark: 0,
             usual_batch_bytes: 0,
         };
-        writer.allot();
+        writer.preallocate();
         Ok(writer)
     }
 
     /// Preallocates the active editlog. If that fails, the writer uses the editlog for as long as writes succeed.
-    fn allot(&mut self) {
-        self.allotted = self.options.execution == Execution::Threads
-            && match self.space.set_aside(&*self.active.file) {
+    fn preallocate(&mut self) {
+        self.is_preallocated = self.options.execution == Execution::Threads
+            && match self.space.preallocate(&*self.active.file) {
                 Ok(()) => true,
                 Err(error) => {
                     tracing::warn!(path = %self.path.display(), %error, "no space is set aside for a segment");
                     false
                 }
             };
-        self.tell_room();
+        self.report_space_left();
     }
 
     /// Adds a record to the batch.
     pub(crate) fn append(&mut self, record: &LogRecord) -> Result<(), Failure> {
         let end = u64::from(self.active.end.offset) + record_span(record.payload.len());
         let full = end + u64::from(RECORD_HEADER_BYTES) > self.options.segment_bytes.into();
-        if full && self.active.end.offset > SEGMENT_HEADER_BYTES {
+        if full && self.active.end.offset > EDITLOG_HEADER_BYTES {
             self.roll()?;
         }
         let at = self.stage(Kind::Log(record.kind), record.id, &record.payload);
@@ -205,11 +205,11 @@ impl Writer {
     }
 
     /// Continues in a new editlog whose first index is `next`, because all earlier records are trimmed. Returns the editlog's number.
-    pub(crate) fn begin_anew(&mut self, next: u64) -> Result<u32, Failure> {
+    pub(crate) fn restart_at(&mut self, next: u64) -> Result<u32, Failure> {
         self.next_index = next;
         self.roll()?;
         self.committed_end = self.committed_end.max(next);
-        Ok(self.active.header.segment)
+        Ok(self.active.header.editlog)
     }
 
     /// Raises the end of the committed records. The headers of all later records carry this value.
@@ -253,12 +253,12 @@ impl Writer {
             .map_err(Failure::new("write", &self.path))?;
         // Zeros ahead of the end save the sync of a new file length. Large batches skip them: their data costs more to sync than the
         // length, so zeros would only double the bytes written.
-        let large = u64::from(self.options.zero_ahead_bytes / LARGE_PART);
+        let large = u64::from(self.options.zero_ahead_bytes / LARGE_BATCH_DIVISOR);
         self.usual_batch_bytes = (7 * self.usual_batch_bytes + bytes) / 8;
-        self.space.batches_are_large(self.usual_batch_bytes >= large);
+        self.space.set_large_batches(self.usual_batch_bytes >= large);
         if end > self.active.file_bytes {
             if bytes.max(self.usual_batch_bytes) < large {
-                self.fill(end)?;
+                self.write_zeros_ahead(end)?;
             } else {
                 self.active.file_bytes = end;
             }
@@ -268,22 +268,23 @@ impl Writer {
         lock(&self.sync_times).end(self.env.now());
         synced?;
         self.batches_since_mark += 1;
-        let segment = self.active.header.segment;
-        self.durable = Position { segment, offset: end };
-        self.behind
-            .synced(&**self.env.files(), &self.dir, segment, at, end.into());
-        self.tell_room();
+        let editlog = self.active.header.editlog;
+        self.durable = Position { editlog, offset: end };
+        self.cached_ranges
+            .record_sync(&**self.env.files(), &self.dir, editlog, at, end.into());
+        self.report_space_left();
         Ok(())
     }
 
-    fn tell_room(&self) {
+    fn report_space_left(&self) {
         let left = self.options.segment_bytes.saturating_sub(self.active.end.offset);
-        self.space.active_has(if self.allotted { left.into() } else { 0 });
+        self.space
+            .set_active_free_bytes(if self.is_preallocated { left.into() } else { 0 });
     }
 
     /// Writes and syncs a mark: a record that states that the log is durable up to its end. Does nothing if no mark is needed. The log is
     /// idle at this time, so the call also writes more zeros ahead of the end.
-    pub(crate) fn mark(&mut self) -> Result<(), Failure> {
+    pub(crate) fn write_mark(&mut self) -> Result<(), Failure> {
         if !self.wants_mark() {
             return Ok(());
         }
@@ -304,7 +305,7 @@ impl Writer {
         );
         let ahead = self.active.file_bytes.saturating_sub(self.active.end.offset);
         if ahead < self.options.zero_ahead_bytes / 2 {
-            self.fill(self.active.file_bytes.max(self.active.end.offset))?;
+            self.write_zeros_ahead(self.active.file_bytes.max(self.active.end.offset))?;
         }
         self.flush()?;
         self.marked = true;
@@ -312,7 +313,7 @@ impl Writer {
         Ok(())
     }
 
-    fn witness(&self) -> Witness {
+    fn end_state(&self) -> Witness {
         Witness {
             durable: self.durable,
             header: self.active.header,
@@ -320,26 +321,26 @@ impl Writer {
     }
 
     /// Whether the file `end` is behind the log.
-    pub(crate) fn wants_witness(&self) -> bool {
-        self.end_file.is_behind(self.witness())
+    pub(crate) fn is_end_file_behind(&self) -> bool {
+        self.end_file.is_outdated(self.end_state())
     }
 
     /// Saves the log's durable position in the file `end`.
-    pub(crate) fn testify(&mut self) -> Result<(), Failure> {
-        let now = self.witness();
-        self.end_file.say(now)?;
-        self.testified = self.env.now();
+    pub(crate) fn save_end_file(&mut self) -> Result<(), Failure> {
+        let now = self.end_state();
+        self.end_file.save(now)?;
+        self.end_file_saved_at = self.env.now();
         Ok(())
     }
 
     /// Returns the time until the file `end` is older than `every`.
-    pub(crate) fn testimony_due_in(&self, every: Duration) -> Duration {
-        every.saturating_sub(self.env.now().since(self.testified))
+    pub(crate) fn end_file_due_in(&self, every: Duration) -> Duration {
+        every.saturating_sub(self.env.now().since(self.end_file_saved_at))
     }
 
     /// Rewrites the damaged slots of the file `end`. Returns whether there were any.
-    pub(crate) fn mend_end(&mut self) -> Result<bool, Failure> {
-        self.end_file.mend()
+    pub(crate) fn repair_end_file(&mut self) -> Result<bool, Failure> {
+        self.end_file.repair()
     }
 
     /// Returns the record of this writer's sync durations.
@@ -358,8 +359,8 @@ impl Writer {
     }
 
     /// Writes up to `zero_ahead_bytes` of zeros, starting at `from`. Does not sync.
-    fn fill(&mut self, from: u32) -> Result<(), Failure> {
-        if self.options.execution == Execution::Threads && !self.allotted {
+    fn write_zeros_ahead(&mut self, from: u32) -> Result<(), Failure> {
+        if self.options.execution == Execution::Threads && !self.is_preallocated {
             // Space is short, so leave it for records.
             self.active.file_bytes = from;
             return Ok(());
@@ -388,7 +389,7 @@ impl Writer {
 
     fn stage(&mut self, kind: Kind, id: LogId, payload: &Bytes) -> Position {
         let at = Position {
-            segment: self.active.header.segment,
+            editlog: self.active.header.editlog,
             offset: self.active.end.offset,
         };
         let header = self.header(kind, id, payload, at);
@@ -411,7 +412,7 @@ impl Writer {
     /// 2. The seal is durable before the next editlog gets a record. A record there proves that all of this editlog was durable.
     fn roll(&mut self) -> Result<(), Failure> {
         self.flush()?;
-        let number = self.active.header.segment + 1;
+        let number = self.active.header.editlog + 1;
         let generation = self.env.random_nonzero();
         let seal = LogId {
             term: number.into(),
@@ -419,14 +420,14 @@ impl Writer {
             index: self.next_index,
         };
         let at = Position {
-            segment: self.active.header.segment,
+            editlog: self.active.header.editlog,
             offset: self.active.end.offset,
         };
         let (_, link) = self
             .header(Kind::Seal, seal, &Bytes::new(), at)
             .encode(self.active.header.generation, at);
-        let header = SegmentHeader {
-            segment: number,
+        let header = EditlogHeader {
+            editlog: number,
             generation,
             node: self.active.header.node,
             follows: Follows::Seal,
@@ -437,43 +438,43 @@ impl Writer {
             previous_link: link,
             durable: self.durable,
             next_index: self.next_index,
-            before: Some(self.active.header.copy(self.active.header_crc)),
+            before: Some(self.active.header.header_copy(self.active.header_crc)),
         };
-        let file_bytes = first_bytes(&self.options);
+        let file_bytes = initial_file_bytes(&self.options);
         let spare = self.space.take();
         let created = file::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
         // Save `end` before the seal, and so before the new editlog's first record. From then on, recovery notices if that file is lost.
         let durable = self.durable;
-        self.end_file.say(Witness { durable, header })?;
+        self.end_file.save(Witness { durable, header })?;
         self.stage(Kind::Seal, seal, &Bytes::new());
         assert_eq!(
             self.active.end.link, link,
             "the seal differs from what the next segment's header says"
         );
         self.flush()?;
-        let next = Active {
+        let next = ActiveEditlog {
             file: created.file,
             header,
             header_crc: created.header_crc,
             end: Cursor::start(created.header_crc),
             file_bytes: created.bytes,
-            log: SegmentLog::default(),
+            log: EditlogChanges::default(),
             is_patched: false,
         };
         let sealed = std::mem::replace(&mut self.active, next);
-        self.give_back(&sealed);
+        self.free_unused_space(&sealed);
         self.path = file::path_of(&self.dir, number);
-        self.allot();
+        self.preallocate();
         self.durable = Position {
-            segment: number,
-            offset: SEGMENT_HEADER_BYTES,
+            editlog: number,
+            offset: EDITLOG_HEADER_BYTES,
         };
-        let segment = sealed.header.segment;
-        if self.summarize(sealed) {
-            self.changes.push(Change::Sealed { segment });
+        let editlog = sealed.header.editlog;
+        if self.store_summary(sealed) {
+            self.changes.push(Change::Sealed { editlog });
         }
         self.changes.push(Change::Opened {
-            segment: number,
+            editlog: number,
             generation,
             previous_end: header.previous_end,
         });
@@ -482,24 +483,24 @@ impl Writer {
 
     /// Frees the unused preallocated space of a sealed editlog. Space is left over if the next record was too large to fit, or if the
     /// configured editlog size was larger when this editlog began.
-    fn give_back(&self, sealed: &Active) {
+    fn free_unused_space(&self, sealed: &ActiveEditlog) {
         let file = &sealed.file;
-        let give_back = || match file.len()? {
-            len if file.taken()? > len + KEPT_BYTES => file.set_len(len),
+        let free_unused_space = || match file.len()? {
+            len if file.taken()? > len + UNUSED_BYTES_MAX => file.set_len(len),
             _ => Ok(()),
         };
-        if let Err(error) = give_back() {
+        if let Err(error) = free_unused_space() {
             tracing::warn!(path = %self.path.display(), %error, "what a sealed segment does not need can't be given back");
         }
     }
 
     /// Stores the sealed editlog's summary. Returns whether its record positions can leave memory, because readers can load them again.
-    fn summarize(&self, sealed: Active) -> bool {
+    fn store_summary(&self, sealed: ActiveEditlog) -> bool {
         let next = Sealed {
-            next_segment: self.active.header.segment.into(),
+            next_editlog: self.active.header.editlog.into(),
             next_generation: self.active.header.generation,
         };
-        let key = summary::key(sealed.header.segment);
+        let key = summary::key(sealed.header.editlog);
         let generation = sealed.header.generation;
         let summary = Summary {
             generation,
@@ -520,9 +521,9 @@ impl Writer {
 }
 
 /// Returns the initial length of an editlog's file.
-pub(crate) fn first_bytes(options: &Options) -> u32 {
+pub(crate) fn initial_file_bytes(options: &Options) -> u32 {
     options
         .zero_ahead_bytes
         .min(options.segment_bytes)
-        .max(SEGMENT_HEADER_BYTES)
+        .max(EDITLOG_HEADER_BYTES)
 }

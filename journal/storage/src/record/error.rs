@@ -1,6 +1,6 @@
 //! Defines the storage's errors. Each says what went wrong, in which file, and what a person can do.
 
-use redoubt_env::files::is_no_room;
+use redoubt_env::files::is_out_of_space;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -104,8 +104,8 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether the only problem is a lack of space. Opening can then succeed once there is space.
-    pub fn is_for_want_of_room(&self) -> bool {
-        matches!(self, OpenError::Io { verb, source, .. } if is_no_room(source.kind()) && *verb != SYNC)
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self, OpenError::Io { verb, source, .. } if is_out_of_space(source.kind()) && *verb != SYNC)
     }
 
     /// Returns a function that wraps the I/O error of an attempt to `verb` the file `path`.
@@ -166,8 +166,8 @@ pub struct Failure {
 
 impl Failure {
     /// Whether the only problem is a full disk. This is never true for a failed sync, even if its error says that the disk is full.
-    pub(crate) fn is_for_want_of_room(&self) -> bool {
-        is_no_room(self.kind) && self.verb != SYNC
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        is_out_of_space(self.kind) && self.verb != SYNC
     }
 
     pub(crate) fn too_large(path: &Path) -> Failure {

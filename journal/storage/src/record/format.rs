@@ -8,30 +8,30 @@ use super::model::RecordKind;
 /// The format version of every file that the storage writes.
 pub(crate) const FORMAT_VERSION: u32 = 1;
 /// The size of an editlog's header block. It is one page, so that no record shares a sector with it.
-pub(crate) const SEGMENT_HEADER_BYTES: u32 = 4096;
+pub(crate) const EDITLOG_HEADER_BYTES: u32 = 4096;
 /// The size of a record's header.
 pub(crate) const RECORD_HEADER_BYTES: u32 = 64;
 /// Records begin at multiples of this.
 pub(crate) const RECORD_ALIGN: u32 = 8;
 
-const SEGMENT_MAGIC: [u8; 8] = *b"RDBTELOG";
+const EDITLOG_MAGIC: [u8; 8] = *b"RDBTELOG";
 const RECORD_MAGIC: [u8; 4] = *b"RDR\x01";
 
 /// A position in the log: an editlog's number and a byte offset in it. Positions sort in the order of writing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
-    pub(crate) segment: u32,
+    pub(crate) editlog: u32,
     pub(crate) offset: u32,
 }
 
 impl Position {
     pub(crate) const fn to_u64(self) -> u64 {
-        (self.segment as u64) << 32 | self.offset as u64
+        (self.editlog as u64) << 32 | self.offset as u64
     }
 
     pub(crate) const fn from_u64(n: u64) -> Self {
         Position {
-            segment: (n >> 32) as u32,
+            editlog: (n >> 32) as u32,
             offset: n as u32,
         }
     }
@@ -53,8 +53,8 @@ pub(crate) enum Follows {
 
 /// An editlog's header block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SegmentHeader {
-    pub(crate) segment: u32,
+pub(crate) struct EditlogHeader {
+    pub(crate) editlog: u32,
     /// A random number that seeds every checksum in the file, so that no record of another file is valid here.
     pub(crate) generation: u64,
     /// The id of the node that owns the file.
@@ -86,9 +86,9 @@ pub(crate) struct HeaderCopy {
 }
 
 /// The number of bytes at the start of a header block that hold its fields.
-pub(crate) const HEADER_FRONT_BYTES: usize = 128;
+pub(crate) const HEADER_FIELDS_BYTES: usize = 128;
 /// The offset of a second copy of the fields and their checksum. Damage to a few bytes hits only one of the copies.
-const HEADER_AGAIN_AT: usize = 2048;
+const HEADER_COPY_AT: usize = 2048;
 
 impl Follows {
     const fn to_u32(self) -> u32 {
@@ -118,26 +118,26 @@ pub(crate) enum HeaderError {
     Version(u32),
 }
 
-impl SegmentHeader {
+impl EditlogHeader {
     /// Returns the block and its checksum. The first record stores that checksum as its link.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
-        let mut b = vec![0; SEGMENT_HEADER_BYTES as usize];
-        let front = self.encode_front();
-        let again = HEADER_AGAIN_AT + HEADER_FRONT_BYTES;
-        b[..HEADER_FRONT_BYTES].copy_from_slice(&front);
-        b[HEADER_AGAIN_AT..again].copy_from_slice(&front);
-        put_u32(&mut b, again, crc32fast::hash(&front));
+        let mut b = vec![0; EDITLOG_HEADER_BYTES as usize];
+        let fields = self.encode_fields();
+        let crc_at = HEADER_COPY_AT + HEADER_FIELDS_BYTES;
+        b[..HEADER_FIELDS_BYTES].copy_from_slice(&fields);
+        b[HEADER_COPY_AT..crc_at].copy_from_slice(&fields);
+        put_u32(&mut b, crc_at, crc32fast::hash(&fields));
         let crc = seal_block(&mut b);
         (b, crc)
     }
 
     /// Encodes the fields, without the rest of the block.
-    pub(crate) fn encode_front(&self) -> [u8; HEADER_FRONT_BYTES] {
-        let mut b = [0; HEADER_FRONT_BYTES];
-        b[0..8].copy_from_slice(&SEGMENT_MAGIC);
+    pub(crate) fn encode_fields(&self) -> [u8; HEADER_FIELDS_BYTES] {
+        let mut b = [0; HEADER_FIELDS_BYTES];
+        b[0..8].copy_from_slice(&EDITLOG_MAGIC);
         put_u32(&mut b, 8, FORMAT_VERSION);
         put_u32(&mut b, 12, self.follows.to_u32());
-        put_u64(&mut b, 16, self.segment.into());
+        put_u64(&mut b, 16, self.editlog.into());
         put_u64(&mut b, 24, self.generation);
         put_u64(&mut b, 32, self.node);
         put_u64(&mut b, 40, self.previous_end.to_u64());
@@ -157,10 +157,10 @@ impl SegmentHeader {
         b
     }
 
-    /// Decodes the output of [`SegmentHeader::encode_front`]. The caller has verified its checksum.
-    pub(crate) fn decode_front(b: &[u8]) -> Option<Self> {
-        let b = b.get(..HEADER_FRONT_BYTES)?;
-        if b[..8] != SEGMENT_MAGIC || get_u32(b, 8) != FORMAT_VERSION {
+    /// Decodes the output of [`EditlogHeader::encode_fields`]. The caller has verified its checksum.
+    pub(crate) fn decode_fields(b: &[u8]) -> Option<Self> {
+        let b = b.get(..HEADER_FIELDS_BYTES)?;
+        if b[..8] != EDITLOG_MAGIC || get_u32(b, 8) != FORMAT_VERSION {
             return None;
         }
         let before = match get_u32(b, 68) {
@@ -175,9 +175,9 @@ impl SegmentHeader {
                 previous_link: get_u32(b, 112),
             }),
         };
-        Some(SegmentHeader {
+        Some(EditlogHeader {
             follows: Follows::from_u32(get_u32(b, 12))?,
-            segment: get_u64(b, 16) as u32,
+            editlog: get_u64(b, 16) as u32,
             generation: get_u64(b, 24),
             node: get_u64(b, 32),
             previous_end: Position::from_u64(get_u64(b, 40)),
@@ -190,21 +190,21 @@ impl SegmentHeader {
 
     /// Decodes a block, and returns the header with the block's checksum.
     pub(crate) fn decode(b: &[u8]) -> Result<(Self, u32), HeaderError> {
-        let crc = check_block(b, SEGMENT_HEADER_BYTES as usize, &SEGMENT_MAGIC)?;
-        let header = Self::decode_front(b).ok_or(HeaderError::Damaged)?;
+        let crc = check_block(b, EDITLOG_HEADER_BYTES as usize, &EDITLOG_MAGIC)?;
+        let header = Self::decode_fields(b).ok_or(HeaderError::Damaged)?;
         Ok((header, crc))
     }
 
     /// Decodes the second copy of the fields in a damaged block.
-    pub(crate) fn decode_again(b: &[u8]) -> Option<Self> {
-        let again = HEADER_AGAIN_AT + HEADER_FRONT_BYTES;
-        let front = b.get(HEADER_AGAIN_AT..again)?;
-        let crc = b.get(again..again + 4).map(|b| get_u32(b, 0))?;
-        (crc32fast::hash(front) == crc || crate::ignores_checksums()).then(|| Self::decode_front(front))?
+    pub(crate) fn decode_second_copy(b: &[u8]) -> Option<Self> {
+        let crc_at = HEADER_COPY_AT + HEADER_FIELDS_BYTES;
+        let fields = b.get(HEADER_COPY_AT..crc_at)?;
+        let crc = b.get(crc_at..crc_at + 4).map(|b| get_u32(b, 0))?;
+        (crc32fast::hash(fields) == crc || crate::ignores_checksums()).then(|| Self::decode_fields(fields))?
     }
 
     /// Returns the copy that the next editlog's header keeps of this header. `crc` is this block's checksum.
-    pub(crate) const fn copy(&self, crc: u32) -> HeaderCopy {
+    pub(crate) const fn header_copy(&self, crc: u32) -> HeaderCopy {
         HeaderCopy {
             generation: self.generation,
             follows: self.follows,
@@ -218,10 +218,10 @@ impl SegmentHeader {
 
     /// Rebuilds the previous editlog's header from the copy in this header. That copy lacks the field `before`, so the caller supplies it.
     /// Returns `None` if the rebuilt block does not match the original's checksum.
-    pub(crate) fn told(&self, before: Option<HeaderCopy>) -> Option<Self> {
+    pub(crate) fn rebuild_previous(&self, before: Option<HeaderCopy>) -> Option<Self> {
         let copy = self.before?;
-        let header = SegmentHeader {
-            segment: self.segment.checked_sub(1)?,
+        let header = EditlogHeader {
+            editlog: self.editlog.checked_sub(1)?,
             generation: copy.generation,
             node: self.node,
             follows: copy.follows,
@@ -364,7 +364,7 @@ impl RecordHeader {
     }
 
     /// Whether `payload` matches this header's length and checksum.
-    pub(crate) fn owns(&self, payload: &[u8], generation: u64, at: Position) -> bool {
+    pub(crate) fn matches_payload(&self, payload: &[u8], generation: u64, at: Position) -> bool {
         payload.len() == self.payload_bytes as usize
             && (checksum(generation, at, payload) == self.payload_crc || crate::ignores_checksums())
     }

@@ -1,10 +1,10 @@
 //! Holds the bytes of one editlog in memory, and finds records in them.
 
-use super::format::{Position, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Position, RecordHeader};
 
 /// An editlog's header and bytes.
-pub(crate) struct Image<'a> {
-    pub(crate) header: &'a SegmentHeader,
+pub(crate) struct EditlogImage<'a> {
+    pub(crate) header: &'a EditlogHeader,
     /// Checksum of the header block.
     pub(crate) header_crc: u32,
     /// The whole file, the header block included.
@@ -12,18 +12,18 @@ pub(crate) struct Image<'a> {
     /// Whether the file is lost, or ends within the header block.
     pub(crate) is_lost: bool,
     /// Everything before this position was durable, according to the file `end`.
-    pub(crate) witness: Position,
+    pub(crate) known_durable: Position,
 }
 
-impl<'a> Image<'a> {
+impl<'a> EditlogImage<'a> {
     /// Wraps a file that exists, without any evidence from the file `end`.
-    pub(crate) fn new(header: &'a SegmentHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
-        Image {
+    pub(crate) fn new(header: &'a EditlogHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
+        EditlogImage {
             header,
             header_crc,
             bytes,
             is_lost: false,
-            witness: Position::default(),
+            known_durable: Position::default(),
         }
     }
 }
@@ -39,7 +39,7 @@ impl Cursor {
     /// Returns the cursor of an editlog without records.
     pub(crate) const fn start(header_crc: u32) -> Self {
         Cursor {
-            offset: SEGMENT_HEADER_BYTES,
+            offset: EDITLOG_HEADER_BYTES,
             link: header_crc,
         }
     }
@@ -48,12 +48,12 @@ impl Cursor {
 /// The contents of a seal, which is the last record of a full editlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sealed {
-    pub(crate) next_segment: u64,
+    pub(crate) next_editlog: u64,
     pub(crate) next_generation: u64,
 }
 
 /// Returns the header and checksum of the record at `at`, if both its header and its payload are valid.
-pub(crate) fn record_at(image: &Image<'_>, at: Position) -> Option<(RecordHeader, u32)> {
+pub(crate) fn record_at(image: &EditlogImage<'_>, at: Position) -> Option<(RecordHeader, u32)> {
     let generation = image.header.generation;
     let bytes = image.bytes.get(at.offset as usize..)?;
     let (header, crc) = RecordHeader::decode(bytes, generation, at)?;
@@ -61,5 +61,7 @@ pub(crate) fn record_at(image: &Image<'_>, at: Position) -> Option<(RecordHeader
         .get(super::format::RECORD_HEADER_BYTES as usize..)?
         .get(..header.payload_bytes as usize)?;
     u32::try_from(u64::from(at.offset) + header.span()).ok()?;
-    header.owns(payload, generation, at).then_some((header, crc))
+    header
+        .matches_payload(payload, generation, at)
+        .then_some((header, crc))
 }

@@ -153,23 +153,23 @@ impl Default for Options {
 }
 
 /// If fewer than this many editlogs of the default size fit on a volume, that volume gets smaller editlogs.
-const EDITLOGS_OF_A_VOLUME: u64 = 32;
+const EDITLOGS_PER_VOLUME_MIN: u64 = 32;
 const MIB: u64 = 1024 * 1024;
 
 impl Options {
     /// Returns the options for a volume of `volume_bytes`. A small volume gets smaller editlogs and a smaller reserve, so that most of it
     /// holds data.
     pub fn fitting(volume_bytes: u64) -> Options {
-        let usual = Options::default();
-        let editlog = (volume_bytes / EDITLOGS_OF_A_VOLUME / MIB).max(1) * MIB;
-        if editlog >= usual.segment_bytes.into() {
-            return usual;
+        let defaults = Options::default();
+        let editlog = (volume_bytes / EDITLOGS_PER_VOLUME_MIN / MIB).max(1) * MIB;
+        if editlog >= defaults.segment_bytes.into() {
+            return defaults;
         }
         Options {
             segment_bytes: editlog as u32,
             reserve_bytes: 2 * editlog,
             merge_bytes: editlog,
-            ..usual
+            ..defaults
         }
     }
 }

@@ -1,35 +1,35 @@
 //! Finds where reading can resume after damage, and which records are missing in that *gap*. Like [`super::recover`], it does no I/O.
 
-use super::recover::{Learnt, Walked};
+use super::recover::{TermsAfterGaps, ValidRecords};
 use crate::files::index::LogIndex;
 use crate::files::patch::Gap;
-use crate::record::format::{Follows, Kind, Position, RECORD_ALIGN, SegmentHeader};
-use crate::record::image::{Cursor, Image, record_at};
+use crate::record::format::{EditlogHeader, Follows, Kind, Position, RECORD_ALIGN};
+use crate::record::image::{Cursor, EditlogImage, record_at};
 
 /// Describes the gap that begins where `walked` stopped: where reading can resume, and which records are missing. `next` is the next
 /// editlog's header. Returns `None` if, according to `next`, this editlog ends before the damage.
-pub(crate) fn behind(
-    image: &Image<'_>,
-    next: Option<&SegmentHeader>,
-    walked: &Walked,
+pub(crate) fn describe_gap(
+    image: &EditlogImage<'_>,
+    next: Option<&EditlogHeader>,
+    walked: &ValidRecords,
     before: &LogIndex,
-    learnt: &Learnt,
+    later_terms: &TermsAfterGaps,
 ) -> Option<Gap> {
-    let segment = image.header.segment;
+    let editlog = image.header.editlog;
     let from = Position {
-        segment,
+        editlog,
         offset: walked.end.offset,
     };
     let next_index = walked.log.next_index(&before.ids);
     let id_at = |index: u64| walked.log.ids.get(index).or_else(|| before.ids.get(index));
-    let further_behind = learnt.get(&from).copied();
-    let gap = |resume: Cursor, end: Option<u64>, term_behind: Option<u64>| {
+    let later_term = later_terms.get(&from).copied();
+    let gap = |resume: Cursor, end: Option<u64>, term_after: Option<u64>| {
         // If the log resumes at a lower index or in an earlier term, the gap contained a truncation. The term can be earlier because a
         // leader's records may be older than those that they replace.
-        let term_behind = term_behind.into_iter().chain(further_behind).min();
+        let term_after = term_after.into_iter().chain(later_term).min();
         let mut first = end.map_or(next_index, |end| end.min(next_index));
         while let Some(last) = first.checked_sub(1).and_then(id_at)
-            && term_behind.is_some_and(|behind| last.term > behind)
+            && term_after.is_some_and(|written_end| last.term > written_end)
         {
             first -= 1;
         }
@@ -49,16 +49,16 @@ pub(crate) fn behind(
             lowest_term: None,
             removed_from: None,
             before: None,
-            behind_another: false,
+            has_earlier_gap: false,
             cut_short: false,
         }
     };
     // Reject a record that implies more missing records than fit in the gap, even if its checksum is valid.
-    let told = |resume: Cursor, end: u64, term: Option<u64>| {
+    let plausible_gap = |resume: Cursor, end: u64, term: Option<u64>| {
         let gap = gap(resume, Some(end), term);
-        (end.saturating_sub(next_index) <= gap.room()).then_some(gap)
+        (end.saturating_sub(next_index) <= gap.record_capacity()).then_some(gap)
     };
-    if next.is_some_and(|n| n.previous_end.segment != segment || n.previous_end <= from) {
+    if next.is_some_and(|n| n.previous_end.editlog != editlog || n.previous_end <= from) {
         return None;
     }
     let limit = match next {
@@ -67,8 +67,8 @@ pub(crate) fn behind(
     };
     let (mut at, mut marks) = (from.offset + RECORD_ALIGN, None);
     while at < limit {
-        let here = Position { segment, offset: at };
-        let Some((header, _)) = record_at(image, here) else {
+        let position = Position { editlog, offset: at };
+        let Some((header, _)) = record_at(image, position) else {
             at += RECORD_ALIGN;
             continue;
         };
@@ -76,11 +76,11 @@ pub(crate) fn behind(
             offset: at,
             link: header.link,
         };
-        match follow(image, resume, limit) {
-            Told::Next(index, term) => return told(resume, index, Some(term)),
-            Told::Removal(index) => return told(resume, index.max(next_index), None),
-            Told::End(index) => return told(resume, index, None),
-            Told::Nothing(end) => {
+        match find_evidence(image, resume, limit) {
+            ResumeEvidence::Record(index, term) => return plausible_gap(resume, index, Some(term)),
+            ResumeEvidence::Truncation(index) => return plausible_gap(resume, index.max(next_index), None),
+            ResumeEvidence::Seal(index) => return plausible_gap(resume, index, None),
+            ResumeEvidence::NoIndex(end) => {
                 marks = Some(resume);
                 at = end;
             }
@@ -91,7 +91,7 @@ pub(crate) fn behind(
             offset: next.previous_end.offset,
             link: next.previous_link,
         };
-        return told(resume, next.next_index, None);
+        return plausible_gap(resume, next.next_index, None);
     }
     // The damage is followed only by marks, by headers without payloads, or by nothing. The number of missing records is unknown, because
     // the file `end` may be older than the last records.
@@ -100,14 +100,14 @@ pub(crate) fn behind(
     }
     let rest = image.bytes.get(from.offset as usize..).unwrap_or_default();
     let last = rest.iter().rposition(|b| *b != 0);
-    let behind = last.map_or(0, |last| from.offset + last as u32 + 1);
-    let witnessed = match image.witness.segment == segment {
-        true => image.witness.offset,
+    let written_end = last.map_or(0, |last| from.offset + last as u32 + 1);
+    let known_durable = match image.known_durable.editlog == editlog {
+        true => image.known_durable.offset,
         false => 0,
     };
     let resume = Cursor {
-        offset: behind
-            .max(witnessed)
+        offset: written_end
+            .max(known_durable)
             .max(from.offset + 1)
             .next_multiple_of(RECORD_ALIGN),
         link: walked.end.link,
@@ -119,32 +119,32 @@ pub(crate) fn behind(
 }
 
 /// The log index at which the log resumes, according to the intact records after the damage.
-enum Told {
+enum ResumeEvidence {
     /// A record with this index and term follows.
-    Next(u64, u64),
+    Record(u64, u64),
     /// A record follows that truncates the log from this index on, regardless of the records before it.
-    Removal(u64),
+    Truncation(u64),
     /// The editlog ends at this index.
-    End(u64),
+    Seal(u64),
     /// The intact records end at this offset without giving an index.
-    Nothing(u32),
+    NoIndex(u32),
 }
 
 /// Follows intact records from `from` until one of them gives an index.
-fn follow(image: &Image<'_>, from: Cursor, limit: u32) -> Told {
+fn find_evidence(image: &EditlogImage<'_>, from: Cursor, limit: u32) -> ResumeEvidence {
     let mut end = from;
     while end.offset < limit {
         let at = Position {
-            segment: image.header.segment,
+            editlog: image.header.editlog,
             offset: end.offset,
         };
         let Some((header, crc)) = record_at(image, at).filter(|(h, _)| h.link == end.link) else {
             break;
         };
         match header.kind {
-            Kind::Log(_) => return Told::Next(header.index, header.term),
-            Kind::Truncate => return Told::Removal(header.index),
-            Kind::Seal => return Told::End(header.index),
+            Kind::Log(_) => return ResumeEvidence::Record(header.index, header.term),
+            Kind::Truncate => return ResumeEvidence::Truncation(header.index),
+            Kind::Seal => return ResumeEvidence::Seal(header.index),
             Kind::Mark => {}
         }
         end = Cursor {
@@ -152,5 +152,5 @@ fn follow(image: &Image<'_>, from: Cursor, limit: u32) -> Told {
             link: crc,
         };
     }
-    Told::Nothing(end.offset)
+    ResumeEvidence::NoIndex(end.offset)
 }

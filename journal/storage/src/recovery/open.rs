@@ -1,27 +1,27 @@
 //! Opens a data directory: locks it, formats it when it is empty, and recovers what is in it.
 
-use super::found::{self, Found};
-use super::scan::{Scan, rotten};
+use super::found::{self, FoundEditlog};
+use super::scan::{Scan, rot_error};
 use crate::files::beginning::{self, Beginning};
-use crate::files::damage::Known;
-use crate::files::dir_lock::Hold;
+use crate::files::damage::RecoveredFacts;
+use crate::files::dir_lock::DirLockOwner;
 use crate::files::end::{END, EndFile, Witness};
 use crate::files::file;
 use crate::files::index::LogIndex;
 use crate::files::layout::Layout;
 use crate::files::metadata::Metadata;
 use crate::files::patch::Patches;
-use crate::files::patient::PatientFiles;
+use crate::files::patient::RetryingFiles;
 use crate::files::persisted::{
     IDENTITY, IDENTITY_MAGIC, VOTE, VOTE_MAGIC, decode_identity, decode_vote, encode_identity, encode_vote,
 };
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
-use crate::log::state::Shared;
-use crate::log::write_queue::{Core, Io};
-use crate::log::writer::{Active, Reached, Writer, first_bytes};
+use crate::log::state::LogState;
+use crate::log::write_queue::{WriteQueue, WriterState};
+use crate::log::writer::{ActiveEditlog, LogExtent, Writer, initial_file_bytes};
 use crate::record::error::{OpenError, from_failure};
-use crate::record::format::{Follows, Position, SEGMENT_HEADER_BYTES, SegmentHeader};
+use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Position};
 use crate::record::image::Cursor;
 use crate::record::model::{Identity, Options, Recovered};
 use redoubt_env::Env;
@@ -35,9 +35,9 @@ use std::sync::{Arc, Mutex};
 /// The name of the directory of bases, within the data directory.
 pub const BASES: &str = "bases";
 /// Entries of a data directory that this module does not look at.
-const FOREIGN_OK: [&str; 4] = ["LOCK", "metadata", "lost+found", BASES];
+const IGNORED_ENTRIES: [&str; 4] = ["LOCK", "metadata", "lost+found", BASES];
 /// The maximum size of an editlog.
-pub const SEGMENT_BYTES_MAX: u32 = 1024 * 1024 * 1024;
+pub const EDITLOG_BYTES_MAX: u32 = 1024 * 1024 * 1024;
 
 pub(crate) fn open(
     env: &Env,
@@ -45,12 +45,12 @@ pub(crate) fn open(
     name: &str,
     mut options: Options,
     metadata: Arc<dyn Metadata>,
-) -> Result<(Core, Recovered), OpenError> {
+) -> Result<(WriteQueue, Recovered), OpenError> {
     options.segment_bytes = options
         .segment_bytes
-        .clamp(2 * SEGMENT_HEADER_BYTES, SEGMENT_BYTES_MAX);
+        .clamp(2 * EDITLOG_HEADER_BYTES, EDITLOG_BYTES_MAX);
     let files = &**env.files();
-    let hold = Hold::new(lock_dir(files, dir)?);
+    let dir_lock = DirLockOwner::new(lock_dir(files, dir)?);
     if let Ok(Some(name)) = files.volume(dir).map(|volume| volume.copies_on_write) {
         tracing::warn!(
             dir = %dir.display(),
@@ -65,11 +65,11 @@ pub(crate) fn open(
     let space = Space::open(env, dir, &options).map_err(OpenError::io("take over the spares in", dir))?;
     let space = Arc::new(space);
     // From here on, a write waits if the disk is full. Only the writes that the log does not depend on bypass this.
-    let patient = PatientFiles::new(env.files().clone(), space.clone());
-    let patient = env.clone().with_files(Arc::new(patient));
-    let (identity_slots, identity) = load_identity(&**patient.files(), dir, name)?;
-    let (vote_slots, vote) = load_vote(&**patient.files(), dir)?;
-    let log = Log::recover(&patient, dir, &options, identity.node, &*metadata, &space)?;
+    let retrying = RetryingFiles::new(env.files().clone(), space.clone());
+    let retrying = env.clone().with_files(Arc::new(retrying));
+    let (identity_slots, identity) = load_identity(&**retrying.files(), dir, name)?;
+    let (vote_slots, vote) = load_vote(&**retrying.files(), dir)?;
+    let log = RecoveredLog::recover(&retrying, dir, &options, identity.node, &*metadata, &space)?;
 
     let ids = log.index.ids.clone();
     let committed_end = log.index.committed_end.min(ids.end);
@@ -81,45 +81,45 @@ pub(crate) fn open(
         truncated_bytes: log.torn_bytes,
         beginning: log.beginning.map(|b| b.state),
     };
-    let known = Known { patches: log.patches };
+    let known_damage = RecoveredFacts { patches: log.patches };
     let durable = Position {
-        segment: log.active.header.segment,
+        editlog: log.active.header.editlog,
         offset: log.active.end.offset,
     };
-    let shared = Shared {
+    let shared = LogState {
         ids,
         places: log.index.places,
         generations: log.generations,
         layout: log.layout,
         durable,
-        first_segment: log.first_segment,
-        ..Shared::default()
+        first_editlog: log.first_editlog,
+        ..LogState::default()
     };
-    let reached = Reached {
+    let extent = LogExtent {
         next_index: shared.ids.end,
         committed_end,
     };
     let writer = Writer::new(
-        &patient,
+        &retrying,
         dir,
         options,
         metadata.clone(),
         space.clone(),
         log.active,
-        reached,
+        extent,
     )?;
-    let io = Io {
+    let io = WriterState {
         writer,
         vote: vote_slots,
         identity: identity_slots,
         metadata,
-        hold,
+        dir_lock,
     };
     Ok((
-        Core::new(
+        WriteQueue::new(
             io,
             Arc::new(Mutex::new(shared)),
-            known,
+            known_damage,
             space,
             env,
             options,
@@ -141,45 +141,47 @@ pub(crate) fn lock_dir(files: &dyn Files, dir: &Path) -> Result<Box<dyn DirLock>
 /// identity was never used by a node, so it is safe to replace the files of an interrupted format.
 fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]) -> Result<(), OpenError> {
     let files = &**env.files();
-    refuse_orphans(files, dir, names)?;
+    check_identity_not_lost(files, dir, names)?;
     for entry in names {
-        let ours =
-            entry == VOTE || entry == END || entry.ends_with(".new") || FOREIGN_OK.contains(&entry.as_str());
-        if !ours && file::number_of(entry) != Some(1) {
+        let is_expected = entry == VOTE
+            || entry == END
+            || entry.ends_with(".new")
+            || IGNORED_ENTRIES.contains(&entry.as_str());
+        if !is_expected && file::number_of(entry) != Some(1) {
             return Err(OpenError::NotOurs {
                 dir: dir.to_owned(),
                 entry: entry.clone(),
             });
         }
     }
-    let node = mint(env, dir, name)?;
+    let node = new_node_id(env, dir, name)?;
     let identity = Identity {
         node,
         name: name.to_owned(),
         cluster: None,
     };
     Slots::create(files, &dir.join(VOTE), VOTE_MAGIC, &encode_vote(None))?;
-    let header = SegmentHeader {
-        segment: 1,
+    let header = EditlogHeader {
+        editlog: 1,
         generation: env.random_nonzero(),
         node: node.get(),
         follows: Follows::Nothing,
         previous_end: Position {
-            segment: 0,
+            editlog: 0,
             offset: 0,
         },
         previous_link: 0,
         durable: Position {
-            segment: 0,
+            editlog: 0,
             offset: 0,
         },
         next_index: 0,
         before: None,
     };
-    file::create(files, dir, &header, first_bytes(options), None).map_err(from_failure)?;
+    file::create(files, dir, &header, initial_file_bytes(options), None).map_err(from_failure)?;
     let durable = Position {
-        segment: 1,
-        offset: SEGMENT_HEADER_BYTES,
+        editlog: 1,
+        offset: EDITLOG_HEADER_BYTES,
     };
     EndFile::create(files, dir, Witness { durable, header })?;
     Slots::create(
@@ -192,7 +194,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
 }
 
 /// Creates a new node id. Votes and acknowledgements that were given from this directory earlier do not apply to the new id (H6).
-fn mint(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
+fn new_node_id(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
     let random = if redoubt_env::planted::on("h06_identity_by_name") {
         u64::from(crc32fast::hash(name.as_bytes()))
     } else {
@@ -205,7 +207,7 @@ fn mint(env: &Env, dir: &Path, name: &str) -> Result<NodeId, OpenError> {
 }
 
 /// Refuses a directory that has a vote or records but no identity. That can only mean that the identity was lost.
-fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(), OpenError> {
+fn check_identity_not_lost(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(), OpenError> {
     let missing = || OpenError::Missing {
         path: dir.join(IDENTITY),
     };
@@ -214,7 +216,7 @@ fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(),
     }
     if names
         .iter()
-        .any(|n| file::range_of(n).is_some() || beginning::is_one(n))
+        .any(|n| file::range_of(n).is_some() || beginning::is_beginning_file(n))
     {
         return Err(missing());
     }
@@ -224,7 +226,7 @@ fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(),
             .open(&path, Mode::Read)
             .map_err(OpenError::io("open", &path))?;
         let bytes = file::read_all(&*file, &path)?;
-        if bytes.iter().skip(SEGMENT_HEADER_BYTES as usize).any(|b| *b != 0) {
+        if bytes.iter().skip(EDITLOG_HEADER_BYTES as usize).any(|b| *b != 0) {
             return Err(missing());
         }
     }
@@ -235,7 +237,7 @@ fn refuse_orphans(files: &dyn Files, dir: &Path, names: &[String]) -> Result<(),
 pub(crate) fn peek_identity(files: &dyn Files, dir: &Path) -> Result<(Identity, bool), OpenError> {
     let path = dir.join(IDENTITY);
     let (payload, damaged) = Slots::peek(files, &path, IDENTITY_MAGIC)?;
-    let identity = decode_identity(&payload).ok_or_else(|| garbled(&path))?;
+    let identity = decode_identity(&payload).ok_or_else(|| parse_error(&path))?;
     Ok((identity, damaged))
 }
 
@@ -243,14 +245,14 @@ pub(crate) fn peek_identity(files: &dyn Files, dir: &Path) -> Result<(Identity, 
 pub(crate) fn peek_vote(files: &dyn Files, dir: &Path) -> Result<bool, OpenError> {
     let path = dir.join(VOTE);
     let (payload, damaged) = Slots::peek(files, &path, VOTE_MAGIC)?;
-    decode_vote(&payload).ok_or_else(|| garbled(&path))?;
+    decode_vote(&payload).ok_or_else(|| parse_error(&path))?;
     Ok(damaged)
 }
 
 fn load_identity(files: &dyn Files, dir: &Path, name: &str) -> Result<(Slots, Identity), OpenError> {
     let path = dir.join(IDENTITY);
     let (slots, payload) = Slots::load(files, &path, IDENTITY_MAGIC)?;
-    let identity = decode_identity(&payload).ok_or_else(|| garbled(&path))?;
+    let identity = decode_identity(&payload).ok_or_else(|| parse_error(&path))?;
     if identity.name != name {
         return Err(OpenError::Foreign {
             path,
@@ -272,11 +274,11 @@ fn load_vote(
         }
         other => other,
     })?;
-    let vote = decode_vote(&payload).ok_or_else(|| garbled(&path))?;
+    let vote = decode_vote(&payload).ok_or_else(|| parse_error(&path))?;
     Ok((slots, vote))
 }
 
-fn garbled(path: &Path) -> OpenError {
+fn parse_error(path: &Path) -> OpenError {
     OpenError::Contradiction {
         path: path.to_owned(),
         what: "its content does not parse".to_owned(),
@@ -284,18 +286,18 @@ fn garbled(path: &Path) -> OpenError {
 }
 
 /// The recovered log, ready for writing.
-struct Log {
-    first_segment: u32,
+struct RecoveredLog {
+    first_editlog: u32,
     beginning: Option<Beginning>,
     index: LogIndex,
     generations: BTreeMap<u32, u64>,
     layout: Layout,
-    active: Active,
+    active: ActiveEditlog,
     torn_bytes: u64,
     patches: Patches,
 }
 
-impl Log {
+impl RecoveredLog {
     fn recover(
         env: &Env,
         dir: &Path,
@@ -303,53 +305,53 @@ impl Log {
         node: NodeId,
         metadata: &dyn Metadata,
         space: &Space,
-    ) -> Result<Log, OpenError> {
-        let scan = Scan::of(env, dir, node, metadata, &mut |_| {})?;
+    ) -> Result<RecoveredLog, OpenError> {
+        let scan = Scan::read_directory(env, dir, node, metadata, &mut |_| {})?;
         if let Some(gap) = scan.gaps.first() {
-            return Err(rotten(&scan.layout, dir, gap));
+            return Err(rot_error(&scan.layout, dir, gap));
         }
         let files = &**env.files();
-        for spoilt in &scan.spoilt_merged {
-            spoilt.mend(files, dir)?;
+        for damaged in &scan.damaged_tables {
+            damaged.repair_tables(files, dir)?;
         }
-        for spoilt in &scan.spoilt {
-            spoilt.mend(files, dir)?;
+        for damaged in &scan.damaged_headers {
+            damaged.restore_header(files, dir)?;
         }
         // Remove the unused files only now that the log has been read without them.
         found::remove(files, dir, &scan.leftovers).map_err(from_failure)?;
-        if let Some(beginning) = scan.beginning.as_ref().filter(|_| scan.beginning_is_spoilt) {
+        if let Some(beginning) = scan.beginning.as_ref().filter(|_| scan.is_beginning_damaged) {
             beginning.publish(files, dir, space).map_err(from_failure)?;
         }
         let found = &scan.last;
         // A merged file is never written to, so continue in a new editlog. The log ends in a merged file only if later editlogs were lost
         // and no other file shows that they existed.
-        let cut = scan.cut || found.lies.part.is_some();
+        let cut = scan.cut || found.location.part.is_some();
         let active = if cut && !redoubt_env::planted::on("h07_torn_end_is_kept") {
-            cut_here(env, dir, options, found, scan.end, &scan.index, space)?
+            cut_torn_end(env, dir, options, found, scan.end, &scan.index, space)?
         } else {
-            Active {
+            ActiveEditlog {
                 file: found.file(files)?,
                 header: found.header,
                 header_crc: found.crc,
                 end: scan.end,
                 file_bytes: scan.file_bytes,
                 log: scan.log,
-                is_patched: scan.patches.any_in(found.header.segment),
+                is_patched: scan.patches.any_in(found.header.editlog),
             }
         };
         let mut generations = scan.generations;
-        generations.insert(active.header.segment, active.header.generation);
+        generations.insert(active.header.editlog, active.header.generation);
         let mut layout = scan.layout;
         // A crash can leave a later editlog that was created before this one got its seal. Ignore the end that the later header states.
-        layout.ends.retain(|number, _| *number < active.header.segment);
-        let first_segment = scan.beginning.as_ref().map_or(0, |b| b.segment);
+        layout.ends.retain(|number, _| *number < active.header.editlog);
+        let first_editlog = scan.beginning.as_ref().map_or(0, |b| b.editlog);
         if active.header.follows != Follows::Nothing {
             let end = active.header.previous_end;
-            layout.ends.insert(end.segment, end.offset);
+            layout.ends.insert(end.editlog, end.offset);
         }
-        layout.trim(first_segment);
-        Ok(Log {
-            first_segment,
+        layout.trim(first_editlog);
+        Ok(RecoveredLog {
+            first_editlog,
             beginning: scan.beginning,
             index: scan.index,
             generations,
@@ -363,35 +365,35 @@ impl Log {
 
 /// Permanently cuts off the bytes of an interrupted write. The log continues in a new editlog, whose header says where the old one ends.
 /// The torn bytes are not overwritten. They can never be read as a record again, even when later marks state a higher durable position.
-fn cut_here(
+fn cut_torn_end(
     env: &Env,
     dir: &Path,
     options: &Options,
-    torn: &Found,
+    torn: &FoundEditlog,
     end: Cursor,
     index: &LogIndex,
     space: &Space,
-) -> Result<Active, OpenError> {
-    let number = torn.header.segment;
-    let here = Position {
-        segment: number,
+) -> Result<ActiveEditlog, OpenError> {
+    let number = torn.header.editlog;
+    let cut_at = Position {
+        editlog: number,
         offset: end.offset,
     };
-    let header = SegmentHeader {
-        segment: number + 1,
+    let header = EditlogHeader {
+        editlog: number + 1,
         generation: env.random_nonzero(),
         node: torn.header.node,
         follows: Follows::Cut,
-        previous_end: here,
+        previous_end: cut_at,
         previous_link: end.link,
-        durable: here,
+        durable: cut_at,
         next_index: index.ids.end,
-        before: Some(torn.header.copy(torn.crc)),
+        before: Some(torn.header.header_copy(torn.crc)),
     };
     let spare = space.take();
-    let created =
-        file::create(&**env.files(), dir, &header, first_bytes(options), spare).map_err(from_failure)?;
-    Ok(Active {
+    let created = file::create(&**env.files(), dir, &header, initial_file_bytes(options), spare)
+        .map_err(from_failure)?;
+    Ok(ActiveEditlog {
         file: created.file,
         header,
         header_crc: created.header_crc,

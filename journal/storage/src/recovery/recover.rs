@@ -9,33 +9,33 @@
 //! checksum binds a header to this file and position.
 
 use super::gap;
-use crate::files::index::{LogIndex, SegmentLog};
+use crate::files::index::{EditlogChanges, LogIndex};
 use crate::files::patch::{Gap, Patches};
-use crate::record::format::{Follows, Kind, Position, RECORD_ALIGN, RecordHeader, SEGMENT_HEADER_BYTES};
-use crate::record::image::{Cursor, Image, Sealed, record_at};
+use crate::record::format::{EDITLOG_HEADER_BYTES, Follows, Kind, Position, RECORD_ALIGN, RecordHeader};
+use crate::record::image::{Cursor, EditlogImage, Sealed, record_at};
 use crate::record::model::LogId;
 use std::collections::BTreeMap;
 
 /// The result of reading an editlog's records as far as they are valid.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Walked {
-    pub(crate) log: SegmentLog,
+pub(crate) struct ValidRecords {
+    pub(crate) log: EditlogChanges,
     pub(crate) end: Cursor,
     pub(crate) sealed: Option<Sealed>,
     /// The offset where reading resumed after the last patch.
     pub(crate) patched_to: Option<u32>,
     /// The truncations that were read: the offset of each, and the first index that it removed.
-    pub(crate) removals: Vec<(u32, u64)>,
+    pub(crate) truncations: Vec<(u32, u64)>,
     /// The offset and term of each record that was read. Filled only if there are patches.
     pub(crate) terms: Vec<(u32, u64)>,
 }
 
 /// The reason why recovery stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum RecoveryError {
     /// Durable data is damaged. `gap` describes the missing records, or is `None` if the surrounding data does not identify them.
     Rot {
-        segment: u32,
+        editlog: u32,
         offset: u32,
         index: u64,
         gap: Option<Gap>,
@@ -43,17 +43,17 @@ pub(crate) enum Verdict {
     /// The checksums are valid, but a record does not continue the log. The cause is a bug, files of two histories in one directory, or a
     /// truncation hidden in an earlier gap. `term` is the term of that record.
     Contradiction {
-        segment: u32,
-        what: String,
+        editlog: u32,
+        description: String,
         term: Option<u64>,
     },
     /// The editlog that must follow is missing.
-    Missing { segment: u64 },
+    Missing { editlog: u64 },
 }
 
 /// The state of the bytes after the last valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tail {
+pub(crate) enum TailState {
     /// Only zeros follow, so the log continues here.
     Clean,
     /// A write that was never acknowledged follows. Recovery cuts off its `bytes` bytes.
@@ -68,23 +68,23 @@ pub(crate) enum Tail {
 /// # Errors
 /// A contradiction, when a record has valid checksums but does not continue the log. `before` holds the log of the earlier editlogs.
 pub(crate) fn walk(
-    image: &Image<'_>,
+    image: &EditlogImage<'_>,
     before: &LogIndex,
     stop: Option<u32>,
     patches: &Patches,
-) -> Result<Walked, Verdict> {
-    let mut log = SegmentLog::default();
+) -> Result<ValidRecords, RecoveryError> {
+    let mut log = EditlogChanges::default();
     let mut end = Cursor::start(image.header_crc);
     let (mut sealed, mut patched_to) = (None, None);
-    let (mut removals, mut terms) = (Vec::new(), Vec::new());
+    let (mut truncations, mut terms) = (Vec::new(), Vec::new());
     while sealed.is_none() && stop != Some(end.offset) {
         let at = Position {
-            segment: image.header.segment,
+            editlog: image.header.editlog,
             offset: end.offset,
         };
         let record = record_at(image, at).filter(|(header, _)| header.link == end.link);
         let Some((header, crc)) = record else {
-            let Some(patch) = patches.continuing(image.header.generation, at, end.link) else {
+            let Some(patch) = patches.find_continuation(image.header.generation, at, end.link) else {
                 break;
             };
             let removed = patch.removes_from.map(|from| {
@@ -92,19 +92,19 @@ pub(crate) fn walk(
                 removed.truncate(from);
                 removed
             });
-            if !removed.as_ref().unwrap_or(&log).takes_all(&before.ids, patch) {
+            if !removed.as_ref().unwrap_or(&log).accepts_patch(&before.ids, patch) {
                 break;
             }
             log = removed.unwrap_or(log);
-            removals.extend(patch.removes_from.map(|from| (end.offset, from)));
+            truncations.extend(patch.removes_from.map(|from| (end.offset, from)));
             for (id, place) in &patch.records {
                 match place {
                     Some(place) => log.push(*id, *place),
-                    None => log.miss(*id),
+                    None => log.record_missing(*id),
                 }
             }
             // The next record needs its own index entry, because no reader can read across the gap, even if the gap held only marks.
-            log.places.miss();
+            log.places.record_missing();
             end = patch.resume;
             patched_to = Some(end.offset);
             continue;
@@ -116,11 +116,11 @@ pub(crate) fn walk(
                     leader: header.leader,
                     index: header.index,
                 };
-                if !log.takes(&before.ids, id) {
-                    let what = format!("the record at byte {} has id {id:?}", end.offset);
-                    return Err(Verdict::Contradiction {
-                        segment: at.segment,
-                        what,
+                if !log.accepts(&before.ids, id) {
+                    let description = format!("the record at byte {} has id {id:?}", end.offset);
+                    return Err(RecoveryError::Contradiction {
+                        editlog: at.editlog,
+                        description,
                         term: Some(id.term),
                     });
                 }
@@ -131,12 +131,12 @@ pub(crate) fn walk(
             }
             Kind::Truncate => {
                 log.truncate(header.index);
-                removals.push((end.offset, header.index));
+                truncations.push((end.offset, header.index));
             }
             Kind::Mark => {}
             Kind::Seal => {
                 sealed = Some(Sealed {
-                    next_segment: header.term,
+                    next_editlog: header.term,
                     next_generation: header.leader,
                 });
             }
@@ -148,43 +148,43 @@ pub(crate) fn walk(
             link: crc,
         };
     }
-    Ok(Walked {
+    Ok(ValidRecords {
         log,
         end,
         sealed,
         patched_to,
-        removals,
+        truncations,
         terms,
     })
 }
 
 /// Classifies the bytes after the last valid record, which ends at `end`.
-pub(crate) fn judge_tail(image: &Image<'_>, end: u32) -> Tail {
+pub(crate) fn classify_tail(image: &EditlogImage<'_>, end: u32) -> TailState {
     let rest = image.bytes.get(end as usize..).unwrap_or_default();
     let Some(last) = rest.iter().rposition(|b| *b != 0) else {
-        return Tail::Clean;
+        return TailState::Clean;
     };
-    let here = Position {
-        segment: image.header.segment,
+    let position = Position {
+        editlog: image.header.editlog,
         offset: end,
     };
-    if highest_mark(image, end) > Some(here) && !redoubt_env::planted::on("h07_rot_is_cut") {
-        return Tail::Rot;
+    if highest_durable(image, end) > Some(position) && !redoubt_env::planted::on("h07_rot_is_cut") {
+        return TailState::Rot;
     }
-    Tail::Torn {
+    TailState::Torn {
         bytes: last as u64 + 1,
     }
 }
 
 /// Returns the highest durable position that any valid header at or after `from` states. The payload need not be valid, because the
 /// statement was true when the header was written.
-pub(crate) fn highest_mark(image: &Image<'_>, from: u32) -> Option<Position> {
-    let segment = image.header.segment;
+pub(crate) fn highest_durable(image: &EditlogImage<'_>, from: u32) -> Option<Position> {
+    let editlog = image.header.editlog;
     (from as usize..image.bytes.len())
         .step_by(RECORD_ALIGN as usize)
         .filter_map(|offset| {
             let at = Position {
-                segment,
+                editlog,
                 offset: offset as u32,
             };
             RecordHeader::decode(&image.bytes[offset..], image.header.generation, at)
@@ -195,7 +195,7 @@ pub(crate) fn highest_mark(image: &Image<'_>, from: u32) -> Option<Position> {
 
 /// How an editlog ends, given the editlog after it.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum EditlogEnd {
     /// The next editlog continues from the position that its header gives.
     Continued,
     /// The log ends at the cursor. Writing continues in this file, unless `cut` is set.
@@ -203,21 +203,21 @@ pub(crate) enum End {
 }
 
 /// The result of recovering one editlog.
-pub(crate) struct Judged {
-    pub(crate) log: SegmentLog,
-    pub(crate) end: End,
-    /// The truncations, as in [`Walked`].
-    pub(crate) removals: Vec<(u32, u64)>,
-    /// The records' terms, as in [`Walked`].
+pub(crate) struct RecoveredEditlog {
+    pub(crate) log: EditlogChanges,
+    pub(crate) end: EditlogEnd,
+    /// The truncations, as in [`ValidRecords`].
+    pub(crate) truncations: Vec<(u32, u64)>,
+    /// The records' terms, as in [`ValidRecords`].
     pub(crate) terms: Vec<(u32, u64)>,
 }
 
-impl Judged {
-    fn new(walked: Walked, end: End) -> Self {
-        Judged {
+impl RecoveredEditlog {
+    fn new(walked: ValidRecords, end: EditlogEnd) -> Self {
+        RecoveredEditlog {
             log: walked.log,
             end,
-            removals: walked.removals,
+            truncations: walked.truncations,
             terms: walked.terms,
         }
     }
@@ -225,98 +225,101 @@ impl Judged {
 
 /// For each gap, the term of a later record that could not follow the records before the gap. The gap must then have contained a truncation
 /// of all earlier records with a higher term.
-pub(crate) type Learnt = BTreeMap<Position, u64>;
+pub(crate) type TermsAfterGaps = BTreeMap<Position, u64>;
 
 /// Reads one editlog and decides how it ends. `next` is the following editlog, if there is one.
 ///
 /// # Errors
 /// When it finds corruption or a contradiction, or when the next editlog is missing.
-pub(crate) fn segment(
-    image: &Image<'_>,
-    next: Option<&Image<'_>>,
+pub(crate) fn editlog(
+    image: &EditlogImage<'_>,
+    next: Option<&EditlogImage<'_>>,
     next_is_last: bool,
     before: &LogIndex,
     patches: &Patches,
-    learnt: &Learnt,
-) -> Result<Judged, Verdict> {
-    let number = image.header.segment;
+    later_terms: &TermsAfterGaps,
+) -> Result<RecoveredEditlog, RecoveryError> {
+    let number = image.header.editlog;
     let stop = match next.map(|n| n.header) {
         Some(n) if n.follows == Follows::Cut => Some(n.previous_end.offset),
         _ => None,
     };
     let walked = walk(image, before, stop, patches)?;
-    let rot = |walked: &Walked| {
+    let rot_error = |walked: &ValidRecords| {
         let index = walked.log.next_index(&before.ids);
-        Verdict::Rot {
-            segment: number,
+        RecoveryError::Rot {
+            editlog: number,
             offset: walked.end.offset,
             index,
-            gap: gap::behind(image, next.map(|n| n.header), walked, before, learnt),
+            gap: gap::describe_gap(image, next.map(|n| n.header), walked, before, later_terms),
         }
     };
     // Ends the log here and classifies the remaining bytes. A torn end always needs a new editlog. A clean end needs one only in some
     // cases.
-    let ends = |walked: Walked, cut_if_clean| {
+    let end_log_here = |walked: ValidRecords, cut_if_clean| {
         // If a patch reaches the end, it replaces records that were lost there. The log must then continue in a new editlog, so that no new
         // record is written at a lost record's position.
         let patched = walked.patched_to == Some(walked.end.offset);
-        let here = Position {
-            segment: number,
+        let position = Position {
+            editlog: number,
             offset: walked.end.offset,
         };
-        let more_was_there = here < image.witness || (image.is_lost && !patched);
-        if more_was_there && !redoubt_env::planted::on("h07_rot_is_cut") {
-            return Err(rot(&walked));
+        let has_lost_records = position < image.known_durable || (image.is_lost && !patched);
+        if has_lost_records && !redoubt_env::planted::on("h07_rot_is_cut") {
+            return Err(rot_error(&walked));
         }
-        let (torn_bytes, cut) = match judge_tail(image, walked.end.offset) {
-            Tail::Clean => (0, cut_if_clean || patched),
-            Tail::Torn { bytes } => (bytes, true),
-            Tail::Rot => return Err(rot(&walked)),
+        let (torn_bytes, cut) = match classify_tail(image, walked.end.offset) {
+            TailState::Clean => (0, cut_if_clean || patched),
+            TailState::Torn { bytes } => (bytes, true),
+            TailState::Rot => return Err(rot_error(&walked)),
         };
         let end = walked.end;
-        Ok(Judged::new(walked, End::Last { end, torn_bytes, cut }))
+        Ok(RecoveredEditlog::new(
+            walked,
+            EditlogEnd::Last { end, torn_bytes, cut },
+        ))
     };
     let Some(next) = next else {
         if let Some(sealed) = walked.sealed {
-            return Err(Verdict::Missing {
-                segment: sealed.next_segment,
+            return Err(RecoveryError::Missing {
+                editlog: sealed.next_editlog,
             });
         }
-        return ends(walked, false);
+        return end_log_here(walked, false);
     };
-    let here = Position {
-        segment: number,
+    let position = Position {
+        editlog: number,
         offset: walked.end.offset,
     };
-    if here == next.header.previous_end && walked.end.link == next.header.previous_link {
-        let named = walked.sealed.map(|s| (s.next_segment, s.next_generation));
-        let wanted = Some((next.header.segment.into(), next.header.generation));
+    if position == next.header.previous_end && walked.end.link == next.header.previous_link {
+        let named = walked.sealed.map(|s| (s.next_editlog, s.next_generation));
+        let wanted = Some((next.header.editlog.into(), next.header.generation));
         // A patch that ends exactly here replaces the seal too.
-        let patched = walked.patched_to == Some(here.offset);
+        let patched = walked.patched_to == Some(position.offset);
         if next.header.follows == Follows::Cut || named == wanted || patched {
-            return Ok(Judged::new(walked, End::Continued));
+            return Ok(RecoveredEditlog::new(walked, EditlogEnd::Continued));
         }
     }
     // The seal is missing. The process may have crashed after it created the next editlog and before it synced the seal. In that case the
     // next editlog holds only its header. Any other state is corruption.
-    let unused = next.header.follows == Follows::Seal
+    let is_next_unused = next.header.follows == Follows::Seal
         && next_is_last
-        && next.header.durable <= here
-        && image.witness <= here
-        && highest_mark(next, SEGMENT_HEADER_BYTES).is_none();
+        && next.header.durable <= position
+        && image.known_durable <= position
+        && highest_durable(next, EDITLOG_HEADER_BYTES).is_none();
     if let Some(sealed) = walked.sealed {
-        let what = format!(
+        let description = format!(
             "its seal names {sealed:?}, which the next segment is not: {:?}",
             next.header
         );
-        return Err(Verdict::Contradiction {
-            segment: number,
-            what,
+        return Err(RecoveryError::Contradiction {
+            editlog: number,
+            description,
             term: None,
         });
     }
-    if !unused {
-        return Err(rot(&walked));
+    if !is_next_unused {
+        return Err(rot_error(&walked));
     }
-    ends(walked, true)
+    end_log_here(walked, true)
 }

@@ -2,12 +2,12 @@
 //!
 //! A scan changes nothing. [`recover`] decides whether a missing range comes from an interrupted write or from corruption.
 
-use super::found::{Found, find};
-use super::recover::{self, End, Judged, Learnt, Verdict};
+use super::found::{FoundEditlog, find};
+use super::recover::{self, EditlogEnd, RecoveredEditlog, RecoveryError, TermsAfterGaps};
 use crate::files::beginning::{self, Beginning};
 use crate::files::end;
 use crate::files::file;
-use crate::files::index::{LogIds, LogIndex, SegmentLog};
+use crate::files::index::{EditlogChanges, LogIds, LogIndex};
 use crate::files::layout::Layout;
 use crate::files::merged;
 use crate::files::metadata::Metadata;
@@ -27,28 +27,28 @@ pub(crate) struct Scan {
     /// Where the log begins, if it was ever trimmed.
     pub(crate) beginning: Option<Beginning>,
     /// Whether one of the beginning's two copies is damaged.
-    pub(crate) beginning_is_spoilt: bool,
+    pub(crate) is_beginning_damaged: bool,
     pub(crate) index: LogIndex,
     /// The generations of the patches, and of the editlogs up to the last used one.
     pub(crate) generations: BTreeMap<u32, u64>,
     /// The ranges that were durable and can't be read, in log order.
     pub(crate) gaps: Vec<Gap>,
     /// The editlogs whose header block is damaged and must be restored.
-    pub(crate) spoilt: Vec<Found>,
+    pub(crate) damaged_headers: Vec<FoundEditlog>,
     /// Merged files with a damaged table.
-    pub(crate) spoilt_merged: Vec<merged::Found>,
+    pub(crate) damaged_tables: Vec<merged::FoundMergedFile>,
     /// The locations of the editlogs.
     pub(crate) layout: Layout,
     /// The names of unused files.
     pub(crate) leftovers: Vec<String>,
     /// Whether the file `end` is lost, or one of its two copies is damaged.
-    pub(crate) end_is_spoilt: bool,
+    pub(crate) is_end_file_damaged: bool,
     /// The intact patches, oldest first.
     pub(crate) patches: Patches,
     /// The highest number of a patch.
     pub(crate) patch_number: u32,
     /// The editlog in which the log ends. A later editlog exists only if a crash came between its creation and the seal of this one.
-    pub(crate) last: Found,
+    pub(crate) last: FoundEditlog,
     /// The log's end within that editlog.
     pub(crate) end: Cursor,
     /// Whether the log must continue in a new editlog, because of the bytes after its end in this one.
@@ -57,7 +57,7 @@ pub(crate) struct Scan {
     /// The length of the last editlog's file.
     pub(crate) file_bytes: u32,
     /// The changes that the last editlog makes to the log.
-    pub(crate) log: SegmentLog,
+    pub(crate) log: EditlogChanges,
 }
 
 impl Scan {
@@ -66,49 +66,50 @@ impl Scan {
     /// A record after a gap may have an older term than the records before the gap. The gap then contained a truncation of those records.
     /// If only a later file reveals this, the scan notes the term and starts again. Each restart lowers a noted term, so the scan
     /// terminates.
-    pub(crate) fn of(
+    pub(crate) fn read_directory(
         env: &Env,
         dir: &Path,
         node: NodeId,
         metadata: &dyn Metadata,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Scan, OpenError> {
-        let mut learnt = Learnt::new();
-        let mut told = 0;
+        let mut later_terms = TermsAfterGaps::new();
+        let mut reported = 0;
         loop {
-            let mut reached = 0;
-            let mut further = |bytes| {
-                reached += 1;
-                if reached > told {
-                    told = reached;
+            let mut files_read = 0;
+            let mut report_new_file = |bytes| {
+                files_read += 1;
+                if files_read > reported {
+                    reported = files_read;
                     progress(bytes);
                 }
             };
-            let (gap, term) = match Self::with(env, dir, node, metadata, &learnt, &mut further) {
-                Ok(scan) => return Ok(scan),
-                Err(Refused { error, misfit }) => misfit.ok_or(error)?,
-            };
-            learnt.insert(gap, term);
+            let (gap, term) =
+                match Self::read_once(env, dir, node, metadata, &later_terms, &mut report_new_file) {
+                    Ok(scan) => return Ok(scan),
+                    Err(ScanError { error, suspect_gap }) => suspect_gap.ok_or(error)?,
+                };
+            later_terms.insert(gap, term);
         }
     }
 
-    fn with(
+    fn read_once(
         env: &Env,
         dir: &Path,
         node: NodeId,
         metadata: &dyn Metadata,
-        learnt: &Learnt,
+        later_terms: &TermsAfterGaps,
         progress: &mut dyn FnMut(u64),
-    ) -> Result<Scan, Refused> {
+    ) -> Result<Scan, ScanError> {
         let files = &**env.files();
-        let (witness, end_is_spoilt) = end::peek(files, dir)?;
+        let (witness, is_end_file_damaged) = end::peek(files, dir)?;
         let names = files.list(dir).map_err(OpenError::io("list", dir))?;
-        let told = beginning::find(files, dir, &names)?;
-        let first = told.beginning.as_ref().map_or(1, |b| b.segment);
+        let log_start = beginning::find(files, dir, &names)?;
+        let first = log_start.beginning.as_ref().map_or(1, |b| b.editlog);
         let mut directory = find(files, dir, node, witness.as_ref(), first)?;
-        directory.leftovers.extend(told.leftovers);
+        directory.leftovers.extend(log_start.leftovers);
         let layout = directory.layout();
-        let mut segments = directory.segments;
+        let mut editlogs = directory.editlogs;
         let witness = witness.map_or(Position::default(), |w| w.durable);
         let (mut patches, patch_number) = patch::load(files, dir, node)?;
         let stale = patches.take_before(first).into_iter();
@@ -120,15 +121,15 @@ impl Scan {
         // seal was synced before a record followed it. Sync the directory too, because the rename of an editlog or a patch may not be
         // durable yet.
         files.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
-        for s in segments.iter().rev().take(2).filter(|s| !s.is_lost) {
+        for s in editlogs.iter().rev().take(2).filter(|s| !s.is_lost) {
             s.file(files)?
                 .sync_data()
-                .map_err(OpenError::io("sync", &s.lies.path))?;
+                .map_err(OpenError::io("sync", &s.location.path))?;
         }
         let mut index = LogIndex {
             // Accept any first record in the first file. The earlier log is unknown, and that record may have been truncated later.
             ids: LogIds {
-                end: segments.first().map_or(0, |s| s.header.next_index),
+                end: editlogs.first().map_or(0, |s| s.header.next_index),
                 ..LogIds::default()
             },
             ..LogIndex::default()
@@ -140,27 +141,27 @@ impl Scan {
             .collect();
         let mut gaps: Vec<Gap> = Vec::new();
         // The next editlog's bytes, if they were already read to check the previous editlog.
-        let mut ahead: Option<Vec<u8>> = None;
-        for i in 0..segments.len() {
-            let found = &segments[i];
-            let next = segments.get(i + 1);
-            generations.insert(found.header.segment, found.header.generation);
+        let mut next_editlog_bytes: Option<Vec<u8>> = None;
+        for i in 0..editlogs.len() {
+            let found = &editlogs[i];
+            let next = editlogs.get(i + 1);
+            generations.insert(found.header.editlog, found.header.generation);
             if let Some(next) = next
-                && !patches.any_in(found.header.segment)
+                && !patches.any_in(found.header.editlog)
                 && let Some(summary) = trusted_summary(files, found, next, metadata)
-                && index.absorb(&summary.log)
+                && index.apply_editlog(&summary.log)
             {
-                removed(&mut gaps, summary.log.removes_from);
-                followed(&mut gaps, summary.log.ids.runs.iter().map(|run| run.term));
+                note_truncation(&mut gaps, summary.log.removes_from);
+                note_following_terms(&mut gaps, summary.log.ids.runs.iter().map(|run| run.term));
                 continue;
             }
-            let bytes = match ahead.take() {
+            let bytes = match next_editlog_bytes.take() {
                 Some(bytes) => bytes,
-                None if next.is_some() => found.read_what_can_be(files)?,
+                None if next.is_some() => found.read_best_effort(files)?,
                 None => found.read(files)?,
             };
             progress(bytes.len() as u64);
-            let next_is_last = i + 2 == segments.len();
+            let next_is_last = i + 2 == editlogs.len();
             let next_bytes = match next {
                 Some(next) if next_is_last => next.read(files)?,
                 _ => Vec::new(),
@@ -168,63 +169,66 @@ impl Scan {
             let next_image = next.map(|n| n.image(&next_bytes, witness));
             let image = found.image(&bytes, witness);
             let earlier = gaps.len();
-            let judged = loop {
+            let recovered = loop {
                 let next = next_image.as_ref();
-                match recover::segment(&image, next, next_is_last, &index, &patches, learnt) {
-                    Ok(judged) => break judged,
+                match recover::editlog(&image, next, next_is_last, &index, &patches, later_terms) {
+                    Ok(recovered) => break recovered,
                     // Continue after the gap, because there may be more gaps, and peers can use the intact records. If the same gap is
                     // found again, its description does not match the log, and the next arm fails the scan.
-                    Err(Verdict::Rot { gap: Some(gap), .. }) if !gaps.iter().any(|g| g.from == gap.from) => {
-                        patches.push(Patch::of_gap(&gap));
+                    Err(RecoveryError::Rot { gap: Some(gap), .. })
+                        if !gaps.iter().any(|g| g.from == gap.from) =>
+                    {
+                        patches.push(Patch::placeholder_for(&gap));
                         gaps.push(gap);
                     }
-                    Err(verdict) => {
-                        let term = match &verdict {
-                            Verdict::Contradiction { term, .. } => *term,
+                    Err(recovery_error) => {
+                        let term = match &recovery_error {
+                            RecoveryError::Contradiction { term, .. } => *term,
                             _ => None,
                         };
-                        let error = gaps
-                            .first()
-                            .map_or_else(|| refusal(&layout, dir, verdict), |g| rotten(&layout, dir, g));
-                        return Err(Refused::because_of(error, &gaps, term, learnt));
+                        let error = gaps.first().map_or_else(
+                            || to_open_error(&layout, dir, recovery_error),
+                            |g| rot_error(&layout, dir, g),
+                        );
+                        return Err(ScanError::with_suspect_gap(error, &gaps, term, later_terms));
                     }
                 }
             };
-            let Judged {
+            let RecoveredEditlog {
                 log,
                 end,
-                removals,
+                truncations: removals,
                 terms,
-            } = judged;
-            removed(&mut gaps[..earlier], log.removes_from);
-            followed(&mut gaps[..earlier], terms.iter().map(|(_, term)| *term));
+            } = recovered;
+            note_truncation(&mut gaps[..earlier], log.removes_from);
+            note_following_terms(&mut gaps[..earlier], terms.iter().map(|(_, term)| *term));
             for gap in &mut gaps[earlier..] {
-                let behind = gap.resume.offset;
-                let removals = removals.iter().filter(|(at, _)| *at >= behind);
+                let resume_offset = gap.resume.offset;
+                let removals = removals.iter().filter(|(at, _)| *at >= resume_offset);
                 let from = removals.map(|(_, index)| *index).min();
-                let terms = terms.iter().filter(|(at, _)| *at >= behind);
-                removed(std::slice::from_mut(gap), from);
-                followed(std::slice::from_mut(gap), terms.map(|(_, term)| *term));
+                let terms = terms.iter().filter(|(at, _)| *at >= resume_offset);
+                note_truncation(std::slice::from_mut(gap), from);
+                note_following_terms(std::slice::from_mut(gap), terms.map(|(_, term)| *term));
             }
-            if !index.absorb(&log) {
+            if !index.apply_editlog(&log) {
                 let error = OpenError::Contradiction {
-                    path: found.lies.path.to_path_buf(),
+                    path: found.location.path.to_path_buf(),
                     what: "its records do not follow those of the segment before".to_owned(),
                 };
                 let term = log.ids.runs.first().map(|run| run.term);
-                return Err(Refused::because_of(error, &gaps, term, learnt));
+                return Err(ScanError::with_suspect_gap(error, &gaps, term, later_terms));
             }
-            let End::Last { end, torn_bytes, cut } = end else {
-                ahead = next_is_last.then_some(next_bytes);
+            let EditlogEnd::Last { end, torn_bytes, cut } = end else {
+                next_editlog_bytes = next_is_last.then_some(next_bytes);
                 continue;
             };
             for (i, gap) in gaps.iter_mut().enumerate() {
-                gap.behind_another = i > 0;
-                let trimmed = told.beginning.as_ref().map(|b| b.trimmed);
+                gap.has_earlier_gap = i > 0;
+                let trimmed = log_start.beginning.as_ref().map(|b| b.trimmed);
                 let before = |i| index.ids.get(i).or(trimmed.filter(|id| id.index == i));
                 gap.before = gap.first_wanted().checked_sub(1).and_then(before);
             }
-            if let Some(beginning) = &told.beginning
+            if let Some(beginning) = &log_start.beginning
                 && !index.ids.trim(beginning.trimmed)
                 // If there are gaps, skip this check until they are repaired.
                 && gaps.is_empty()
@@ -239,26 +243,26 @@ impl Scan {
                 .into());
             }
             // Every trimmed record was committed, even if the headers that stated the commit are trimmed too.
-            let trimmed = told.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
+            let trimmed = log_start.beginning.as_ref().map_or(0, |b| b.trimmed.index + 1);
             index.committed_end = index.committed_end.max(trimmed);
             return Ok(Scan {
-                beginning: told.beginning,
-                beginning_is_spoilt: told.is_spoilt,
+                beginning: log_start.beginning,
+                is_beginning_damaged: log_start.has_damaged_copy,
                 index,
                 generations,
                 gaps,
-                spoilt: segments.iter().filter(|s| s.is_spoilt).cloned().collect(),
-                spoilt_merged: directory
+                damaged_headers: editlogs.iter().filter(|s| s.is_header_damaged).cloned().collect(),
+                damaged_tables: directory
                     .merged
                     .into_iter()
-                    .filter(merged::Found::is_spoilt)
+                    .filter(merged::FoundMergedFile::has_damaged_table)
                     .collect(),
                 layout,
                 leftovers: directory.leftovers,
-                end_is_spoilt,
+                is_end_file_damaged,
                 patches,
                 patch_number,
-                last: segments.swap_remove(i),
+                last: editlogs.swap_remove(i),
                 end,
                 cut,
                 torn_bytes,
@@ -267,55 +271,64 @@ impl Scan {
             });
         }
         Err(OpenError::Missing {
-            path: file::path_of(dir, first + segments.len() as u32),
+            path: file::path_of(dir, first + editlogs.len() as u32),
         }
         .into())
     }
 }
 
 /// The reason why a scan ended early.
-struct Refused {
+struct ScanError {
     error: OpenError,
     /// The gap that may explain the error, and the term of a record after it.
-    misfit: Option<(Position, u64)>,
+    suspect_gap: Option<(Position, u64)>,
 }
 
-impl From<OpenError> for Refused {
+impl From<OpenError> for ScanError {
     fn from(error: OpenError) -> Self {
-        Refused { error, misfit: None }
+        ScanError {
+            error,
+            suspect_gap: None,
+        }
     }
 }
 
-impl Refused {
+impl ScanError {
     /// Blames the last of `gaps` for a record of `term` that does not continue the log, unless an earlier scan has already tried that.
-    fn because_of(error: OpenError, gaps: &[Gap], term: Option<u64>, learnt: &Learnt) -> Refused {
-        let misfit = gaps.last().map(|gap| gap.from).zip(term);
-        Refused {
+    fn with_suspect_gap(
+        error: OpenError,
+        gaps: &[Gap],
+        term: Option<u64>,
+        later_terms: &TermsAfterGaps,
+    ) -> ScanError {
+        let suspect_gap = gaps.last().map(|gap| gap.from).zip(term);
+        ScanError {
             error,
-            misfit: misfit.filter(|(gap, term)| learnt.get(gap).is_none_or(|known| term < known)),
+            suspect_gap: suspect_gap
+                .filter(|(gap, term)| later_terms.get(gap).is_none_or(|known| term < known)),
         }
     }
 }
 
 /// Notes in each of `gaps` that a later record truncates the log, starting at the index `from`.
-fn removed(gaps: &mut [Gap], from: Option<u64>) {
+fn note_truncation(gaps: &mut [Gap], from: Option<u64>) {
     for gap in gaps {
         gap.removed_from = gap.removed_from.into_iter().chain(from).min();
     }
 }
 
 /// Notes that records of these terms follow `gaps`.
-fn followed(gaps: &mut [Gap], terms: impl Iterator<Item = u64> + Clone) {
+fn note_following_terms(gaps: &mut [Gap], terms: impl Iterator<Item = u64> + Clone) {
     for gap in gaps {
         gap.next_term = gap.next_term.or_else(|| terms.clone().next());
         gap.lowest_term = gap.lowest_term.into_iter().chain(terms.clone()).min();
     }
 }
 
-pub(crate) fn rotten(layout: &Layout, dir: &Path, gap: &Gap) -> OpenError {
+pub(crate) fn rot_error(layout: &Layout, dir: &Path, gap: &Gap) -> OpenError {
     OpenError::Rot {
-        path: layout.find(dir, gap.from.segment).path.to_path_buf(),
-        segment: gap.from.segment,
+        path: layout.find(dir, gap.from.editlog).path.to_path_buf(),
+        segment: gap.from.editlog,
         position: gap.from.offset,
         index: gap.first,
     }
@@ -324,14 +337,14 @@ pub(crate) fn rotten(layout: &Layout, dir: &Path, gap: &Gap) -> OpenError {
 /// Returns the summary of a sealed editlog, if it matches the file on disk.
 fn trusted_summary(
     files: &dyn Files,
-    found: &Found,
-    next: &Found,
+    found: &FoundEditlog,
+    next: &FoundEditlog,
     metadata: &dyn Metadata,
 ) -> Option<Summary> {
-    let value = metadata.get(&summary::key(found.header.segment)).ok()??;
-    let mut summary = Summary::decode(&value, found.header.segment, found.header.generation)?;
+    let value = metadata.get(&summary::key(found.header.editlog)).ok()??;
+    let mut summary = Summary::decode(&value, found.header.editlog, found.header.generation)?;
     let expected = Position {
-        segment: found.header.segment,
+        editlog: found.header.editlog,
         offset: summary.end.offset,
     };
     if next.header.follows != Follows::Seal
@@ -353,30 +366,34 @@ fn trusted_summary(
         .ok()?;
     let (seal, crc) = RecordHeader::decode(&seal, found.header.generation, at)?;
     // The places are loaded on demand, when a reader needs them.
-    summary.log.places.fold(found.header.segment);
+    summary.log.places.replace_with_placeholder(found.header.editlog);
     (seal.kind == Kind::Seal && crc == summary.end.link).then_some(summary)
 }
 
-fn refusal(layout: &Layout, dir: &Path, verdict: Verdict) -> OpenError {
-    let path = |segment| layout.find(dir, segment).path.to_path_buf();
-    match verdict {
-        Verdict::Rot {
-            segment,
+fn to_open_error(layout: &Layout, dir: &Path, recovery_error: RecoveryError) -> OpenError {
+    let path = |editlog| layout.find(dir, editlog).path.to_path_buf();
+    match recovery_error {
+        RecoveryError::Rot {
+            editlog,
             offset,
             index,
             ..
         } => OpenError::Rot {
-            path: path(segment),
-            segment,
+            path: path(editlog),
+            segment: editlog,
             position: offset,
             index,
         },
-        Verdict::Contradiction { segment, what, .. } => OpenError::Contradiction {
-            path: path(segment),
+        RecoveryError::Contradiction {
+            editlog,
+            description: what,
+            ..
+        } => OpenError::Contradiction {
+            path: path(editlog),
             what,
         },
-        Verdict::Missing { segment } => OpenError::Missing {
-            path: file::path_of(dir, segment as u32),
+        RecoveryError::Missing { editlog } => OpenError::Missing {
+            path: file::path_of(dir, editlog as u32),
         },
     }
 }

@@ -57,7 +57,7 @@ impl Files for SharedFiles {
         Ok(match mode {
             Mode::Read => self.files.open(path, mode)?,
             Mode::Write | Mode::CreateNew => {
-                self.handles.adopt(path, self.handles.open_patiently(path, mode)?)
+                self.handles.wrap(path, self.handles.open_with_retry(path, mode)?)
             }
         })
     }

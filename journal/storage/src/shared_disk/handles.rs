@@ -5,7 +5,7 @@
 //! - Reopening never creates a file. If another program removed the file, the call fails.
 
 use crate::mutex::lock;
-use crate::workers::Duty;
+use crate::workers::RecurringJob;
 use redoubt_env::Env;
 use redoubt_env::files::{File, Mode};
 use std::collections::BTreeMap;
@@ -18,15 +18,15 @@ use std::time::Duration;
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 /// How long an open waits for a file descriptor. It is long enough for the other journals to close theirs.
-const DESCRIPTOR_PATIENCE: Duration = Duration::from_secs(30);
-const OPEN_AGAIN: Duration = Duration::from_millis(100);
+const DESCRIPTOR_TIMEOUT: Duration = Duration::from_secs(30);
+const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// All handles that are not detached.
 pub(super) struct Handles {
     env: Env,
     /// All journals share this lock, so it is never held during I/O or while waiting for a handle.
     by_path: Mutex<BTreeMap<PathBuf, Vec<Weak<Handle>>>>,
-    closer: Duty,
+    close_job: RecurringJob,
     close_every: Duration,
 }
 
@@ -54,17 +54,17 @@ impl Handles {
         let handles = Arc::new(Handles {
             env: env.clone(),
             by_path: Mutex::default(),
-            closer: Duty::new(env),
+            close_job: RecurringJob::new(env),
             close_every,
         });
         let weak = Arc::downgrade(&handles);
         let close = move || (weak.upgrade()?.close_unused() > 0).then_some(close_every);
-        handles.closer.assign(close)?;
+        handles.close_job.assign(close)?;
         Ok(handles)
     }
 
     /// Wraps `file`, which was just opened at `path`.
-    pub(super) fn adopt(self: &Arc<Self>, path: &Path, file: Arc<dyn File>) -> Arc<dyn File> {
+    pub(super) fn wrap(self: &Arc<Self>, path: &Path, file: Arc<dyn File>) -> Arc<dyn File> {
         let handle = Arc::new(Handle {
             handles: self.clone(),
             descriptor: Mutex::new(Descriptor {
@@ -76,17 +76,17 @@ impl Handles {
                 sync_failed: false,
             }),
         });
-        self.name(&handle, path.to_owned());
+        self.register(&handle, path.to_owned());
         handle
     }
 
-    fn name(&self, handle: &Arc<Handle>, path: PathBuf) {
+    fn register(&self, handle: &Arc<Handle>, path: PathBuf) {
         lock(&handle.descriptor).path = Some(path.clone());
         lock(&self.by_path)
             .entry(path)
             .or_default()
             .push(Arc::downgrade(handle));
-        self.closer.wake_within(self.close_every);
+        self.close_job.wake_within(self.close_every);
     }
 
     /// Detaches the handles of `path` and of all files below it.
@@ -112,7 +112,7 @@ impl Handles {
     /// Reattaches detached handles whose file or directory is now called `path`.
     pub(super) fn attach(&self, detached: Detached, path: &Path) {
         for (rest, handle) in detached {
-            self.name(&handle, path.iter().chain(&rest).collect());
+            self.register(&handle, path.iter().chain(&rest).collect());
         }
     }
 
@@ -122,19 +122,19 @@ impl Handles {
             return Ok(file.clone());
         }
         let path = descriptor.path.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let file = self.open_patiently(path, Mode::Write)?;
-        self.closer.wake_within(self.close_every);
+        let file = self.open_with_retry(path, Mode::Write)?;
+        self.close_job.wake_within(self.close_every);
         Ok(descriptor.file.insert(file).clone())
     }
 
     /// Opens a file, and waits if no file descriptor is free. Returning that error would count as a failed write, and close the journal
     /// here.
-    pub(super) fn open_patiently(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
-        let until = self.env.now().plus(DESCRIPTOR_PATIENCE);
+    pub(super) fn open_with_retry(&self, path: &Path, mode: Mode) -> io::Result<Arc<dyn File>> {
+        let until = self.env.now().plus(DESCRIPTOR_TIMEOUT);
         loop {
             match self.env.files().open(path, mode) {
                 Err(e) if matches!(e.raw_os_error(), Some(ENFILE | EMFILE)) && self.env.now() < until => {
-                    self.env.block(OPEN_AGAIN)
+                    self.env.block(OPEN_RETRY_INTERVAL)
                 }
                 opened => return opened,
             }

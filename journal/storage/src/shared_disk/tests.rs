@@ -8,7 +8,7 @@ fn shared(env: &Env, dir: &Path, close_every: Duration) -> SharedFiles {
 }
 
 /// Simulates two idle periods. Returns how many files stay open.
-fn rest(files: &SharedFiles) -> usize {
+fn close_idle_files(files: &SharedFiles) -> usize {
     files.handles.close_unused();
     files.handles.close_unused()
 }
@@ -33,13 +33,13 @@ fn a_file_closes_only_when_all_its_writes_are_synced() {
     );
     let file = create(&files, Path::new("/j/a"), "1");
     assert_eq!(files.handles.close_unused(), 1, "it was just used");
-    assert_eq!(rest(&files), 0);
+    assert_eq!(close_idle_files(&files), 0);
     write(&*file, "2").unwrap();
-    assert_eq!(rest(&files), 1);
+    assert_eq!(close_idle_files(&files), 1);
     sim.fail_nth(Call::Sync, 1, Fault::Io);
     file.sync_data().unwrap_err();
     file.sync_data().unwrap();
-    assert_eq!(rest(&files), 1, "a second sync proves nothing");
+    assert_eq!(close_idle_files(&files), 1, "a second sync proves nothing");
 }
 
 #[test]
@@ -48,32 +48,32 @@ fn a_closed_handle_keeps_its_file_through_renames_and_removals() {
     let at = |name: &str| dir.path().join(name);
     let files = shared(&Env::real(), dir.path(), Duration::MAX);
     files.create_dir(&at("d")).unwrap();
-    let [moved, replaced, removed, beside] =
+    let [moved, replaced, removed, sibling] =
         ["d/a", "d/b", "d/c", "d.1"].map(|name| create(&files, &at(name), "old"));
-    assert_eq!(rest(&files), 0);
+    assert_eq!(close_idle_files(&files), 0);
     files.rename(&at("d/a"), &at("d/b")).unwrap();
     files.remove(&at("d/c")).unwrap();
     create(&files, &at("d/c"), "new");
     files.rename(&at("d"), &at("e")).unwrap();
-    assert_eq!(rest(&files), 0);
+    assert_eq!(close_idle_files(&files), 0);
     for (file, text) in [
         (&moved, "mov"),
         (&replaced, "rep"),
         (&removed, "rem"),
-        (&beside, "bes"),
+        (&sibling, "bes"),
     ] {
         write(&**file, text).and_then(|()| file.sync_data()).unwrap();
     }
     let contents = ["e/b", "e/c", "d.1"].map(|name| read_small(&files, &at(name), 9).unwrap());
     assert_eq!(contents, [b"mov", b"new", b"bes"]);
 
-    assert_eq!(rest(&files), 0);
+    assert_eq!(close_idle_files(&files), 0);
     std::fs::remove_dir_all(at("e")).unwrap();
     assert_eq!(write(&*moved, "x").unwrap_err().kind(), ErrorKind::NotFound);
 }
 
 #[test]
-fn unused_files_close_by_themselves_again_and_again() {
+fn an_unused_file_closes_again_after_each_use() {
     let (env, sim) = (Env::real(), SimFiles::new(1));
     let files = shared(
         &env.clone().with_files(Arc::new(sim.clone())),

@@ -6,7 +6,7 @@ use redoubt_env::sim_files::{Call, Fault};
 use redoubt_types::{ClusterId, NodeId, ReplId};
 
 #[test]
-fn h06_an_empty_directory_is_a_new_incarnation() {
+fn h06_an_empty_directory_gets_a_new_node_id() {
     let node = Node::new(1);
     let (_, first) = node.open().unwrap();
     assert_eq!((first.vote, first.last, first.committed), (None, None, None));
@@ -18,7 +18,7 @@ fn h06_an_empty_directory_is_a_new_incarnation() {
 }
 
 #[test]
-fn records_read_back_from_memory_and_from_many_segments() {
+fn records_read_back_from_memory_and_from_many_editlogs() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     let mut want = Vec::new();
@@ -28,7 +28,7 @@ fn records_read_back_from_memory_and_from_many_segments() {
         append(&storage, vec![want[i as usize].clone()]);
     }
     assert!(
-        node.files.contents(&node.segment(5)).is_some(),
+        node.files.contents(&node.editlog(5)).is_some(),
         "this is to cross segments"
     );
     assert_eq!(read_all(&storage).unwrap(), want);
@@ -84,9 +84,9 @@ fn a_record_is_readable_before_it_is_durable() {
         ..node
     };
     let (storage, _) = node.open().unwrap();
-    let (a, b) = (Answer::default(), Answer::default());
-    storage.append(vec![record(1, 0, "a")], a.done());
-    storage.append(vec![record(1, 1, "b")], b.done());
+    let (a, b) = (Completion::default(), Completion::default());
+    storage.append(vec![record(1, 0, "a")], a.callback());
+    storage.append(vec![record(1, 1, "b")], b.callback());
     assert!(!a.is_ok());
     assert_eq!(storage.read_cached(0, 2, 100).unwrap().len(), 2);
     let syncs = node.files.calls(Call::Sync);
@@ -102,7 +102,7 @@ fn a_record_is_readable_before_it_is_durable() {
 }
 
 #[test]
-fn a_truncated_index_can_be_written_again_while_the_old_one_is_on_its_way() {
+fn a_truncated_index_is_rewritten_while_its_old_record_is_queued() {
     let node = Node::new(1);
     let node = Node {
         options: Options {
@@ -113,7 +113,7 @@ fn a_truncated_index_can_be_written_again_while_the_old_one_is_on_its_way() {
         ..node
     };
     let (storage, _) = node.open().unwrap();
-    let done = || Answer::default().done();
+    let done = || Completion::default().callback();
     storage.append((0..4).map(|i| record(1, i, payload(1, i, 50))).collect(), done());
     storage.truncate_after(Some(1), done());
     storage.append(vec![record(2, 2, "new")], done());
@@ -178,20 +178,20 @@ fn a_failed_sync_is_final() {
         fill(&storage, 1, 0, 3, 10);
         node.files.fail_nth(call, 1, fault);
         let failed = storage.failed();
-        let answers = [(); 5].map(|()| Answer::default());
-        storage.append(vec![record(1, 3, "x")], answers[0].done());
-        storage.append(vec![record(1, 4, "y")], answers[1].done());
+        let completions = [(); 5].map(|()| Completion::default());
+        storage.append(vec![record(1, 3, "x")], completions[0].callback());
+        storage.append(vec![record(1, 4, "y")], completions[1].callback());
         storage.save_vote(
             Vote {
                 term: 5,
                 node: 1,
                 committed: false,
             },
-            answers[2].done(),
+            completions[2].callback(),
         );
-        storage.truncate_after(Some(1), answers[3].done());
-        storage.close(answers[4].done());
-        assert!(answers.iter().all(Answer::is_err), "{call:?}");
+        storage.truncate_after(Some(1), completions[3].callback());
+        storage.close(completions[4].callback());
+        assert!(completions.iter().all(Completion::is_err), "{call:?}");
         assert!(failed.borrow().is_some());
         drop(storage);
         node.files.power_cut(9);
@@ -202,7 +202,7 @@ fn a_failed_sync_is_final() {
 }
 
 #[test]
-fn a_failed_vote_is_final_and_what_was_submitted_before_it_is_durable() {
+fn a_failed_vote_is_final_and_earlier_appends_are_durable() {
     let node = Node::new(3);
     let node = Node {
         options: Options {
@@ -212,15 +212,15 @@ fn a_failed_vote_is_final_and_what_was_submitted_before_it_is_durable() {
         ..node
     };
     let (storage, _) = node.open().unwrap();
-    let (a, v) = (Answer::default(), Answer::default());
-    storage.append(vec![record(1, 0, "x")], a.done());
+    let (a, v) = (Completion::default(), Completion::default());
+    storage.append(vec![record(1, 0, "x")], a.callback());
     storage.save_vote(
         Vote {
             term: 5,
             node: 1,
             committed: false,
         },
-        v.done(),
+        v.callback(),
     );
     node.files.fail_nth(Call::Sync, 2, Fault::Io);
     storage.turn();
@@ -229,11 +229,11 @@ fn a_failed_vote_is_final_and_what_was_submitted_before_it_is_durable() {
 }
 
 #[test]
-fn losing_the_metadata_costs_a_rescan_and_garbage_in_it_too() {
+fn lost_or_corrupt_metadata_only_costs_a_rescan() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 40, 1500);
-    storage.truncate_after(Some(25), Answer::default().done());
+    storage.truncate_after(Some(25), Completion::default().callback());
     fill(&storage, 2, 26, 60, 1500);
     let want = read_all(&storage).unwrap();
     drop(storage);
@@ -275,7 +275,7 @@ fn losing_the_metadata_costs_a_rescan_and_garbage_in_it_too() {
     clippy::disallowed_methods,
     reason = "spoils sled's own files, which are not behind the seam"
 )]
-fn a_real_disk_and_sled_and_threads_do_the_same() {
+fn the_storage_works_with_a_real_disk_sled_and_threads() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
     let options = Options {
@@ -326,7 +326,7 @@ fn a_real_disk_and_sled_and_threads_do_the_same() {
 }
 
 #[test]
-fn the_identity_is_kept_and_another_nodes_is_refused() {
+fn the_identity_persists_and_files_of_another_node_are_refused() {
     let node = Node::new(1);
     let (storage, recovered) = node.open().unwrap();
     let members = (1..=3).map(|n| SeedMember {
@@ -343,16 +343,16 @@ fn the_identity_is_kept_and_another_nodes_is_refused() {
         cluster: Some(seed),
         ..recovered.identity
     };
-    let answer = Answer::default();
-    storage.save_identity(identity.clone(), answer.done());
-    assert!(answer.is_ok());
+    let completion = Completion::default();
+    storage.save_identity(identity.clone(), completion.callback());
+    assert!(completion.is_ok());
     drop(storage);
     node.files.power_cut(4);
     assert_eq!(node.open().unwrap().1.identity, identity);
     // Put one node's editlog in another node's directory.
     let other = Node::new(2);
     drop(other.open().unwrap());
-    other.files.put(&node.segment(1), &node.bytes(&node.segment(1)));
+    other.files.put(&node.editlog(1), &node.bytes(&node.editlog(1)));
     assert!(matches!(other.open(), Err(OpenError::Foreign { .. })));
     let env = Env::real().with_files(Arc::new(node.files.clone()));
     let named = Storage::open(&env, Path::new(DIR), "n2", node.options, node.metadata.clone());
@@ -360,7 +360,7 @@ fn the_identity_is_kept_and_another_nodes_is_refused() {
 }
 
 #[test]
-fn a_lost_file_is_missed_and_a_strange_one_is_not_formatted_over() {
+fn opening_detects_a_lost_file_and_refuses_an_unknown_file() {
     let written = || {
         let node = Node::new(1);
         let (storage, _) = node.open().unwrap();
@@ -370,7 +370,7 @@ fn a_lost_file_is_missed_and_a_strange_one_is_not_formatted_over() {
                 node: 2,
                 committed: true,
             },
-            Answer::default().done(),
+            Completion::default().callback(),
         );
         fill(&storage, 1, 0, 40, 1500);
         node
@@ -382,14 +382,14 @@ fn a_lost_file_is_missed_and_a_strange_one_is_not_formatted_over() {
         node.files.lose(&path);
         let error = node.open().err();
         let name = path.file_name().unwrap().to_string_lossy();
-        let as_it_should = match &*name {
+        let is_expected = match &*name {
             "identity" | "vote" => matches!(error, Some(OpenError::Missing { .. })),
             // This file holds only evidence of the log's end, so the start recreates it.
             "end" => error.is_none(),
             // A lost editlog counts as corruption, which a repair from the peers can fix.
             _ => matches!(error, Some(OpenError::Rot { .. })),
         };
-        assert!(as_it_should, "{path:?}: {error:?}");
+        assert!(is_expected, "{path:?}: {error:?}");
     }
     let node = Node::new(1);
     node.files.put(&Path::new(DIR).join("appendonly.aof"), b"x");
@@ -397,7 +397,7 @@ fn a_lost_file_is_missed_and_a_strange_one_is_not_formatted_over() {
 }
 
 #[test]
-fn where_the_records_of_sealed_segments_lie_is_not_kept_in_memory() {
+fn record_positions_of_sealed_editlogs_are_not_kept_in_memory() {
     let node = Node::new(1);
     let places = |storage: &Storage| {
         let mut found = 0;
@@ -407,21 +407,21 @@ fn where_the_records_of_sealed_segments_lie_is_not_kept_in_memory() {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 200, 900);
     // Truncate into a sealed editlog, so that a part of it is replaced.
-    storage.truncate_after(Some(150), Answer::default().done());
+    storage.truncate_after(Some(150), Completion::default().callback());
     fill(&storage, 2, 151, 400, 900);
     let want = read_all(&storage).unwrap();
     assert_eq!(want.len(), 400);
-    let segments = (1..)
-        .take_while(|n| node.files.contents(&node.segment(*n)).is_some())
+    let editlogs = (1..)
+        .take_while(|n| node.files.contents(&node.editlog(*n)).is_some())
         .count();
     assert!(
-        segments > 20 && places(&storage) < segments + 3,
-        "{} of {segments}",
+        editlogs > 20 && places(&storage) < editlogs + 3,
+        "{} of {editlogs}",
         places(&storage)
     );
     drop(storage);
     let (storage, _) = node.open().unwrap();
-    assert!(places(&storage) < segments + 3);
+    assert!(places(&storage) < editlogs + 3);
     assert!(read_all(&storage).unwrap() == want, "from the summaries");
     for index in [399, 0, 150, 151, 152, 77] {
         let read = ready(storage.read(index, index + 1, 1)).unwrap();

@@ -1,19 +1,19 @@
 //! Flips any bit of any file, shortens any file, or removes it. No wrong data may ever be read. The node must either repair itself from its
 //! peers, or refuse to continue as the same voter.
 
-use super::repair::{patched, try_heal};
+use super::repair::{patched_node, try_heal};
 use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 use std::collections::BTreeMap;
 
 /// The maximum number of starts that a node needs to repair itself.
-const TIMES: usize = 9;
+const STARTS_MAX: usize = 9;
 /// The number of random cases.
 const CASES: u64 = 10_000;
 
 /// A kind of damage to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Harm {
+enum Damage {
     BitFlipped,
     CutShort,
     Gone,
@@ -25,7 +25,7 @@ enum Outcome {
     /// Detected, and repaired with another node's records.
     Repaired,
     /// Detected, and restored from the node's own data.
-    Mended,
+    RestoredLocally,
     /// Detected, and the node refuses to be a voter.
     Refused,
     /// The damage hit only unused bytes.
@@ -56,14 +56,14 @@ type Contents = Vec<(PathBuf, Vec<u8>)>;
 
 /// Returns the files, metadata and log of an idle node whose history includes a repair.
 fn template() -> (Contents, Vec<KeyValue>, Vec<LogRecord>) {
-    let (node, _) = patched();
+    let (node, _) = patched_node();
     let (storage, _) = node.open().unwrap();
     fill(&storage, 3, 32, 45, 900);
     let first = storage.merge(&mut |_| true);
     assert!(matches!(first, Merging::Done { files: 3, .. }), "{first:?}");
     fill(&storage, 3, 45, 54, 900);
-    let voted = Answer::default();
-    storage.save_vote(VOTE, voted.done());
+    let voted = Completion::default();
+    storage.save_vote(VOTE, voted.callback());
     assert!(voted.is_ok());
     storage.idle();
     let log = read_all(&storage).unwrap();
@@ -77,28 +77,28 @@ pub(super) fn contents(node: &Node) -> Contents {
     paths.map(|p| (p.clone(), node.bytes(&p))).collect()
 }
 
-fn harm(node: &Node, path: &Path, random: &mut Random) -> Harm {
+fn harm(node: &Node, path: &Path, random: &mut Random) -> Damage {
     let mut bytes = node.bytes(path);
     match random.below(20) {
         0..=11 => {
             let at = random.below(bytes.len() as u64);
             node.files.flip_bit(path, at, random.below(8) as u8);
-            Harm::BitFlipped
+            Damage::BitFlipped
         }
         12..=18 => {
             bytes.truncate(random.below(bytes.len() as u64) as usize);
             node.files.put(path, &bytes);
-            Harm::CutShort
+            Damage::CutShort
         }
         _ => {
             node.files.lose(path);
-            Harm::Gone
+            Damage::Gone
         }
     }
 }
 
 /// Asserts that every readable record is the one that was written.
-fn nothing_wrong_is_read(storage: &Storage, log: &[LogRecord]) {
+fn assert_reads_are_correct(storage: &Storage, log: &[LogRecord]) {
     for want in log {
         let index = want.id.index;
         match ready(storage.read(index, index + 1, u64::MAX)) {
@@ -111,7 +111,7 @@ fn nothing_wrong_is_read(storage: &Storage, log: &[LogRecord]) {
 }
 
 /// Whether a full read-only check finds damage.
-fn is_found(node: &Node) -> bool {
+fn is_damage_found(node: &Node) -> bool {
     let env = Env::real().with_files(Arc::new(node.files.clone()));
     match Salvage::open(&env, Path::new(DIR), &MapMetadata::default(), &mut |_| {}) {
         Ok(s) => !(s.gaps().is_empty() && s.spoilt_copies().is_empty() && s.spoilt_headers().is_empty()),
@@ -119,22 +119,22 @@ fn is_found(node: &Node) -> bool {
     }
 }
 
-/// Opens and scrubs the node until it is intact, at most `times` times. Fills its gaps from `log`, which plays the role of a peer.
-pub(super) fn healed(
+/// Opens and scrubs the node until it is intact, at most `starts_max` times. Fills its gaps from `log`, which plays the role of a peer.
+pub(super) fn open_after_repairs(
     node: &Node,
     log: &[LogRecord],
-    times: usize,
+    starts_max: usize,
 ) -> Result<(Storage, Recovered, usize), OpenError> {
-    let mut closed = 0;
-    for _ in 0..times {
+    let mut closed_gaps = 0;
+    for _ in 0..starts_max {
         match node.open() {
             Ok((storage, recovered)) => {
                 // A start trusts the summaries of sealed editlogs, so only a scrub finds their corruption.
                 if storage.check(&mut |_| true).rot.is_empty() {
-                    return Ok((storage, recovered, closed));
+                    return Ok((storage, recovered, closed_gaps));
                 }
             }
-            Err(OpenError::Rot { .. }) => closed += try_heal(node, log)?,
+            Err(OpenError::Rot { .. }) => closed_gaps += try_heal(node, log)?,
             Err(e) => return Err(e),
         }
     }
@@ -156,7 +156,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
         assert!(files.iter().any(|(p, _)| p.ends_with(name)), "there is no {name}");
     }
     let mut random = Random(1);
-    let mut table: BTreeMap<(String, Harm), BTreeMap<Outcome, u64>> = BTreeMap::new();
+    let mut table: BTreeMap<(String, Damage), BTreeMap<Outcome, u64>> = BTreeMap::new();
     for case in 0..CASES {
         let node = Node::new(case);
         for (path, bytes) in &files {
@@ -172,38 +172,44 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
         let running = (random.below(2) == 0).then(|| node.open().unwrap().0);
         let harm = harm(&node, path, &mut random);
         if let Some(storage) = running {
-            nothing_wrong_is_read(&storage, &log);
+            assert_reads_are_correct(&storage, &log);
             drop(storage);
             node.files.kill();
         }
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let what = format!("case {case}: {name}, {harm:?}");
-        let is_found = is_found(&node);
-        let outcome = match healed(&node, &log, TIMES) {
-            Ok((storage, recovered, closed)) => {
-                assert!(read_all(&storage).unwrap() == log, "{what}: another log");
-                assert_eq!(recovered.vote, Some(VOTE), "{what}");
-                assert_eq!(recovered.committed, None, "{what}");
+        let case_name = format!("case {case}: {name}, {harm:?}");
+        let is_damage_found = is_damage_found(&node);
+        let outcome = match open_after_repairs(&node, &log, STARTS_MAX) {
+            Ok((storage, recovered, closed_gaps)) => {
+                assert!(read_all(&storage).unwrap() == log, "{case_name}: another log");
+                assert_eq!(recovered.vote, Some(VOTE), "{case_name}");
+                assert_eq!(recovered.committed, None, "{case_name}");
                 fill(&storage, 4, 54, 59, 900);
                 let more = read_all(&storage).unwrap();
-                assert!(more.starts_with(&log) && more.len() == 59, "{what}");
+                assert!(more.starts_with(&log) && more.len() == 59, "{case_name}");
                 storage.idle();
                 drop(storage);
                 let (storage, _) = node.open().unwrap();
-                assert!(read_all(&storage).unwrap() == more, "{what}: another log later");
-                match closed {
-                    0 if is_found => Outcome::Mended,
+                assert!(
+                    read_all(&storage).unwrap() == more,
+                    "{case_name}: another log later"
+                );
+                match closed_gaps {
+                    0 if is_damage_found => Outcome::RestoredLocally,
                     0 => Outcome::NothingLost,
                     _ => Outcome::Repaired,
                 }
             }
             Err(e) => {
                 // One copy can be restored from the other. Without both, the node does not know its identity or its vote.
-                let of_whom = name == "vote" || name == "identity";
-                assert!(of_whom && harm != Harm::BitFlipped, "{what}: {e}");
+                let is_vote_or_identity = name == "vote" || name == "identity";
+                assert!(
+                    is_vote_or_identity && harm != Damage::BitFlipped,
+                    "{case_name}: {e}"
+                );
                 assert!(
                     matches!(e, OpenError::Slots { .. } | OpenError::Missing { .. }),
-                    "{what}: {e}"
+                    "{case_name}: {e}"
                 );
                 Outcome::Refused
             }
@@ -224,10 +230,10 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
         .iter()
         .filter(|(_, o)| o.contains_key(&Outcome::NothingLost));
     assert!(lost_nothing.clone().all(|((kind, harm), _)| match kind.as_str() {
-        "editlog" | "merged editlog" => *harm != Harm::Gone,
+        "editlog" | "merged editlog" => *harm != Damage::Gone,
         // This is an obsolete editlog that waits to be recycled.
         "used" => true,
-        kind => kind == "patch" && *harm == Harm::BitFlipped,
+        kind => kind == "patch" && *harm == Damage::BitFlipped,
     }));
     let repaired = |kind: &str, harm| {
         let outcomes = table.get(&(kind.to_owned(), harm));
@@ -237,13 +243,13 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
             .unwrap_or(0)
     };
     for (kind, harm) in [
-        ("editlog", Harm::BitFlipped),
-        ("editlog", Harm::CutShort),
-        ("editlog", Harm::Gone),
-        ("merged editlog", Harm::BitFlipped),
-        ("merged editlog", Harm::CutShort),
-        ("merged editlog", Harm::Gone),
-        ("patch", Harm::BitFlipped),
+        ("editlog", Damage::BitFlipped),
+        ("editlog", Damage::CutShort),
+        ("editlog", Damage::Gone),
+        ("merged editlog", Damage::BitFlipped),
+        ("merged editlog", Damage::CutShort),
+        ("merged editlog", Damage::Gone),
+        ("patch", Damage::BitFlipped),
     ] {
         assert!(
             repaired(kind, harm) > 0,
@@ -253,38 +259,42 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
 }
 
 /// Writes a log, saves the file `end`, and then appends `count` records that `end` does not cover.
-fn written_since(node: &Node, count: u64) -> Vec<LogRecord> {
+fn write_past_end_file(node: &Node, count: u64) -> Vec<LogRecord> {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 5, 100);
     storage.idle();
-    let beside = Path::new(DIR).join(end::END);
-    let witness = node.bytes(&beside);
+    let end_file = Path::new(DIR).join(end::END);
+    let end_file_bytes = node.bytes(&end_file);
     fill(&storage, 1, 5, 5 + count, 100);
     let log = read_all(&storage).unwrap();
     drop(storage);
-    assert_eq!(node.bytes(&beside), witness, "it says nothing of the rest");
+    assert_eq!(
+        node.bytes(&end_file),
+        end_file_bytes,
+        "it says nothing of the rest"
+    );
     log
 }
 
 #[test]
-fn a_file_that_is_cut_short_anywhere_behind_an_old_witness_or_lost_is_had_again_as_a_whole() {
+fn an_editlog_shortened_below_an_old_end_file_is_fully_repaired() {
     let length = {
         let node = Node::new(1);
-        written_since(&node, 40);
-        node.bytes(&node.segment(1)).len()
+        write_past_end_file(&node, 40);
+        node.bytes(&node.editlog(1)).len()
     };
     let mut repaired = 0;
     for cut in (0..length).step_by(11) {
         let node = Node::new(1);
-        let log = written_since(&node, 40);
-        let path = node.segment(1);
+        let log = write_past_end_file(&node, 40);
+        let path = node.editlog(1);
         let whole = node.bytes(&path);
         node.files.put(&path, &whole[..cut]);
-        let Ok((storage, recovered, closed)) = healed(&node, &log, TIMES) else {
+        let Ok((storage, recovered, closed_gaps)) = open_after_repairs(&node, &log, STARTS_MAX) else {
             panic!("cut at {cut}");
         };
         let read = read_all(&storage).unwrap();
-        if closed > 0 {
+        if closed_gaps > 0 {
             repaired += 1;
             assert!(
                 read == log,
@@ -302,39 +312,39 @@ fn a_file_that_is_cut_short_anywhere_behind_an_old_witness_or_lost_is_had_again_
 }
 
 #[test]
-fn the_witness_is_never_old_while_the_log_is_in_use() {
+fn the_end_file_is_updated_while_the_log_is_busy() {
     let mut node = Node::new(1);
     node.options.execution = Execution::Threads;
     node.options.idle_after = std::time::Duration::from_millis(1);
     let (storage, _) = node.open().unwrap();
-    let beside = Path::new(DIR).join(end::END);
-    let (mut testimonies, mut last) = (0, node.bytes(&beside));
+    let end_file = Path::new(DIR).join(end::END);
+    let (mut updates, mut last) = (0, node.bytes(&end_file));
     let env = Env::real();
     let (began, (_pauses, pause)) = (env.now(), std::sync::mpsc::channel::<()>());
     // Append as regularly as lease renewals do, so that the log is never idle for a second.
     for n in 0.. {
-        let (done, answered) = std::sync::mpsc::channel();
+        let (done, results) = std::sync::mpsc::channel();
         storage.append(
             vec![record(1, n, "renewed")],
             Box::new(move |r| done.send(r).unwrap()),
         );
-        answered.recv().unwrap().unwrap();
+        results.recv().unwrap().unwrap();
         let _ = pause.recv_timeout(std::time::Duration::from_millis(100));
-        let now = node.bytes(&beside);
-        testimonies += u32::from(now != last);
+        let now = node.bytes(&end_file);
+        updates += u32::from(now != last);
         last = now;
-        if testimonies == 2 {
+        if updates == 2 {
             break;
         }
         assert!(
             env.now().since(began) < std::time::Duration::from_secs(20),
-            "{testimonies}"
+            "{updates}"
         );
     }
 }
 
 #[test]
-fn a_page_that_can_not_be_read_is_as_one_that_is_damaged() {
+fn an_unreadable_page_counts_as_damaged() {
     let (files, _, log) = template();
     let fresh = || {
         let node = Node::new(1);
@@ -359,7 +369,7 @@ fn a_page_that_can_not_be_read_is_as_one_that_is_damaged() {
                 assert!(read_all(&storage).unwrap() == log, "read {nth}");
             }
             Err(OpenError::Rot { .. }) => {
-                let (storage, ..) = healed(&node, &log, TIMES).unwrap();
+                let (storage, ..) = open_after_repairs(&node, &log, STARTS_MAX).unwrap();
                 assert!(read_all(&storage).unwrap() == log, "read {nth}");
             }
             Err(OpenError::Io { path, .. }) => {

@@ -7,13 +7,13 @@ use redoubt_env::sim_files::{Call, Fault};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-const SEGMENT: u64 = 16 * 1024;
+const EDITLOG: u64 = 16 * 1024;
 /// Longer than the log's pause between two checks for space.
-const SOON: Duration = Duration::from_secs(20);
-const OTHERS: &str = "/others/file";
+const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
+const OTHER_PROGRAM_FILE: &str = "/others/file";
 
 /// A log, and the records that it must hold.
-struct Life {
+struct LogUnderTest {
     node: Node,
     storage: Option<Storage>,
     log: Vec<LogRecord>,
@@ -21,16 +21,16 @@ struct Life {
     random: u64,
 }
 
-impl Life {
-    fn new(seed: u64) -> Life {
+impl LogUnderTest {
+    fn new(seed: u64) -> LogUnderTest {
         let mut node = Node::new(seed);
         node.options.execution = Execution::Threads;
-        node.options.reserve_bytes = 2 * SEGMENT;
+        node.options.reserve_bytes = 2 * EDITLOG;
         node.options.merge_every = Duration::from_millis(300);
-        node.files.set_capacity(Some(40 * SEGMENT));
+        node.files.set_capacity(Some(40 * EDITLOG));
         node.files.set_crowded(true);
         let storage = node.open().unwrap().0;
-        Life {
+        LogUnderTest {
             node,
             storage: Some(storage),
             log: Vec::new(),
@@ -52,40 +52,41 @@ impl Life {
     }
 
     /// Acts as another program that fills the disk, or removes its file again.
-    fn fill(&self, is_full: bool) {
-        self.node.files.lose(Path::new(OTHERS));
+    fn set_disk_full(&self, is_full: bool) {
+        self.node.files.lose(Path::new(OTHER_PROGRAM_FILE));
         let free = self.node.files.free_space();
         if is_full && free > 2 * 4096 {
             self.node
                 .files
-                .put(Path::new(OTHERS), &vec![1; free as usize - 4096]);
+                .put(Path::new(OTHER_PROGRAM_FILE), &vec![1; free as usize - 4096]);
         }
     }
 
     /// Describes the disk's usage for a failure message.
-    fn disk(&self) -> String {
+    fn describe_disk(&self) -> String {
         let files = &self.node.files;
-        let lies = |path: &PathBuf| {
+        let describe_file = |path: &PathBuf| {
             let taken = files
                 .open(path, redoubt_env::files::Mode::Read)
                 .and_then(|f| f.taken());
             format!("{} {:?}", path.display(), taken.ok())
         };
-        let lie: Vec<String> = files.paths().iter().map(lies).collect();
-        let room = *self.storage().room().borrow();
-        format!("{} free, {room:?}: {lie:#?}", files.free_space())
+        let file_sizes: Vec<String> = files.paths().iter().map(describe_file).collect();
+        let space = *self.storage().space().borrow();
+        format!("{} free, {space:?}: {file_sizes:#?}", files.free_space())
     }
 
     /// Submits an operation, which must not fail. Frees the other program's space if the operation does not finish without it.
-    fn done(&self, submit: impl FnOnce(&Storage, Done)) {
+    fn submit_and_wait(&self, submit: impl FnOnce(&Storage, Done)) {
         let (tx, rx) = mpsc::channel();
         submit(self.storage(), Box::new(move |result| drop(tx.send(result))));
         let result = rx.recv_timeout(Duration::from_secs(1)).or_else(|_| {
-            self.fill(false);
-            rx.recv_timeout(SOON)
+            self.set_disk_full(false);
+            rx.recv_timeout(SPACE_TIMEOUT)
         });
-        let result = result.unwrap_or_else(|e| panic!("no answer once there is room: {e}; {}", self.disk()));
-        result.unwrap_or_else(|e| panic!("{e}; {}", self.disk()));
+        let result =
+            result.unwrap_or_else(|e| panic!("no answer once there is room: {e}; {}", self.describe_disk()));
+        result.unwrap_or_else(|e| panic!("{e}; {}", self.describe_disk()));
         assert!(self.storage().failed().borrow().is_none());
     }
 
@@ -93,7 +94,7 @@ impl Life {
         let index = self.log.last().map_or(0, |r| r.id.index + 1);
         let record = record(self.term, index, payload(self.term, index, bytes));
         self.log.push(record.clone());
-        self.done(|storage, done| storage.append(vec![record], done));
+        self.submit_and_wait(|storage, done| storage.append(vec![record], done));
     }
 
     fn trim(&mut self) {
@@ -107,13 +108,13 @@ impl Life {
         }
         let before = self.log[(start - first) as usize - 1].id;
         self.log.drain(..(start - first) as usize);
-        self.done(|storage, done| storage.begin_behind(before, vec![7; 3000], done));
+        self.submit_and_wait(|storage, done| storage.trim_through(before, vec![7; 3000], done));
     }
 
     /// Restarts the storage as a new process, after a clean close or a kill. The disk may be full.
-    fn restart(&mut self, in_order: bool) {
-        if in_order {
-            self.done(|storage, done| storage.close(done));
+    fn restart(&mut self, is_clean: bool) {
+        if is_clean {
+            self.submit_and_wait(|storage, done| storage.close(done));
         }
         self.storage = None;
         self.node.files.kill();
@@ -123,15 +124,15 @@ impl Life {
             match self.node.open() {
                 Ok((storage, _)) => {
                     self.storage = Some(storage);
-                    return self.compare();
+                    return self.assert_log_matches();
                 }
-                Err(e) => assert!(e.is_for_want_of_room(), "{e:?}"),
+                Err(e) => assert!(e.is_out_of_space(), "{e:?}"),
             }
         }
         panic!("it never starts on a full disk");
     }
 
-    fn compare(&self) {
+    fn assert_log_matches(&self) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let first = self.log.first().map_or(0, |r| r.id.index);
         let mut read = Vec::new();
@@ -146,22 +147,22 @@ impl Life {
         assert!(read == self.log, "{} records from {first} on", read.len());
     }
 
-    fn act(&mut self) {
-        let room = *self.storage().room().borrow();
+    fn random_action(&mut self) {
+        let space = *self.storage().space().borrow();
         match self.below(16) {
-            0..=5 if room == Room::Plenty => {
+            0..=5 if space == FreeSpace::Plenty => {
                 let bytes = [100, 1000, 4000, 20_000][self.below(4) as usize];
                 for _ in 0..8 {
                     // Like the journal, admit no data once space is low.
-                    if *self.storage().room().borrow() == Room::Plenty {
+                    if *self.storage().space().borrow() == FreeSpace::Plenty {
                         self.append(bytes);
                     }
                 }
             }
             // Append a small control entry, which is allowed even when space is low.
-            0..=7 if room != Room::None => self.append(60),
-            8 => self.fill(true),
-            9 => self.fill(false),
+            0..=7 if space != FreeSpace::None => self.append(60),
+            8 => self.set_disk_full(true),
+            9 => self.set_disk_full(false),
             10 | 11 => self.trim(),
             12 => {
                 self.term += 1;
@@ -170,11 +171,11 @@ impl Life {
                     node: 1,
                     committed: false,
                 };
-                self.done(|storage, done| storage.save_vote(vote, done));
+                self.submit_and_wait(|storage, done| storage.save_vote(vote, done));
             }
             13 => {
-                let in_order = self.below(2) == 0;
-                self.restart(in_order);
+                let is_clean = self.below(2) == 0;
+                self.restart(is_clean);
             }
             14 => {
                 let call = [
@@ -188,61 +189,62 @@ impl Life {
                 let nth = 1 + self.below(3);
                 self.node.files.fail_nth(call, nth, fault);
             }
-            _ => self.compare(),
+            _ => self.assert_log_matches(),
         }
     }
 }
 
 #[test]
-fn h04_a_log_is_trimmed_while_a_record_waits_for_the_room_that_this_frees() {
-    let mut life = Life::new(1);
+fn h04_a_trim_frees_space_for_a_waiting_record() {
+    let mut subject = LogUnderTest::new(1);
     // Disable merges, because they free space too.
-    life.node.options.merge_every = Duration::from_secs(3600);
-    life.restart(true);
-    while life.node.files.free_space() > 8 * SEGMENT {
+    subject.node.options.merge_every = Duration::from_secs(3600);
+    subject.restart(true);
+    while subject.node.files.free_space() > 8 * EDITLOG {
         // The log may use its spare files faster than they are made, so append only while there is plenty of space.
-        if *life.storage().room().borrow() == Room::Plenty {
-            life.append(1000);
+        if *subject.storage().space().borrow() == FreeSpace::Plenty {
+            subject.append(1000);
         }
     }
     // This record is larger than the free space and the reserve together.
-    let index = life.log.last().unwrap().id.index + 1;
-    let large = record(1, index, payload(1, index, 14 * SEGMENT as usize));
+    let index = subject.log.last().unwrap().id.index + 1;
+    let large = record(1, index, payload(1, index, 14 * EDITLOG as usize));
     let (tx, written) = mpsc::channel();
-    life.storage()
+    subject
+        .storage()
         .append(vec![large.clone()], Box::new(move |result| drop(tx.send(result))));
     assert!(matches!(
         written.recv_timeout(Duration::from_secs(2)),
         Err(RecvTimeoutError::Timeout)
     ));
-    life.trim();
-    let written = written.recv_timeout(SOON);
+    subject.trim();
+    let written = written.recv_timeout(SPACE_TIMEOUT);
     written
-        .unwrap_or_else(|_| panic!("{}", life.disk()))
+        .unwrap_or_else(|_| panic!("{}", subject.describe_disk()))
         .expect("no failure");
-    life.log.push(large);
-    life.compare();
-    life.restart(false);
+    subject.log.push(large);
+    subject.assert_log_matches();
+    subject.restart(false);
 }
 
 #[test]
-fn h04_a_log_lives_on_a_disk_that_others_fill_whichever_call_finds_no_room() {
+fn h04_a_log_survives_a_disk_that_other_programs_fill() {
     std::thread::scope(|scope| {
         for seed in 0..8 {
             scope.spawn(move || {
-                let mut life = Life::new(seed);
-                (0..80).for_each(|_| life.act());
-                life.fill(false);
+                let mut subject = LogUnderTest::new(seed);
+                (0..80).for_each(|_| subject.random_action());
+                subject.set_disk_full(false);
                 let runtime = tokio::runtime::Builder::new_current_thread()
                     .enable_time()
                     .build()
                     .unwrap();
-                let mut room = life.storage().room();
+                let mut space = subject.storage().space();
                 // The log itself may fill more than half of the disk.
-                if life.node.files.free_space() > 8 * SEGMENT {
+                if subject.node.files.free_space() > 8 * EDITLOG {
                     let plenty = async {
                         Env::real()
-                            .timeout(SOON, room.wait_for(|r| *r == Room::Plenty))
+                            .timeout(SPACE_TIMEOUT, space.wait_for(|r| *r == FreeSpace::Plenty))
                             .await
                             .is_ok()
                     };
@@ -251,8 +253,8 @@ fn h04_a_log_lives_on_a_disk_that_others_fill_whichever_call_finds_no_room() {
                         "seed {seed}: no room though the disk has some"
                     );
                 }
-                life.append(100);
-                life.compare();
+                subject.append(100);
+                subject.assert_log_matches();
             });
         }
     });

@@ -2,30 +2,30 @@
 
 use super::*;
 use format::{
-    Follows, HeaderCopy, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES,
-    SegmentHeader,
+    EDITLOG_HEADER_BYTES, EditlogHeader, Follows, HeaderCopy, Kind, Position, RECORD_HEADER_BYTES,
+    RecordHeader,
 };
-use image::Image;
+use image::EditlogImage;
 use proptest::prelude::*;
-use recover::{Walked, walk};
+use recover::{ValidRecords, walk};
 use redoubt_types::{ClusterId, NodeId, ReplId};
 use std::fmt::Write;
 
 const GENERATION: u64 = 0x1122_3344_5566_7788;
 
-fn header() -> SegmentHeader {
-    SegmentHeader {
-        segment: 3,
+fn header() -> EditlogHeader {
+    EditlogHeader {
+        editlog: 3,
         generation: GENERATION,
         node: 0xaabb,
         follows: Follows::Seal,
         previous_end: Position {
-            segment: 2,
+            editlog: 2,
             offset: 9000,
         },
         previous_link: 0xdead_beef,
         durable: Position {
-            segment: 2,
+            editlog: 2,
             offset: 8936,
         },
         next_index: 42,
@@ -33,12 +33,12 @@ fn header() -> SegmentHeader {
             generation: 0x99,
             follows: Follows::Cut,
             previous_end: Position {
-                segment: 1,
+                editlog: 1,
                 offset: 7000,
             },
             previous_link: 0xfeed,
             durable: Position {
-                segment: 1,
+                editlog: 1,
                 offset: 6936,
             },
             next_index: 21,
@@ -48,11 +48,11 @@ fn header() -> SegmentHeader {
 }
 
 /// Returns an editlog with one record of each kind. Each record's link is the previous checksum plus `skew`.
-fn segment(skew: u32) -> Vec<u8> {
+fn editlog(skew: u32) -> Vec<u8> {
     let (mut bytes, mut link) = header().encode();
     let mut add = |kind, payload: &[u8], (term, leader, index): (u64, u64, u64)| {
         let at = Position {
-            segment: 3,
+            editlog: 3,
             offset: bytes.len() as u32,
         };
         let h = RecordHeader {
@@ -63,8 +63,8 @@ fn segment(skew: u32) -> Vec<u8> {
             leader,
             index,
             durable: Position {
-                segment: 3,
-                offset: SEGMENT_HEADER_BYTES,
+                editlog: 3,
+                offset: EDITLOG_HEADER_BYTES,
             },
             committed_end: 40,
             link: link.wrapping_add(skew),
@@ -116,7 +116,7 @@ fn dump(name: &str, bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_format_is_the_golden_one() {
+fn the_encoding_matches_the_golden_file() {
     let vote = Vote {
         term: 9,
         node: 7,
@@ -130,27 +130,30 @@ fn the_format_is_the_golden_one() {
     );
     let witness = end::Witness {
         durable: Position {
-            segment: 3,
+            editlog: 3,
             offset: 5000,
         },
         header: header(),
     };
     assert_eq!(end::Witness::decode(&witness.encode()), Some(witness));
-    let second = SegmentHeader {
-        segment: 4,
+    let second = EditlogHeader {
+        editlog: 4,
         ..header()
     };
-    let member = |header: SegmentHeader, bytes| merged::Member {
+    let member = |header: EditlogHeader, bytes| merged::Member {
         header,
         header_crc: header.encode().1,
         bytes,
     };
-    let merged = merged::Merged::new(vec![member(header(), 4600), member(second, 5000)]).unwrap();
-    assert_eq!(merged::Merged::decode(&merged.encode()), Ok(merged.clone()));
-    let from: Vec<_> = merged.lie(Path::new(DIR)).map(|(_, lies)| lies.byte(0)).collect();
+    let merged = merged::MergeTable::new(vec![member(header(), 4600), member(second, 5000)]).unwrap();
+    assert_eq!(merged::MergeTable::decode(&merged.encode()), Ok(merged.clone()));
+    let from: Vec<_> = merged
+        .locations(Path::new(DIR))
+        .map(|(_, location)| location.file_offset(0))
+        .collect();
     assert_eq!((from, merged.file_bytes()), (vec![4096, 12288], 20480));
     let found = [
-        dump("segment", &segment(0)),
+        dump("segment", &editlog(0)),
         dump("vote", &vote),
         dump("end", &witness.encode()),
         dump("identity", &identity),
@@ -165,17 +168,17 @@ fn the_format_is_the_golden_one() {
 }
 
 #[test]
-fn a_segment_whose_header_has_no_copies_is_read() {
+fn an_editlog_whose_header_has_no_copies_is_read() {
     // Older files have zeros in place of the copies. The block's checksum covers those zeros.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     drop(storage);
-    let path = node.segment(1);
+    let path = node.editlog(1);
     let mut bytes = node.bytes(&path);
-    let block = &mut bytes[..SEGMENT_HEADER_BYTES as usize];
+    let block = &mut bytes[..EDITLOG_HEADER_BYTES as usize];
     block[2048..2180].fill(0);
     let crc = format::seal_block(block);
-    let (header, read) = SegmentHeader::decode(block).unwrap();
+    let (header, read) = EditlogHeader::decode(block).unwrap();
     assert_eq!(read, crc);
     assert_ne!(header.encode().1, crc, "another block");
     node.files.put(&path, &bytes);
@@ -183,24 +186,24 @@ fn a_segment_whose_header_has_no_copies_is_read() {
     fill(&storage, 1, 0, 40, 900);
     let want = read_all(&storage).unwrap();
     drop(storage);
-    assert!(node.files.contents(&node.segment(2)).is_some());
+    assert!(node.files.contents(&node.editlog(2)).is_some());
     let (storage, recovered) = node.open().unwrap();
     assert_eq!(recovered.truncated_bytes, 0);
     assert!(read_all(&storage).unwrap() == want);
     // After a merge, the table holds the header's fields, but they can't rebuild this older block.
     assert!(node.merge_all(&storage) > 0);
     drop(storage);
-    let lies = node.lies(1);
-    node.files.flip_bit(&lies.path, lies.byte(30), 1);
+    let location = node.location(1);
+    node.files.flip_bit(&location.path, location.file_offset(30), 1);
     assert!(matches!(node.open(), Err(OpenError::Rot { .. })));
-    node.files.flip_bit(&lies.path, lies.byte(30), 1);
+    node.files.flip_bit(&location.path, location.file_offset(30), 1);
     assert!(read_all(&node.open().unwrap().0).unwrap() == want);
 }
 
 /// Returns an editlog's header and the result of reading its records.
-fn walked(bytes: &[u8]) -> (SegmentHeader, Walked) {
-    let (header, crc) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();
-    let image = Image::new(&header, crc, bytes);
+fn walked(bytes: &[u8]) -> (EditlogHeader, ValidRecords) {
+    let (header, crc) = EditlogHeader::decode(&bytes[..EDITLOG_HEADER_BYTES as usize]).unwrap();
+    let image = EditlogImage::new(&header, crc, bytes);
     let (before, patches) = (index::LogIndex::default(), patch::Patches::default());
     let walked = walk(&image, &before, None, &patches).unwrap();
     (header, walked)
@@ -208,11 +211,11 @@ fn walked(bytes: &[u8]) -> (SegmentHeader, Walked) {
 
 #[test]
 fn the_golden_format_is_read() {
-    let bytes = segment(0);
+    let bytes = editlog(0);
     let (read, walked) = walked(&bytes);
     assert_eq!(read, header());
     assert_eq!(walked.end.offset as usize, bytes.len());
-    assert_eq!(walked.sealed.unwrap().next_segment, 4);
+    assert_eq!(walked.sealed.unwrap().next_editlog, 4);
     assert_eq!((walked.log.ids.first_index(), walked.log.ids.end), (Some(42), 44));
     assert_eq!(
         (walked.log.removes_from, walked.log.committed_end),
@@ -226,15 +229,15 @@ fn the_golden_format_is_read() {
 }
 
 #[test]
-fn a_record_that_does_not_link_to_the_one_before_is_not_read() {
-    let bytes = segment(1);
+fn a_record_with_a_wrong_link_is_not_read() {
+    let bytes = editlog(1);
     let (_, walked) = walked(&bytes);
-    assert_eq!(walked.end.offset, SEGMENT_HEADER_BYTES);
+    assert_eq!(walked.end.offset, EDITLOG_HEADER_BYTES);
 }
 
 proptest! {
     #[test]
-    fn a_record_is_valid_only_in_its_place(
+    fn a_record_is_valid_only_at_its_own_position(
         payload in prop::collection::vec(any::<u8>(), 0..200),
         id in any::<(u64, u64, u64)>(),
         generation in any::<u64>(),
@@ -243,8 +246,8 @@ proptest! {
         flip in any::<prop::sample::Index>(),
         bit in 0u8..8,
     ) {
-        let ((term, leader, index), (segment, offset)) = (id, place);
-        let at = Position { segment, offset };
+        let ((term, leader, index), (editlog, offset)) = (id, place);
+        let at = Position { editlog, offset };
         let header = RecordHeader {
             kind: Kind::Log(RecordKind::Normal),
             payload_bytes: payload.len() as u32,
@@ -252,13 +255,13 @@ proptest! {
             term,
             leader,
             index,
-            durable: Position { segment, offset: 0 },
+            durable: Position { editlog, offset: 0 },
             committed_end: index,
             link: 7,
         };
         let (mut bytes, crc) = header.encode(generation, at);
         prop_assert_eq!(RecordHeader::decode(&bytes, generation, at), Some((header, crc)));
-        prop_assert!(header.owns(&payload, generation, at));
+        prop_assert!(header.matches_payload(&payload, generation, at));
         prop_assert_eq!(Position::from_u64(at.to_u64()), at);
         let elsewhere = Position { offset: offset ^ 8, ..at };
         prop_assert_eq!(RecordHeader::decode(&bytes, generation, elsewhere), None);
@@ -271,10 +274,10 @@ proptest! {
 
     #[test]
     fn any_bytes_are_decoded_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..5000)) {
-        let at = Position { segment: 1, offset: 4096 };
+        let at = Position { editlog: 1, offset: 4096 };
         prop_assert_eq!(RecordHeader::decode(&bytes, 1, at), None);
-        prop_assert!(SegmentHeader::decode(&bytes).is_err());
+        prop_assert!(EditlogHeader::decode(&bytes).is_err());
         persisted::decode_identity(&bytes);
-        prop_assert_eq!(summary::Summary::decode(&bytes, header().segment, header().generation), None);
+        prop_assert_eq!(summary::Summary::decode(&bytes, header().editlog, header().generation), None);
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use redoubt_env::sim_files::Fault;
 
 #[derive(Clone, Debug)]
-pub(super) enum Act {
+pub(super) enum Action {
     Append {
         sizes: Vec<usize>,
         new_term: bool,
@@ -20,7 +20,7 @@ pub(super) enum Act {
     Commit {
         upto: u64,
     },
-    Turn,
+    ProcessBatch,
     Idle,
     Read,
     /// Kills the process. Its writes stay in the page cache.
@@ -59,7 +59,7 @@ pub(super) enum Act {
     /// Removes the files of trimmed editlogs.
     RemoveTrimmed,
     /// Does one step of making the next spare.
-    Provide,
+    MakeSpare,
 }
 
 /// One change of the log.
@@ -79,14 +79,14 @@ impl Step {
 }
 
 /// The history of a value that each save replaces: all versions submitted since the last start, and the last acknowledged version.
-pub(super) struct Kept<T> {
+pub(super) struct VersionHistory<T> {
     pub(super) values: Vec<T>,
     pub(super) acked: usize,
 }
 
-impl<T: PartialEq> Kept<T> {
+impl<T: PartialEq> VersionHistory<T> {
     pub(super) fn new(value: T) -> Self {
-        Kept {
+        VersionHistory {
             values: vec![value],
             acked: 0,
         }
@@ -104,7 +104,7 @@ impl<T: PartialEq> Kept<T> {
 
 /// An unfinished operation, and the state that counts as durable once it is acknowledged.
 pub(super) struct Pending {
-    pub(super) answer: Answer,
+    pub(super) completion: Completion,
     pub(super) steps: usize,
     pub(super) vote: usize,
     pub(super) identity: usize,

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-fn until(what: &str, mut holds: impl FnMut() -> bool) {
+fn wait_until(description: &str, mut holds: impl FnMut() -> bool) {
     let env = Env::real();
     let began = env.now();
     while !holds() {
-        assert!(env.now().since(began) < DEADLINE, "never: {what}");
+        assert!(env.now().since(began) < DEADLINE, "never: {description}");
         env.block(Duration::from_millis(2));
     }
 }
@@ -25,44 +25,44 @@ fn with_workers(seed: u64) -> Node {
 
 /// Submits all records at once, and expects them to complete in order.
 fn append_all(storage: &Storage, indexes: std::ops::Range<u64>) {
-    let (tell, told) = mpsc::channel();
+    let (sender, results) = mpsc::channel();
     for index in indexes.clone() {
-        let tell = tell.clone();
-        let done = move |result: io::Result<()>| tell.send((index, result.is_ok())).unwrap();
+        let sender = sender.clone();
+        let done = move |result: io::Result<()>| sender.send((index, result.is_ok())).unwrap();
         storage.append(vec![record(1, index, payload(1, index, 1000))], Box::new(done));
     }
-    indexes.for_each(|index| assert_eq!(told.recv_timeout(DEADLINE), Ok((index, true))));
+    indexes.for_each(|index| assert_eq!(results.recv_timeout(DEADLINE), Ok((index, true))));
 }
 
 #[test]
 fn background_work_sleeps_until_an_event_makes_it_due() {
     let node = with_workers(1);
     let (storage, _) = node.open().unwrap();
-    let duties = &storage.core().duties;
+    let jobs = &storage.core().jobs;
     let all_sleep = || {
-        [&duties.provide, &duties.merge, &duties.remove]
+        [&jobs.make_spares, &jobs.merge, &jobs.remove]
             .iter()
-            .all(|duty| duty.is_asleep())
+            .all(|job| job.is_asleep())
     };
-    until("a new log sleeps", all_sleep);
+    wait_until("a new log sleeps", all_sleep);
 
     append_all(&storage, 0..6);
     let is_filled = |path: &PathBuf| node.bytes(path).len() == 16 * 1024;
-    until("the next spare is filled", || {
+    wait_until("the next spare is filled", || {
         node.paths("spare-0").iter().any(is_filled)
     });
     append_all(&storage, 6..80);
-    until("editlogs are merged", || !node.paths("contents").is_empty());
-    until("spares are made again", || node.paths("spare-0").len() == 2);
-    until("it sleeps after the rolls", all_sleep);
+    wait_until("editlogs are merged", || !node.paths("contents").is_empty());
+    wait_until("spares are made again", || node.paths("spare-0").len() == 2);
+    wait_until("it sleeps after the rolls", all_sleep);
 
-    storage.begin_behind(
+    storage.trim_through(
         storage.last_log_id().unwrap(),
         Vec::new(),
-        Answer::default().done(),
+        Completion::default().callback(),
     );
-    until("trimmed files go", || node.paths("editlog").len() == 1);
-    until("it sleeps after the trim", all_sleep);
+    wait_until("trimmed files go", || node.paths("editlog").len() == 1);
+    wait_until("it sleeps after the trim", all_sleep);
 }
 
 #[test]
@@ -82,39 +82,39 @@ fn h08_a_commit_that_no_append_follows_reaches_the_disk() {
     for index in [1, 2] {
         let id = storage.log_id_at(index).unwrap();
         storage.save_committed(id);
-        until("a mark states it", || committed_on_disk() == Some(id));
+        wait_until("a mark states it", || committed_on_disk() == Some(id));
     }
 }
 
 #[test]
 fn the_next_spare_is_filled_only_while_batches_are_small() {
-    const SEGMENT: usize = 128 * 1024;
+    const EDITLOG: usize = 128 * 1024;
     let mut node = with_workers(1);
-    node.options.segment_bytes = SEGMENT as u32;
+    node.options.segment_bytes = EDITLOG as u32;
     let (storage, _) = node.open().unwrap();
     let has_filled_spare = || {
         let spares = node.paths("spare-0");
-        spares.iter().any(|path| node.bytes(path).len() == SEGMENT)
+        spares.iter().any(|path| node.bytes(path).len() == EDITLOG)
     };
-    let large = Answer::default();
-    storage.append(vec![record(1, 0, payload(1, 0, 70_000))], large.done());
-    until("it is written", || large.is_ok());
-    until("the provider sleeps", || {
-        storage.core().duties.provide.is_asleep()
+    let large = Completion::default();
+    storage.append(vec![record(1, 0, payload(1, 0, 70_000))], large.callback());
+    wait_until("it is written", || large.is_ok());
+    wait_until("the provider sleeps", || {
+        storage.core().jobs.make_spares.is_asleep()
     });
     assert!(!has_filled_spare());
 
     (1..40).for_each(|index| append_all(&storage, index..index + 1));
-    until("the next spare is filled", has_filled_spare);
+    wait_until("the next spare is filled", has_filled_spare);
 }
 
 #[test]
-fn a_log_whose_sync_hangs_holds_up_no_other_and_a_dropped_one_is_freed() {
+fn a_hanging_sync_delays_no_other_log_and_dropped_logs_are_freed() {
     let nodes: Vec<_> = (0..9).map(with_workers).collect();
     let storages: Vec<_> = nodes.iter().map(|node| node.open().unwrap().0).collect();
     let hang = |(node, storage): (&Node, &Storage)| {
         let held = node.files.hold_syncs(1);
-        storage.append(vec![record(1, 0, "x")], Answer::default().done());
+        storage.append(vec![record(1, 0, "x")], Completion::default().callback());
         held.wait_for(1);
         held
     };
@@ -124,7 +124,7 @@ fn a_log_whose_sync_hangs_holds_up_no_other_and_a_dropped_one_is_freed() {
     let cores: Vec<_> = storages.iter().map(|s| Arc::downgrade(s.core())).collect();
     drop(storages);
     drop(hanging);
-    until("all are freed", || {
+    wait_until("all are freed", || {
         cores.iter().all(|core| core.strong_count() == 0)
     });
     assert_eq!(nodes[0].open().unwrap().1.last.unwrap().index, 49);
@@ -139,7 +139,7 @@ fn a_record_leaves_the_cache_at_the_second_sweep_after_it_was_written() {
     let renew = |index| {
         storage.append(
             vec![record(1, index, payload(1, index, 26))],
-            Answer::default().done(),
+            Completion::default().callback(),
         )
     };
     renew(0);
@@ -155,7 +155,7 @@ fn a_record_leaves_the_cache_at_the_second_sweep_after_it_was_written() {
 }
 
 #[test]
-fn a_range_of_kept_keys_is_forgotten_with_both_ends() {
+fn removing_a_metadata_range_includes_both_ends() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     (1..=5).for_each(|key| storage.keep(vec![key], Vec::new()));

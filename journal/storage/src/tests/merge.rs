@@ -1,6 +1,6 @@
 //! Tests that merges are invisible to the log's users: no read changes, even if a merge fails at any point.
 
-use super::repair::{flip, heal, patched};
+use super::repair::{flip_bit_in_editlog, heal, patched_node};
 use super::*;
 use redoubt_env::sim_files::{Call, Fault};
 
@@ -12,7 +12,7 @@ pub(super) fn editlogs(node: &Node) -> Vec<String> {
 }
 
 /// Creates a log with several sealed editlogs.
-fn grown(node: &Node) -> (Storage, Vec<LogRecord>) {
+fn log_with_sealed_editlogs(node: &Node) -> (Storage, Vec<LogRecord>) {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 60, 900);
     let log = read_all(&storage).unwrap();
@@ -20,10 +20,10 @@ fn grown(node: &Node) -> (Storage, Vec<LogRecord>) {
 }
 
 #[test]
-fn every_byte_of_every_segment_stays() {
+fn a_merge_preserves_every_byte_of_every_editlog() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
-    let before: Vec<_> = (1..=4).map(|n| node.segment_bytes(n).unwrap()).collect();
+    let (storage, log) = log_with_sealed_editlogs(&node);
+    let before: Vec<_> = (1..=4).map(|n| node.editlog_bytes(n).unwrap()).collect();
     assert!(matches!(
         storage.merge(&mut |_| true),
         Merging::Done { files: 4, .. }
@@ -35,13 +35,10 @@ fn every_byte_of_every_segment_stays() {
     ];
     assert_eq!(editlogs(&node), now);
     for (number, before) in (1..).zip(before) {
-        let now = node.segment_bytes(number).unwrap();
-        let (same, behind) = before.split_at(now.len());
+        let now = node.editlog_bytes(number).unwrap();
+        let (same, rest) = before.split_at(now.len());
         assert!(now == same, "segment {number} has other bytes");
-        assert!(
-            behind.iter().all(|b| *b == 0),
-            "segment {number} is not all there"
-        );
+        assert!(rest.iter().all(|b| *b == 0), "segment {number} is not all there");
     }
     assert!(read_all(&storage).unwrap() == log);
     // Write more files of similar size, and merge again. Do so once after a start without the metadata, and once with it.
@@ -83,17 +80,17 @@ fn merged_files_are_merged_again() {
 }
 
 #[test]
-fn who_has_an_old_file_open_reads_on() {
+fn an_open_file_stays_readable_after_its_merge() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
-    let old = layout::Lies::alone(Path::new(DIR), 2)
+    let (storage, log) = log_with_sealed_editlogs(&node);
+    let old = layout::EditlogLocation::in_own_file(Path::new(DIR), 2)
         .open(&node.files, redoubt_env::files::Mode::Read)
         .unwrap();
     let before = file::read_all(&*old, Path::new("old")).unwrap();
     // This reads from the files, and so keeps them open.
     assert!(read_all(&storage).unwrap() == log);
     assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
-    assert!(node.files.contents(&node.segment(2)).is_none());
+    assert!(node.files.contents(&node.editlog(2)).is_none());
     assert!(file::read_all(&*old, Path::new("old")).unwrap() == before);
     assert!(read_all(&storage).unwrap() == log);
 }
@@ -110,12 +107,12 @@ fn tailers_and_writers_are_not_disturbed() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let mut merged = false;
     for n in 0..400 {
-        let (done, answered) = std::sync::mpsc::channel();
+        let (done, results) = std::sync::mpsc::channel();
         storage.append(
             vec![record(1, n, payload(1, n, 900))],
             Box::new(move |r| done.send(r).unwrap()),
         );
-        answered.recv().unwrap().unwrap();
+        results.recv().unwrap().unwrap();
         let from = n.saturating_sub(60);
         let read = runtime.block_on(storage.read(from, n + 1, u64::MAX)).unwrap();
         assert_eq!(read.first().map(|r| r.id.index), Some(from));
@@ -126,37 +123,40 @@ fn tailers_and_writers_are_not_disturbed() {
 }
 
 #[test]
-fn the_caller_decides_how_fast_it_goes_and_whether() {
+fn the_caller_can_throttle_or_stop_a_merge() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
+    let (storage, log) = log_with_sealed_editlogs(&node);
     let before = editlogs(&node);
-    let mut told = 0;
+    let mut reported_bytes = 0;
     let stopped = storage.merge(&mut |bytes| {
-        told += bytes;
-        told < 30_000
+        reported_bytes += bytes;
+        reported_bytes < 30_000
     });
     assert!(matches!(stopped, Merging::NotNow(_)), "{stopped:?}");
     assert_eq!(editlogs(&node), before);
-    told = 0;
+    reported_bytes = 0;
     let Merging::Done { bytes, .. } = storage.merge(&mut |bytes| {
-        told += bytes;
+        reported_bytes += bytes;
         true
     }) else {
         panic!("it is not merged");
     };
     // Each byte is read, written, and read again.
-    assert!(told > 3 * (bytes - 4 * 4096), "{told} of 3 x {bytes}");
+    assert!(
+        reported_bytes > 3 * (bytes - 4 * 4096),
+        "{reported_bytes} of 3 x {bytes}"
+    );
     assert!(read_all(&storage).unwrap() == log);
 }
 
 #[test]
 fn nothing_is_changed_once_the_storage_is_closed() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
+    let (storage, log) = log_with_sealed_editlogs(&node);
     let before = editlogs(&node);
     let merging = storage.clone();
     let stopped = merging.merge(&mut |_| {
-        storage.close(Answer::default().done());
+        storage.close(Completion::default().callback());
         true
     });
     assert!(matches!(stopped, Merging::NotNow(_)), "{stopped:?}");
@@ -172,16 +172,16 @@ fn nothing_is_changed_once_the_storage_is_closed() {
 }
 
 #[test]
-fn what_is_damaged_is_not_merged_and_healed_instead() {
+fn a_damaged_editlog_is_repaired_before_it_is_merged() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
+    let (storage, log) = log_with_sealed_editlogs(&node);
     let before = editlogs(&node);
-    flip(&node, 2, 5000);
+    flip_bit_in_editlog(&node, 2, 5000);
     let stopped = storage.merge(&mut |_| true);
     assert!(matches!(stopped, Merging::NotNow(_)), "{stopped:?}");
     assert_eq!(editlogs(&node), before);
     assert_eq!(storage.rot().borrow().as_ref().unwrap().segment, Some(2));
-    storage.close(Answer::default().done());
+    storage.close(Completion::default().callback());
     drop(storage);
     assert_eq!(heal(&node, &log), 1);
     let (storage, _) = node.open().unwrap();
@@ -196,16 +196,16 @@ fn what_is_damaged_is_not_merged_and_healed_instead() {
 }
 
 #[test]
-fn what_was_written_wrongly_replaces_nothing() {
+fn a_corrupt_merged_file_replaces_no_editlog() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
+    let (storage, log) = log_with_sealed_editlogs(&node);
     let before = editlogs(&node);
     let fresh = Path::new(DIR).join("editlog-0000000001-0000000004.new");
-    let (files, mut told) = (node.files.clone(), 0);
+    let (files, mut reported_bytes) = (node.files.clone(), 0);
     let stopped = storage.merge(&mut |bytes| {
-        told += bytes;
+        reported_bytes += bytes;
         // Corrupt the output once the first editlog is copied.
-        if told == bytes {
+        if reported_bytes == bytes {
             files.flip_bit(&fresh, 10_000, 3);
         }
         true
@@ -217,10 +217,10 @@ fn what_was_written_wrongly_replaces_nothing() {
 }
 
 #[test]
-fn the_power_may_go_off_at_any_moment() {
+fn a_merge_survives_a_power_cut_at_any_call() {
     let calls = {
         let node = Node::new(1);
-        let (storage, _) = grown(&node);
+        let (storage, _) = log_with_sealed_editlogs(&node);
         let before = node.files.all_calls();
         assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
         node.files.all_calls() - before
@@ -229,7 +229,7 @@ fn the_power_may_go_off_at_any_moment() {
     for (nth, kill) in (0..=calls).flat_map(|nth| [(nth, true), (nth, false)]) {
         for seed in 0..if kill { 1 } else { 8 } {
             let node = Node::new(seed);
-            let (storage, log) = grown(&node);
+            let (storage, log) = log_with_sealed_editlogs(&node);
             storage.idle();
             node.files.power_off_after(nth);
             storage.merge(&mut |_| true);
@@ -258,9 +258,9 @@ fn the_power_may_go_off_at_any_moment() {
 }
 
 #[test]
-fn a_full_disk_and_one_that_fails_are_told_apart() {
+fn a_full_disk_postpones_a_merge_but_a_failed_sync_is_fatal() {
     let node = Node::new(1);
-    let (storage, log) = grown(&node);
+    let (storage, log) = log_with_sealed_editlogs(&node);
     node.files.set_capacity(Some(node.files.used_space() + 8192));
     let stopped = storage.merge(&mut |_| true);
     assert!(matches!(stopped, Merging::NotNow(_)), "{stopped:?}");
@@ -278,15 +278,15 @@ fn a_full_disk_and_one_that_fails_are_told_apart() {
 }
 
 #[test]
-fn a_merged_file_that_is_lost_is_had_again_with_all_that_was_in_it() {
-    let (mut node, _) = patched();
+fn a_repair_restores_all_records_of_a_lost_merged_file() {
+    let (mut node, _) = patched_node();
     let (storage, _) = node.open().unwrap();
     fill(&storage, 3, 32, 60, 900);
     storage.idle();
     assert!(node.merge_all(&storage) > 0);
     let log = read_all(&storage).unwrap();
     drop(storage);
-    let merged = node.lies(2);
+    let merged = node.location(2);
     assert!(merged.part.is_some());
     node.files.lose(&merged.path);
     node.metadata = Arc::default();
@@ -294,7 +294,7 @@ fn a_merged_file_that_is_lost_is_had_again_with_all_that_was_in_it() {
     let (storage, _) = node.open().unwrap();
     assert!(read_all(&storage).unwrap() == log);
     assert_eq!(storage.check(&mut |_| true).rot, []);
-    assert_eq!(node.lies(2).part, None, "they have files of their own again");
+    assert_eq!(node.location(2).part, None, "they have files of their own again");
     // These files are short, and patches hold all of their records.
     assert!(node.merge_all(&storage) > 0);
     assert_eq!(*storage.rot().borrow(), None);
@@ -302,11 +302,11 @@ fn a_merged_file_that_is_lost_is_had_again_with_all_that_was_in_it() {
 }
 
 #[test]
-fn a_full_disk_has_its_room_again_and_the_next_start_is_as_any() {
+fn a_merge_that_fills_the_disk_frees_its_space_again() {
     let mut refused = 0;
     for free in (0..160 * 1024).step_by(4096) {
         let node = Node::new(1);
-        let (storage, log) = grown(&node);
+        let (storage, log) = log_with_sealed_editlogs(&node);
         storage.idle();
         let (used, before) = (node.files.used_space(), editlogs(&node));
         node.files.set_capacity(Some(used + free));
@@ -324,7 +324,7 @@ fn a_full_disk_has_its_room_again_and_the_next_start_is_as_any() {
 }
 
 #[test]
-fn a_log_that_ends_in_a_merged_file_goes_on_behind_it() {
+fn a_log_that_ends_in_a_merged_file_accepts_appends() {
     let mut node = Node::new(1);
     node.options.merge_at_files = 2;
     for round in 0..4 {
@@ -332,7 +332,7 @@ fn a_log_that_ends_in_a_merged_file_goes_on_behind_it() {
         fill(&storage, 1, 10 * round, 10 * round + 10, 100);
         drop(storage);
         // Tear the end, so that the next start cuts it off.
-        let path = node.segment(round as u32 + 1);
+        let path = node.editlog(round as u32 + 1);
         let mut bytes = node.bytes(&path);
         let len = bytes.len();
         bytes[len - 100] = 7;
@@ -342,7 +342,7 @@ fn a_log_that_ends_in_a_merged_file_goes_on_behind_it() {
     assert!(node.merge_all(&storage) > 0);
     let log = read_all(&storage).unwrap();
     drop(storage);
-    node.files.lose(&node.segment(5));
+    node.files.lose(&node.editlog(5));
     node.files.lose(&Path::new(DIR).join(end::END));
     let (storage, _) = node.open().unwrap();
     append(&storage, vec![record(1, 40, "goes on")]);
@@ -353,28 +353,28 @@ fn a_log_that_ends_in_a_merged_file_goes_on_behind_it() {
 }
 
 /// Makes spares until there is nothing to do.
-fn provide_all(storage: &Storage) {
-    while storage.provide().unwrap() {}
+fn make_all_spares(storage: &Storage) {
+    while storage.make_spare_step().unwrap() {}
 }
 
 #[test]
-fn a_file_that_is_not_needed_any_more_is_a_segment_again_one_day() {
+fn an_obsolete_file_is_recycled_as_an_editlog() {
     let mut node = Node::new(1);
     node.options.reserve_bytes = 0;
     let (storage, _) = node.open().unwrap();
-    provide_all(&storage);
+    make_all_spares(&storage);
     fill(&storage, 1, 0, 60, 900);
     assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
     let used = node.paths("used-");
     assert_eq!(used.len(), 1, "{used:?}");
     assert!(node.bytes(&used[0]).iter().any(|b| *b != 0));
-    provide_all(&storage);
+    make_all_spares(&storage);
     // The zeroed file becomes a spare only when a spare is missing.
     assert!(node.bytes(&used[0]).iter().all(|b| *b == 0));
     assert_eq!(node.paths("spare-").len(), 1);
     fill(&storage, 1, 60, 72, 900);
     node.files.set_capacity(Some(0));
-    provide_all(&storage);
+    make_all_spares(&storage);
     assert_eq!(node.paths("used-").len(), 0);
     let spare = node.paths("spare-").pop().unwrap();
     assert_eq!(node.bytes(&spare), vec![0; 16 * 1024], "though the disk is full");
@@ -389,49 +389,49 @@ fn a_file_that_is_not_needed_any_more_is_a_segment_again_one_day() {
 }
 
 #[test]
-fn a_file_that_somebody_reads_is_not_used_again() {
+fn an_open_file_is_not_recycled() {
     let mut node = Node::new(1);
     node.options.reserve_bytes = 0;
-    let (storage, log) = grown(&node);
+    let (storage, log) = log_with_sealed_editlogs(&node);
     // After this read, the reader has all files open.
     assert!(read_all(&storage).unwrap() == log);
-    let before = node.segment_bytes(1).unwrap();
-    let reads_on = storage.open_segment(1);
+    let before = node.editlog_bytes(1).unwrap();
+    let open_file = storage.open_editlog(1);
     assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
-    provide_all(&storage);
+    make_all_spares(&storage);
     assert_eq!(node.paths("used-").len(), 0);
-    assert!(file::read_all(&*reads_on, Path::new("old")).unwrap() == before);
+    assert!(file::read_all(&*open_file, Path::new("old")).unwrap() == before);
 }
 
 #[test]
-fn the_power_may_go_off_while_a_file_is_made_ready_to_be_used_again() {
-    let life = |seed, calls: Option<u64>| {
+fn recycling_a_file_survives_a_power_cut_at_any_call() {
+    let run_history = |seed, calls: Option<u64>| {
         let mut node = Node::new(seed);
         node.options.reserve_bytes = 0;
-        let (storage, log) = grown(&node);
+        let (storage, log) = log_with_sealed_editlogs(&node);
         storage.idle();
         drop(storage);
         // After the restart, no file is open and no spare is missing.
         let (storage, _) = node.open().unwrap();
-        provide_all(&storage);
+        make_all_spares(&storage);
         if let Some(calls) = calls {
             node.files.power_off_after(calls);
         }
         let before = node.files.all_calls();
         storage.merge(&mut |_| true);
-        while storage.provide().unwrap_or(false) {}
+        while storage.make_spare_step().unwrap_or(false) {}
         (node.files.all_calls() - before, node, log)
     };
-    let (calls, node, _) = life(0, None);
+    let (calls, node, _) = run_history(0, None);
     assert_eq!(node.paths("used-").len(), 1);
     for nth in 0..calls {
         for seed in 0..8 {
-            let (_, node, log) = life(seed, Some(nth));
+            let (_, node, log) = run_history(seed, Some(nth));
             node.files.power_cut(seed);
             let (storage, _) = node.open().unwrap();
             assert!(read_all(&storage).unwrap() == log, "after {nth} calls");
             assert_eq!(storage.check(&mut |_| true).rot, [], "after {nth} calls");
-            provide_all(&storage);
+            make_all_spares(&storage);
             fill(&storage, 1, 60, 90, 900);
             let log = read_all(&storage).unwrap();
             drop(storage);

@@ -44,10 +44,10 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) fn new(seed: u64) -> Self {
-        Node::over(SimFiles::new(seed))
+        Node::with_files(SimFiles::new(seed))
     }
 
-    pub(super) fn over(files: SimFiles) -> Self {
+    pub(super) fn with_files(files: SimFiles) -> Self {
         // Use small sizes, so that a few records are enough to fill an editlog, to overflow the cache and to go beyond the zeros written
         // ahead.
         let options = Options {
@@ -71,7 +71,7 @@ impl Node {
         Storage::open(&env, Path::new(DIR), "n1", self.options, self.metadata.clone())
     }
 
-    pub(super) fn segment(&self, number: u32) -> PathBuf {
+    pub(super) fn editlog(&self, number: u32) -> PathBuf {
         file::path_of(Path::new(DIR), number)
     }
 
@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// Returns the highest editlog number in any file name, or 0.
-    pub(super) fn last_segment(&self) -> u32 {
+    pub(super) fn last_editlog(&self) -> u32 {
         let last = |path: &PathBuf| {
             let name = path.file_name()?.to_str()?;
             file::number_of(name).or_else(|| Some(file::range_of(name)?.1))
@@ -94,25 +94,27 @@ impl Node {
     }
 
     /// Returns an editlog's location, in a merged file or in its own.
-    pub(super) fn lies(&self, number: u32) -> layout::Lies {
+    pub(super) fn location(&self, number: u32) -> layout::EditlogLocation {
         let dir = Path::new(DIR);
         let paths = self.files.paths().into_iter();
-        let tables = paths.filter(|p| merged::range_at(p).is_some());
-        let tables = tables.filter_map(|p| merged::Merged::decode(&self.bytes(&p)).ok());
-        let holds = |m: &merged::Merged| (m.range().0..=m.range().1).contains(&number);
+        let tables = paths.filter(|p| merged::range_of_path(p).is_some());
+        let tables = tables.filter_map(|p| merged::MergeTable::decode(&self.bytes(&p)).ok());
+        let holds = |m: &merged::MergeTable| (m.range().0..=m.range().1).contains(&number);
         let merged = tables.filter(holds).max_by_key(|m| m.range().1 - m.range().0);
-        let home = merged.and_then(|m| {
-            let found = m.lie(dir).find(|(member, _)| member.header.segment == number);
-            found.map(|(_, lies)| lies)
+        let merged_location = merged.and_then(|m| {
+            let found = m
+                .locations(dir)
+                .find(|(member, _)| member.header.editlog == number);
+            found.map(|(_, location)| location)
         });
-        home.unwrap_or_else(|| layout::Lies::alone(dir, number))
+        merged_location.unwrap_or_else(|| layout::EditlogLocation::in_own_file(dir, number))
     }
 
     /// Returns an editlog's bytes, or `None` if no file holds it.
-    pub(super) fn segment_bytes(&self, number: u32) -> Option<Vec<u8>> {
-        let lies = self.lies(number);
-        let mut bytes = self.files.contents(&lies.path)?;
-        if let Some(part) = lies.part {
+    pub(super) fn editlog_bytes(&self, number: u32) -> Option<Vec<u8>> {
+        let location = self.location(number);
+        let mut bytes = self.files.contents(&location.path)?;
+        if let Some(part) = location.part {
             bytes.drain(..(part.from as usize).min(bytes.len()));
             bytes.truncate(part.bytes as usize);
         }
@@ -132,10 +134,10 @@ impl Node {
 
 /// The result of an operation, or `None` until it completes.
 #[derive(Clone, Default)]
-pub(super) struct Answer(Arc<Mutex<Option<io::Result<()>>>>);
+pub(super) struct Completion(Arc<Mutex<Option<io::Result<()>>>>);
 
-impl Answer {
-    pub(super) fn done(&self) -> Done {
+impl Completion {
+    pub(super) fn callback(&self) -> Done {
         let slot = self.0.clone();
         Box::new(move |result| *slot.lock().unwrap() = Some(result))
     }
@@ -169,9 +171,9 @@ pub(super) fn payload(term: u64, index: u64, bytes: usize) -> Bytes {
 
 /// Appends `records` and asserts that they are durable.
 pub(super) fn append(storage: &Storage, records: Vec<LogRecord>) {
-    let answer = Answer::default();
-    storage.append(records, answer.done());
-    assert!(answer.is_ok());
+    let completion = Completion::default();
+    storage.append(records, completion.callback());
+    assert!(completion.is_ok());
 }
 
 /// Appends records `from` up to `end`, one batch each.

@@ -1,49 +1,49 @@
 //! Checks random histories against a model. Any call may fail, and the power may be cut at any time. Acknowledged data must survive,
 //! truncated records must stay gone, and the vote must never revert.
 
-use super::history::Act;
-use super::world::World;
+use super::history::Action;
+use super::world::Simulation;
 use super::*;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use redoubt_env::sim_files::{Call, Fault};
 
-fn act() -> impl Strategy<Value = Act> {
+fn act() -> impl Strategy<Value = Action> {
     let size = prop_oneof![6 => 0usize..200, 3 => 200usize..3000, 1 => 3000usize..20_000];
     let fault = prop_oneof![Just(Fault::Io), Just(Fault::NoSpace), Just(Fault::Quota)];
     prop_oneof![
         20 => (prop::collection::vec(size, 1..6), prop::bool::weighted(0.15))
-            .prop_map(|(sizes, new_term)| Act::Append { sizes, new_term }),
-        4 => (0u64..=16).prop_map(|keep| Act::Truncate { keep }),
-        4 => Just(Act::Vote),
-        1 => Just(Act::Identity),
-        4 => (0u64..=16).prop_map(|upto| Act::Commit { upto }),
-        16 => Just(Act::Turn),
-        4 => Just(Act::Idle),
-        4 => Just(Act::Read),
-        2 => Just(Act::Kill),
-        2 => any::<u64>().prop_map(|seed| Act::PowerCut { seed }),
-        6 => (0u64..25, any::<bool>()).prop_map(|(calls, kill)| Act::PowerOffAfter { calls, kill }),
-        6 => (1u64..40, fault, any::<bool>()).prop_map(|(nth, fault, kill)| Act::Fail { nth, fault, kill }),
-        2 => (0u64..40_000).prop_map(|free| Act::Full { free }),
-        2 => Just(Act::Close),
-        2 => (any::<usize>(), any::<u64>()).prop_map(|(record, byte)| Act::Rot { record, byte }),
-        6 => Just(Act::Merge),
-        3 => (0u64..=16, any::<bool>()).prop_map(|(upto, at_a_file)| Act::Trim { upto, at_a_file }),
-        3 => Just(Act::RemoveTrimmed),
-        6 => Just(Act::Provide),
+            .prop_map(|(sizes, new_term)| Action::Append { sizes, new_term }),
+        4 => (0u64..=16).prop_map(|keep| Action::Truncate { keep }),
+        4 => Just(Action::Vote),
+        1 => Just(Action::Identity),
+        4 => (0u64..=16).prop_map(|upto| Action::Commit { upto }),
+        16 => Just(Action::ProcessBatch),
+        4 => Just(Action::Idle),
+        4 => Just(Action::Read),
+        2 => Just(Action::Kill),
+        2 => any::<u64>().prop_map(|seed| Action::PowerCut { seed }),
+        6 => (0u64..25, any::<bool>()).prop_map(|(calls, kill)| Action::PowerOffAfter { calls, kill }),
+        6 => (1u64..40, fault, any::<bool>()).prop_map(|(nth, fault, kill)| Action::Fail { nth, fault, kill }),
+        2 => (0u64..40_000).prop_map(|free| Action::Full { free }),
+        2 => Just(Action::Close),
+        2 => (any::<usize>(), any::<u64>()).prop_map(|(record, byte)| Action::Rot { record, byte }),
+        6 => Just(Action::Merge),
+        3 => (0u64..=16, any::<bool>()).prop_map(|(upto, at_a_file)| Action::Trim { upto, at_a_file }),
+        3 => Just(Action::RemoveTrimmed),
+        6 => Just(Action::MakeSpare),
     ]
 }
 
-fn acts() -> impl Strategy<Value = Vec<Act>> {
+fn acts() -> impl Strategy<Value = Vec<Action>> {
     prop::collection::vec(act(), 1..60)
 }
 
 proptest! {
     #[test]
-    fn what_was_answered_survives_everything(seed: u64, acts in acts()) {
-        let mut world = World::new(SimFiles::new(seed), seed);
+    fn acknowledged_data_survives_every_random_history(seed: u64, acts in acts()) {
+        let mut world = Simulation::new(SimFiles::new(seed), seed);
         if let Err(why) = world.run(&acts) {
             return Err(TestCaseError::fail(why));
         }
@@ -51,11 +51,11 @@ proptest! {
 }
 
 #[test]
-fn a_sync_that_does_nothing_is_noticed() {
+fn the_model_detects_a_sync_that_does_nothing() {
     let mut runner = TestRunner::deterministic();
     let noticed = (0..200).filter(|seed| {
         let acts = acts().new_tree(&mut runner).unwrap().current();
-        let mut world = World::new(SimFiles::with_noop_sync(*seed), *seed);
+        let mut world = Simulation::new(SimFiles::with_noop_sync(*seed), *seed);
         world.run(&acts).is_err()
     });
     let noticed = noticed.count();
@@ -66,27 +66,27 @@ fn a_sync_that_does_nothing_is_noticed() {
 /// spare.
 #[test]
 fn a_start_goes_on_without_a_spare_that_fails_twice() {
-    let fail = Act::Fail {
+    let fail = Action::Fail {
         nth: 21,
         fault: Fault::Io,
         kill: false,
     };
     let acts = [
-        Act::PowerOffAfter {
+        Action::PowerOffAfter {
             calls: 8,
             kill: false,
         },
         fail.clone(),
-        Act::Append {
+        Action::Append {
             sizes: vec![0],
             new_term: false,
         },
-        Act::Turn,
+        Action::ProcessBatch,
         fail,
-        Act::Provide,
-        Act::Idle,
+        Action::MakeSpare,
+        Action::Idle,
     ];
-    let mut world = World::new(SimFiles::new(0), 0);
+    let mut world = Simulation::new(SimFiles::new(0), 0);
     let outcome = world.run(&acts);
     assert_eq!(world.files().failed_calls(), [Call::Allocate, Call::Write]);
     let is_spare = |path: &PathBuf| path.to_string_lossy().contains("spare-");
@@ -95,52 +95,52 @@ fn a_start_goes_on_without_a_spare_that_fails_twice() {
 }
 
 #[test]
-fn a_log_closes_on_a_disk_that_has_no_room_for_its_last_mark() {
+fn a_log_closes_on_a_disk_that_has_no_space_for_its_last_mark() {
     let acts = [
-        Act::Full { free: 4096 },
-        Act::Append {
+        Action::Full { free: 4096 },
+        Action::Append {
             sizes: vec![2281, 2641],
             new_term: false,
         },
-        Act::Close,
-        Act::Commit { upto: 8 },
-        Act::Close,
+        Action::Close,
+        Action::Commit { upto: 8 },
+        Action::Close,
     ];
     let seed = 13_530_413_926_252_167_086;
-    assert_eq!(World::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
+    assert_eq!(Simulation::new(SimFiles::new(seed), seed).run(&acts), Ok(()));
 }
 
 /// The disk fails twice as in `a_start_goes_on_without_a_spare_that_fails_twice`, but the spare is nearly complete. The start would keep
 /// such a spare if the only problem were a lack of space.
 #[test]
 fn a_start_discards_a_usable_spare_that_the_disk_can_not_change() {
-    let fail = |nth, fault| Act::Fail {
+    let fail = |nth, fault| Action::Fail {
         nth,
         fault,
         kill: false,
     };
-    let append = |sizes: &[usize]| Act::Append {
+    let append = |sizes: &[usize]| Action::Append {
         sizes: sizes.to_vec(),
         new_term: false,
     };
     let acts = [
         fail(1, Fault::Io),
-        Act::Provide,
+        Action::MakeSpare,
         append(&[0]),
-        Act::Close,
+        Action::Close,
         fail(25, Fault::NoSpace),
-        Act::Read,
+        Action::Read,
         append(&[313, 7545]),
         append(&[121, 0]),
         fail(26, Fault::Io),
-        Act::Turn,
-        Act::Provide,
-        Act::Read,
+        Action::ProcessBatch,
+        Action::MakeSpare,
+        Action::Read,
         append(&[0]),
-        Act::Kill,
+        Action::Kill,
     ];
     let seed = 43_458_665_893_895_397;
-    let mut world = World::new(SimFiles::new(seed), seed);
+    let mut world = Simulation::new(SimFiles::new(seed), seed);
     let outcome = world.run(&acts);
     assert!(
         world

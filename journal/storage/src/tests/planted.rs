@@ -12,7 +12,7 @@ fn each_planted_bug_of_the_storage_is_caught() {
             "h05_vote_copied_before_it_is_durable",
         ),
         (
-            "basics::h06_an_empty_directory_is_a_new_incarnation",
+            "basics::h06_an_empty_directory_gets_a_new_node_id",
             "h06_identity_by_name",
         ),
         ("torn_or_rotten::h07_torn_tail_is_cut", "h07_torn_end_is_kept"),
@@ -29,7 +29,7 @@ fn each_planted_bug_of_the_storage_is_caught() {
             "h07_no_generation",
         ),
         (
-            "torn_or_rotten::h07_rot_of_the_last_record_is_told_from_a_torn_write_by_the_mark",
+            "torn_or_rotten::h07_the_mark_distinguishes_a_corrupt_last_record_from_a_torn_write",
             "h07_no_mark",
         ),
         (
@@ -37,28 +37,31 @@ fn each_planted_bug_of_the_storage_is_caught() {
             "h08_committed_not_saved",
         ),
         (
-            "faults::every_call_may_fail_once_and_nothing_answered_is_lost",
+            "faults::every_call_may_fail_once_without_losing_acknowledged_data",
             "fsync_retried",
         ),
-        ("merge::the_power_may_go_off_at_any_moment", "merge_not_synced"),
         (
-            "merge::the_power_may_go_off_while_a_file_is_made_ready_to_be_used_again",
+            "merge::a_trim_survives_a_power_cut_at_any_call",
+            "merge_not_synced",
+        ),
+        (
+            "merge::recycling_a_file_survives_a_power_cut_at_any_call",
             "reused_before_its_name_is_gone",
         ),
+        ("merge::an_open_file_is_not_recycled", "reused_while_open"),
         (
-            "merge::a_file_that_somebody_reads_is_not_used_again",
-            "reused_while_open",
+            "trim::a_trim_survives_a_power_cut_at_any_call",
+            "beginning_not_synced",
         ),
-        ("trim::the_power_may_go_off_at_any_moment", "beginning_not_synced"),
         (
-            "trim::the_power_may_go_off_at_any_moment",
+            "trim::a_trim_survives_a_power_cut_at_any_call",
             "trimmed_without_a_beginning",
         ),
         (
-            "merge::what_was_written_wrongly_replaces_nothing",
+            "merge::a_corrupt_merged_file_replaces_no_editlog",
             "merge_not_checked",
         ),
     ] {
-        assert_catches(&format!("segment::tests::{test}"), bug);
+        assert_catches(&format!("tests::{test}"), bug);
     }
 }

@@ -1,7 +1,7 @@
 //! Tests H7: corrupt records are replaced by the records of other nodes, and by nothing else.
 
 use super::*;
-use format::{Kind, Position, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
+use format::{EDITLOG_HEADER_BYTES, EditlogHeader, Kind, Position, RecordHeader};
 use proptest::prelude::*;
 
 fn salvage(node: &Node) -> Result<Salvage, OpenError> {
@@ -9,34 +9,38 @@ fn salvage(node: &Node) -> Result<Salvage, OpenError> {
     Salvage::open(&env, Path::new(DIR), &*node.metadata, &mut |_| {})
 }
 
-/// Acts as a peer whose whole log, `others`, is committed. Returns `gap`, adjusted to that log, and the records that fill it. Returns
-/// `None` if another gap must be closed first, or if `others` is too short.
-fn wanted(salvage: &Salvage, mut gap: Gap, others: &[LogRecord]) -> Option<(Gap, Vec<LogRecord>)> {
+/// Acts as a peer whose whole log, `peer_log`, is committed. Returns `gap`, adjusted to that log, and the records that fill it. Returns
+/// `None` if another gap must be closed first, or if `peer_log` is too short.
+fn fetch_from_peer(salvage: &Salvage, mut gap: Gap, peer_log: &[LogRecord]) -> Option<(Gap, Vec<LogRecord>)> {
     if gap.waits() {
         return None;
     }
-    others.get(..gap.first_wanted() as usize)?;
-    let id_at = |index: Option<u64>| index.map(|i| others[i as usize].id);
+    peer_log.get(..gap.first_wanted() as usize)?;
+    let id_at = |index: Option<u64>| index.map(|i| peer_log[i as usize].id);
     while gap.before() != id_at(gap.first_wanted().checked_sub(1)) {
         let term = id_at(gap.first_wanted().checked_sub(1)).unwrap().term;
-        let further_down = gap.first_wanted().checked_sub(2);
+        let earlier_index = gap.first_wanted().checked_sub(2);
         let index = gap.first_wanted() - 1;
         salvage.log_id_at(index).filter(|_| gap.may_step_back())?;
-        let before = match further_down {
+        let before = match earlier_index {
             Some(i) => Some(salvage.log_id_at(i)?),
             None => None,
         };
         gap = gap.stepped_back(index, term, before);
     }
-    let range = |gap: &Gap| gap.first_wanted() as usize..gap.end_wanted(|| others.len() as u64) as usize;
-    if let Some(later) = others.get(range(&gap))?.iter().find(|r| gap.is_later(r.id.term)) {
+    let range = |gap: &Gap| gap.first_wanted() as usize..gap.end_wanted(|| peer_log.len() as u64) as usize;
+    if let Some(later) = peer_log
+        .get(range(&gap))?
+        .iter()
+        .find(|r| gap.is_later(r.id.term))
+    {
         gap = gap.removed_from(later.id.index);
     }
-    Some((gap, others.get(range(&gap))?.to_vec()))
+    Some((gap, peer_log.get(range(&gap))?.to_vec()))
 }
 
 /// Repairs until the directory opens. Returns the number of closed gaps.
-pub(super) fn heal(node: &Node, others: &[LogRecord]) -> usize {
+pub(super) fn heal(node: &Node, peer_log: &[LogRecord]) -> usize {
     let mut closed = 0;
     for _ in 0..20 {
         match node.open() {
@@ -44,17 +48,17 @@ pub(super) fn heal(node: &Node, others: &[LogRecord]) -> usize {
             Err(OpenError::Rot { .. }) => {}
             Err(e) => panic!("{e}"),
         }
-        closed += try_heal(node, others).unwrap();
+        closed += try_heal(node, peer_log).unwrap();
     }
     panic!("it does not heal");
 }
 
 /// Closes the gaps that can be closed now. Returns their number.
-pub(super) fn try_heal(node: &Node, others: &[LogRecord]) -> Result<usize, OpenError> {
+pub(super) fn try_heal(node: &Node, peer_log: &[LogRecord]) -> Result<usize, OpenError> {
     let mut salvage = salvage(node)?;
     let mut closed = 0;
     for gap in salvage.gaps().to_vec() {
-        if let Some((gap, records)) = wanted(&salvage, gap, others) {
+        if let Some((gap, records)) = fetch_from_peer(&salvage, gap, peer_log) {
             let failed = |failure: Failure| OpenError::io("repair", Path::new(DIR))(failure.into());
             salvage.close_gap(&gap, &records).map_err(failed)?;
             closed += 1;
@@ -64,19 +68,19 @@ pub(super) fn try_heal(node: &Node, others: &[LogRecord]) -> Result<usize, OpenE
 }
 
 /// Returns the editlog, offset and header of every record.
-pub(super) fn places(node: &Node) -> Vec<(u32, u32, RecordHeader)> {
+pub(super) fn record_positions(node: &Node) -> Vec<(u32, u32, RecordHeader)> {
     let mut found = Vec::new();
-    for segment in 1..=node.last_segment() {
-        let Some(bytes) = node.segment_bytes(segment) else {
+    for editlog in 1..=node.last_editlog() {
+        let Some(bytes) = node.editlog_bytes(editlog) else {
             // This editlog was trimmed.
             continue;
         };
-        let (header, _) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();
-        let mut offset = SEGMENT_HEADER_BYTES;
+        let (header, _) = EditlogHeader::decode(&bytes[..EDITLOG_HEADER_BYTES as usize]).unwrap();
+        let mut offset = EDITLOG_HEADER_BYTES;
         while let Some(rest) = bytes.get(offset as usize..)
-            && let Some((h, _)) = RecordHeader::decode(rest, header.generation, Position { segment, offset })
+            && let Some((h, _)) = RecordHeader::decode(rest, header.generation, Position { editlog, offset })
         {
-            found.push((segment, offset, h));
+            found.push((editlog, offset, h));
             offset += h.span() as u32;
         }
     }
@@ -84,22 +88,22 @@ pub(super) fn places(node: &Node) -> Vec<(u32, u32, RecordHeader)> {
 }
 
 /// Works like `assert_eq`, but does not print every payload.
-fn assert_same(found: &[LogRecord], want: &[LogRecord], what: &str) {
+fn assert_same(found: &[LogRecord], want: &[LogRecord], case_name: &str) {
     let ids = |all: &[LogRecord]| all.iter().map(|r| r.id).collect::<Vec<_>>();
-    assert_eq!(ids(found), ids(want), "{what}");
-    assert!(found == want, "other payloads: {what}");
+    assert_eq!(ids(found), ids(want), "{case_name}");
+    assert!(found == want, "other payloads: {case_name}");
 }
 
-pub(super) fn flip(node: &Node, segment: u32, byte: u32) {
-    let lies = node.lies(segment);
-    node.files.flip_bit(&lies.path, lies.byte(byte), 3);
+pub(super) fn flip_bit_in_editlog(node: &Node, editlog: u32, byte: u32) {
+    let location = node.location(editlog);
+    node.files.flip_bit(&location.path, location.file_offset(byte), 3);
 }
 
 /// Writes a log of three editlogs with records, a truncation, seals and marks. It ends with a mark.
 pub(super) fn long_log(node: &Node) -> Vec<LogRecord> {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 12, 900);
-    storage.truncate_after(Some(8), Answer::default().done());
+    storage.truncate_after(Some(8), Completion::default().callback());
     fill(&storage, 2, 9, 30, 900);
     storage.idle();
     fill(&storage, 2, 30, 32, 900);
@@ -108,15 +112,15 @@ pub(super) fn long_log(node: &Node) -> Vec<LogRecord> {
 }
 
 #[test]
-fn every_single_record_can_rot_and_is_closed_again() {
+fn corruption_of_any_single_record_is_repaired() {
     let template = Node::new(1);
     let want = long_log(&template);
-    let all = places(&template);
+    let all = record_positions(&template);
     assert!(all.iter().any(|(s, ..)| *s >= 3));
     let (last, undecidable) = all.split_last().unwrap();
     assert_eq!(last.2.kind, Kind::Mark, "without it the last batch looks torn");
     let mut kinds = std::collections::BTreeMap::new();
-    for (segment, offset, header) in undecidable {
+    for (editlog, offset, header) in undecidable {
         // Corrupt the header, and the payload if there is one.
         for byte in [20, 70] {
             if byte == 70 && header.payload_bytes == 0 {
@@ -125,14 +129,14 @@ fn every_single_record_can_rot_and_is_closed_again() {
             let mut node = Node::new(1);
             assert_same(&long_log(&node), &want, "the same log");
             node.metadata = Arc::default();
-            flip(&node, *segment, offset + byte);
-            let damaged = node.bytes(&node.segment(*segment));
+            flip_bit_in_editlog(&node, *editlog, offset + byte);
+            let damaged = node.bytes(&node.editlog(*editlog));
             let closed = heal(&node, &want);
             let (storage, recovered) = node.open().unwrap();
             assert_eq!(recovered.truncated_bytes, 0);
-            let what = format!("{header:?} at {segment}/{offset}");
-            assert_same(&read_all(&storage).unwrap(), &want, &what);
-            let now = node.bytes(&node.segment(*segment));
+            let case_name = format!("{header:?} at {editlog}/{offset}");
+            assert_same(&read_all(&storage).unwrap(), &want, &case_name);
+            let now = node.bytes(&node.editlog(*editlog));
             assert!(now.starts_with(&damaged), "a byte of a segment was written twice");
             // The repaired log accepts appends like any other.
             fill(&storage, 3, 32, 40, 900);
@@ -152,36 +156,36 @@ fn every_single_record_can_rot_and_is_closed_again() {
 }
 
 #[test]
-fn a_damaged_or_lost_segment_header_is_told_by_others() {
+fn a_damaged_or_lost_editlog_header_is_rebuilt_from_copies() {
     let template = Node::new(1);
     let want = long_log(&template);
-    let segments = places(&template)
+    let editlogs = record_positions(&template)
         .iter()
-        .map(|(segment, ..)| *segment)
+        .map(|(editlog, ..)| *editlog)
         .max()
         .unwrap();
-    assert!(segments >= 3);
-    for segment in 1..=segments {
-        let spoil = |byte| move |node: &Node| flip(node, segment, byte);
+    assert!(editlogs >= 3);
+    for editlog in 1..=editlogs {
+        let spoil = |byte| move |node: &Node| flip_bit_in_editlog(node, editlog, byte);
         let flips = [9, 17, 30, 44, 52, 60, 66, 90, 2000, 2060, 2180, 4094].map(spoil);
         let flips = flips.iter().map(|f| f as &dyn Fn(&Node));
         let lose_block = |node: &Node| {
-            let path = node.segment(segment);
+            let path = node.editlog(editlog);
             let mut bytes = node.bytes(&path);
-            bytes[..SEGMENT_HEADER_BYTES as usize].fill(0);
+            bytes[..EDITLOG_HEADER_BYTES as usize].fill(0);
             node.files.put(&path, &bytes);
         };
         for spoil in flips.chain([&lose_block as &dyn Fn(&Node)]) {
             let mut node = Node::new(1);
             assert_same(&long_log(&node), &want, "the same log");
             node.metadata = Arc::default();
-            let whole = node.bytes(&node.segment(segment));
+            let whole = node.bytes(&node.editlog(editlog));
             spoil(&node);
-            assert_eq!(salvage(&node).unwrap().spoilt_headers(), [segment]);
+            assert_eq!(salvage(&node).unwrap().spoilt_headers(), [editlog]);
             let (storage, _) = node.open().unwrap();
             assert_same(&read_all(&storage).unwrap(), &want, "told by others");
             assert!(
-                node.bytes(&node.segment(segment)) == whole,
+                node.bytes(&node.editlog(editlog)) == whole,
                 "made again as it was"
             );
             fill(&storage, 3, 32, 60, 900);
@@ -193,33 +197,33 @@ fn a_damaged_or_lost_segment_header_is_told_by_others() {
 }
 
 /// Returns a node with the long log, in which a patch has replaced one corrupt record.
-pub(super) fn patched() -> (Node, Vec<LogRecord>) {
+pub(super) fn patched_node() -> (Node, Vec<LogRecord>) {
     let mut node = Node::new(1);
     let want = long_log(&node);
     node.metadata = Arc::default();
-    let (segment, offset, _) = places(&node)[4];
-    flip(&node, segment, offset + 70);
+    let (editlog, offset, _) = record_positions(&node)[4];
+    flip_bit_in_editlog(&node, editlog, offset + 70);
     assert_eq!(heal(&node, &want), 1);
     (node, want)
 }
 
 #[test]
-fn a_segment_that_was_patched_before_it_was_sealed_is_read_without_its_summary() {
+fn an_editlog_that_was_patched_before_it_was_sealed_is_read_without_its_summary() {
     let mut node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 5, 900);
     storage.idle();
     let want = read_all(&storage).unwrap();
     drop(storage);
-    let (segment, offset, _) = places(&node)[2];
-    flip(&node, segment, offset + 20);
+    let (editlog, offset, _) = record_positions(&node)[2];
+    flip_bit_in_editlog(&node, editlog, offset + 20);
     assert_eq!(heal(&node, &want), 1);
     // Records in the editlog itself now replace those of the patch.
     let (storage, _) = node.open().unwrap();
-    storage.truncate_after(None, Answer::default().done());
+    storage.truncate_after(None, Completion::default().callback());
     fill(&storage, 2, 0, 40, 900);
     let want: Vec<_> = (0..40).map(|i| record(2, i, payload(2, i, 900))).collect();
-    assert!(node.segment_bytes(3).is_some(), "it was sealed");
+    assert!(node.editlog_bytes(3).is_some(), "it was sealed");
     for (key, _) in node.metadata.all() {
         node.metadata.remove(&key).unwrap();
     }
@@ -231,7 +235,7 @@ fn a_segment_that_was_patched_before_it_was_sealed_is_read_without_its_summary()
 
 #[test]
 fn a_patch_that_rots_is_replaced() {
-    let (node, want) = patched();
+    let (node, want) = patched_node();
     for (number, byte) in (1..).zip([30, 4096 + 20, 4096 + 200]) {
         let patch = file::path_of(Path::new(DIR), file::PATCH_BIT | number);
         node.files.flip_bit(&patch, byte, 1);
@@ -252,12 +256,12 @@ fn a_crash_anywhere_in_a_repair_leaves_the_gap_or_the_patch() {
             let mut node = Node::new(seed);
             let want = long_log(&node);
             node.metadata = Arc::default();
-            let (segment, offset, _) = places(&node)[4];
-            flip(&node, segment, offset + 70);
+            let (editlog, offset, _) = record_positions(&node)[4];
+            flip_bit_in_editlog(&node, editlog, offset + 70);
             let mut salvage = salvage(&node).unwrap();
             let gap = salvage.gaps()[0];
             node.files.power_off_after(calls);
-            let (gap, records) = wanted(&salvage, gap, &want).unwrap();
+            let (gap, records) = fetch_from_peer(&salvage, gap, &want).unwrap();
             let done = salvage.close_gap(&gap, &records).is_ok();
             drop(salvage);
             node.files.power_cut(seed);
@@ -279,24 +283,24 @@ fn a_crash_anywhere_in_a_repair_leaves_the_gap_or_the_patch() {
 }
 
 #[test]
-fn a_gap_waits_for_the_one_before_it_rather_than_step_back() {
+fn a_later_gap_waits_until_the_earlier_gap_is_closed() {
     // The first gap held the truncation that replaced record 0. The repair must not attribute that truncation to the second gap.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 1, 0);
-    storage.truncate_after(None, Answer::default().done());
+    storage.truncate_after(None, Completion::default().callback());
     fill(&storage, 2, 0, 4, 0);
-    storage.truncate_after(Some(0), Answer::default().done());
+    storage.truncate_after(Some(0), Completion::default().callback());
     fill(&storage, 3, 1, 2, 0);
     storage.idle();
     let want = read_all(&storage).unwrap();
     drop(storage);
-    for (segment, offset, header) in places(&node) {
+    for (editlog, offset, header) in record_positions(&node) {
         let second_removal = header.kind == Kind::Truncate && header.index == 1;
         if matches!(header.kind, Kind::Log(_)) && header.index < 2 && header.term > 1
             || header.kind == Kind::Truncate && !second_removal
         {
-            flip(&node, segment, offset + 20);
+            flip_bit_in_editlog(&node, editlog, offset + 20);
         }
     }
     let first_pass = salvage(&node).unwrap();
@@ -305,7 +309,7 @@ fn a_gap_waits_for_the_one_before_it_rather_than_step_back() {
         gaps.iter().map(Gap::may_step_back).collect::<Vec<_>>(),
         [true, false]
     );
-    assert!(wanted(&first_pass, gaps[1], &want).is_none());
+    assert!(fetch_from_peer(&first_pass, gaps[1], &want).is_none());
     drop(first_pass);
     heal(&node, &want);
     assert_same(&read_all(&node.open().unwrap().0).unwrap(), &want, "healed");
@@ -315,8 +319,8 @@ fn a_gap_waits_for_the_one_before_it_rather_than_step_back() {
 fn rot_that_is_found_by_a_reader_is_repaired_at_the_next_start() {
     let node = Node::new(1);
     let want = long_log(&node);
-    let (segment, offset, header) = places(&node)[4];
-    flip(&node, segment, offset + 70);
+    let (editlog, offset, header) = record_positions(&node)[4];
+    flip_bit_in_editlog(&node, editlog, offset + 70);
     // The start skips the scan, because the editlog has a summary.
     let (storage, _) = node.open().unwrap();
     let read = ready(storage.read(header.index, header.index + 1, 1));
@@ -341,7 +345,7 @@ fn histories(shape: &[(prop::sample::Index, prop::sample::Index, u64)]) -> Vec<V
 
 proptest! {
     #[test]
-    fn whatever_rots_below_the_last_mark_is_closed_by_what_others_have(
+    fn peers_repair_any_corruption_below_the_last_mark(
         shape in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 1u64..9), 1..6),
         follows in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 1..8),
         small in any::<bool>(),
@@ -353,16 +357,16 @@ proptest! {
         let size = |term: u64, index: u64| if small { 0 } else { ((term * 977 + index * 613) % 2500) as usize };
         let log_record = |term: u64, index: u64| record(term, index, payload(term, index, size(term, index)));
         // The node receives whole logs or prefixes from any of the leaders.
-        let mut stands: Vec<u64> = Vec::new();
+        let mut node_terms: Vec<u64> = Vec::new();
         let mut switch = |log: &[u64]| {
-            let same = stands.iter().zip(log).take_while(|(a, b)| a == b).count();
-            if same < stands.len() && same < log.len() {
-                storage.truncate_after((same as u64).checked_sub(1), Answer::default().done());
-                stands.truncate(same);
+            let same = node_terms.iter().zip(log).take_while(|(a, b)| a == b).count();
+            if same < node_terms.len() && same < log.len() {
+                storage.truncate_after((same as u64).checked_sub(1), Completion::default().callback());
+                node_terms.truncate(same);
             }
-            for term in log.iter().skip(stands.len()) {
-                append(&storage, vec![log_record(*term, stands.len() as u64)]);
-                stands.push(*term);
+            for term in log.iter().skip(node_terms.len()) {
+                append(&storage, vec![log_record(*term, node_terms.len() as u64)]);
+                node_terms.push(*term);
             }
         };
         for (which, upto) in &follows {
@@ -372,29 +376,29 @@ proptest! {
         // In the end this whole log is committed, and so are further records that only the peers have.
         let log = logs.iter().max_by_key(|log| (log.last().copied(), log.len())).unwrap();
         switch(log);
-        let length = stands.len() as u64;
+        let length = node_terms.len() as u64;
         storage.idle();
         let want = read_all(&storage).unwrap();
         drop(storage);
-        prop_assume!(stands == *log);
+        prop_assume!(node_terms == *log);
         node.metadata = Arc::default();
-        let all = places(&node);
+        let all = record_positions(&node);
         let (last, before) = all.split_last().unwrap();
         prop_assert_eq!(last.2.kind, Kind::Mark);
         prop_assume!(!before.is_empty());
         for (at, bit) in &flips {
-            let (segment, offset, header) = &before[at.index(before.len())];
+            let (editlog, offset, header) = &before[at.index(before.len())];
             let byte = at.index(header.span() as usize) as u32;
-            node.files.flip_bit(&node.segment(*segment), u64::from(offset + byte), *bit);
+            node.files.flip_bit(&node.editlog(*editlog), u64::from(offset + byte), *bit);
         }
-        let mut others = want.clone();
-        others.extend((length..60).map(|i| record(9, i, payload(9, i, 300))));
-        heal(&node, &others);
+        let mut peer_log = want.clone();
+        peer_log.extend((length..60).map(|i| record(9, i, payload(9, i, 300))));
+        heal(&node, &peer_log);
         let (storage, recovered) = node.open().unwrap();
         prop_assert_eq!(recovered.truncated_bytes, 0);
         let found = read_all(&storage).unwrap();
         prop_assert!(found.len() >= want.len(), "{} of {} are there", found.len(), want.len());
-        assert_same(&found, &others[..found.len()], "healed");
+        assert_same(&found, &peer_log[..found.len()], "healed");
         let next = found.len() as u64;
         fill(&storage, 10, next, next + 3, 700);
         let more = read_all(&storage).unwrap();

@@ -1,24 +1,24 @@
 //! Tests H7: the scrub, which rereads all files, finds corruption in data that no reader asks for.
 
-use super::repair::{flip, heal, long_log, patched, places};
+use super::repair::{flip_bit_in_editlog, heal, long_log, patched_node, record_positions};
 use super::*;
 use format::Kind;
 use redoubt_env::sim_files::{Call, Fault};
 use std::time::Duration;
 
 fn check(storage: &Storage) -> Checked {
-    let mut heard = 0;
+    let mut reported_bytes = 0;
     let checked = storage.check(&mut |bytes| {
-        heard += bytes;
+        reported_bytes += bytes;
         true
     });
-    assert_eq!(heard, checked.bytes);
+    assert_eq!(reported_bytes, checked.bytes);
     assert_eq!(checked.unchecked, Vec::<String>::new());
     checked
 }
 
 #[test]
-fn a_whole_log_is_found_whole_wherever_it_was_cut_or_repaired() {
+fn the_scrub_finds_no_damage_after_cuts_and_repairs() {
     let mut node = Node::new(1);
     let want = long_log(&node);
     // Create a torn end, which the next start cuts off.
@@ -29,7 +29,7 @@ fn a_whole_log_is_found_whole_wherever_it_was_cut_or_repaired() {
             record(2, 32, payload(2, 32, 3000)),
             record(2, 33, payload(2, 33, 3000)),
         ],
-        Answer::default().done(),
+        Completion::default().callback(),
     );
     drop(storage);
     (0..)
@@ -48,46 +48,46 @@ fn a_whole_log_is_found_whole_wherever_it_was_cut_or_repaired() {
     let want = read_all(&storage).unwrap();
     let clean = check(&storage);
     assert_eq!((clean.rot.len(), clean.mended.len()), (0, 0));
-    let lies: u64 = places(&node).iter().map(|(.., h)| h.span()).sum();
+    let record_bytes: u64 = record_positions(&node).iter().map(|(.., h)| h.span()).sum();
     assert!(
-        clean.bytes > lies,
-        "{} bytes were read, {lies} lie there",
+        clean.bytes > record_bytes,
+        "{} bytes were read, {record_bytes} lie there",
         clean.bytes
     );
     drop(storage);
     // Add a patch for a record, a patch for a seal, and a damaged header that must be rebuilt.
     node.metadata = Arc::default();
-    let all = places(&node);
+    let all = record_positions(&node);
     let record = all.iter().find(|(.., h)| h.payload_bytes > 0).unwrap();
     let seal = all.iter().find(|(.., h)| h.kind == Kind::Seal).unwrap();
-    flip(&node, record.0, record.1 + 70);
-    flip(&node, seal.0, seal.1 + 20);
+    flip_bit_in_editlog(&node, record.0, record.1 + 70);
+    flip_bit_in_editlog(&node, seal.0, seal.1 + 20);
     assert_eq!(heal(&node, &want), 2);
-    flip(&node, 3, 100);
+    flip_bit_in_editlog(&node, 3, 100);
     let (storage, _) = node.open().unwrap();
     assert_eq!(check(&storage).rot, []);
     assert_eq!(*storage.rot().borrow(), None);
 }
 
 #[test]
-fn whatever_rots_is_found_and_healed_at_the_next_opening() {
+fn any_corrupt_record_is_found_and_repaired_at_the_next_start() {
     let template = Node::new(1);
     long_log(&template);
-    for (segment, offset, header) in places(&template) {
+    for (editlog, offset, header) in record_positions(&template) {
         let node = Node::new(1);
         let want = long_log(&node);
         let (storage, _) = node.open().unwrap();
         let byte = if header.payload_bytes > 0 { 70 } else { 20 };
-        flip(&node, segment, offset + byte);
+        flip_bit_in_editlog(&node, editlog, offset + byte);
         let rot = Rot {
-            path: node.segment(segment),
-            segment: Some(segment),
+            path: node.editlog(editlog),
+            segment: Some(editlog),
             offset: offset.into(),
         };
         assert_eq!(check(&storage).rot, std::slice::from_ref(&rot), "{header:?}");
         assert_eq!(*storage.rot().borrow(), Some(rot), "{header:?}");
         // A clean close marks the end. Otherwise damage there would look like a torn write.
-        storage.close(Answer::default().done());
+        storage.close(Completion::default().callback());
         drop(storage);
         heal(&node, &want);
         let (storage, _) = node.open().unwrap();
@@ -98,16 +98,16 @@ fn whatever_rots_is_found_and_healed_at_the_next_opening() {
 }
 
 #[test]
-fn what_is_durable_but_not_yet_marked_is_looked_at_too() {
+fn the_scrub_checks_durable_records_without_a_mark() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 3, 500);
-    let (segment, offset, _) = places(&node)[2];
-    flip(&node, segment, offset + 70);
+    let (editlog, offset, _) = record_positions(&node)[2];
+    flip_bit_in_editlog(&node, editlog, offset + 70);
     assert_eq!(check(&storage).rot[0].offset, u64::from(offset));
-    let answer = Answer::default();
-    storage.close(answer.done());
-    assert!(answer.is_ok());
+    let completion = Completion::default();
+    storage.close(completion.callback());
+    assert!(completion.is_ok());
     assert!(
         matches!(node.open(), Err(OpenError::Rot { index: 2, .. })),
         "closed in order, it is rot, and not torn"
@@ -116,7 +116,7 @@ fn what_is_durable_but_not_yet_marked_is_looked_at_too() {
 
 #[test]
 fn a_patch_that_rots_is_found() {
-    let (node, want) = patched();
+    let (node, want) = patched_node();
     let (storage, _) = node.open().unwrap();
     let patch = file::path_of(Path::new(DIR), file::PATCH_BIT | 1);
     node.files.flip_bit(&patch, 4096 + 100, 0);
@@ -136,7 +136,7 @@ fn h05_a_copy_of_the_vote_that_rots_is_made_again() {
     };
     for bad in [100, 4096 + 30] {
         let (storage, _) = node.open().unwrap();
-        storage.save_vote(vote, Answer::default().done());
+        storage.save_vote(vote, Completion::default().callback());
         let path = Path::new(DIR).join("vote");
         let whole = node.bytes(&path);
         node.files.flip_bit(&path, bad, 2);
@@ -149,7 +149,7 @@ fn h05_a_copy_of_the_vote_that_rots_is_made_again() {
 }
 
 #[test]
-fn what_the_disk_cannot_read_is_repaired_like_what_it_reads_wrongly() {
+fn unreadable_sectors_are_repaired_like_corrupt_bytes() {
     let mut node = Node::new(1);
     let want = long_log(&node);
     node.metadata = Arc::default();
@@ -190,20 +190,20 @@ fn the_scrubbing_thread_finds_rot_by_itself_and_ends_with_its_storage() {
     node.options.execution = Execution::Threads;
     node.options.scrub_every = Duration::from_millis(1);
     let (storage, _) = node.open().unwrap();
-    let (segment, offset, _) = places(&node)[4];
-    flip(&node, segment, offset + 70);
+    let (editlog, offset, _) = record_positions(&node)[4];
+    flip_bit_in_editlog(&node, editlog, offset + 70);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let mut rot = storage.rot();
     runtime.block_on(async {
         assert!(rot.wait_for(Option::is_some).await.is_ok());
     });
-    assert_eq!(rot.borrow().as_ref().unwrap().segment, Some(segment));
+    assert_eq!(rot.borrow().as_ref().unwrap().segment, Some(editlog));
     drop(storage);
     runtime.block_on(async { while rot.changed().await.is_ok() {} });
 }
 
 #[test]
-fn what_comes_after_the_end_is_answered() {
+fn operations_after_the_close_complete_with_an_error() {
     let mut node = Node::new(1);
     node.options.execution = Execution::Threads;
     let (storage, _) = node.open().unwrap();

@@ -4,94 +4,116 @@ use super::*;
 use crate::files::spares::Space;
 use std::time::Duration;
 
-const SEGMENT: u64 = 16 * 1024;
+const EDITLOG: u64 = 16 * 1024;
 
 fn space(node: &Node) -> Space {
     let files: Arc<dyn redoubt_env::files::Files> = Arc::new(node.files.clone());
     files.create_dir(Path::new(DIR)).unwrap();
     let options = Options {
-        reserve_bytes: 2 * SEGMENT,
+        reserve_bytes: 2 * EDITLOG,
         ..node.options
     };
     Space::open(&Env::real().with_files(files), Path::new(DIR), &options).unwrap()
 }
 
-fn room(space: &Space) -> Room {
-    *space.room().borrow()
+fn free_space_level(space: &Space) -> FreeSpace {
+    *space.free_space().borrow()
 }
 
-fn provide(space: &Space) -> usize {
-    (0..).find(|_| !space.provide().unwrap()).unwrap()
+fn make_all_spares(space: &Space) -> usize {
+    (0..).find(|_| !space.allocate_step().unwrap()).unwrap()
 }
 
 #[test]
 fn spares_are_made_until_the_disk_is_full_and_again_when_it_is_not() {
     let node = Node::new(1);
     let files = || node.files.free_space();
-    let one = space(&node);
-    one.active_has(SEGMENT);
-    assert_eq!(provide(&one), 3, "the next segment, and two of reserve");
+    let first_space = space(&node);
+    first_space.set_active_free_bytes(EDITLOG);
+    assert_eq!(
+        make_all_spares(&first_space),
+        3,
+        "the next segment, and two of reserve"
+    );
     // Other programs take all free space.
     node.files.set_capacity(Some(0));
     assert_eq!(
-        (files(), provide(&one), room(&one)),
-        (0, 0, Room::Plenty),
+        (
+            files(),
+            make_all_spares(&first_space),
+            free_space_level(&first_space)
+        ),
+        (0, 0, FreeSpace::Plenty),
         "nothing is missing"
     );
-    let taken = one.take().unwrap();
-    assert_eq!(room(&one), Room::Plenty, "another may be made in a moment");
-    assert_eq!((provide(&one), room(&one)), (0, Room::Low));
-    one.active_has(0);
-    assert_eq!(room(&one), Room::Low, "the reserve is whole");
-    one.take().unwrap();
-    one.active_has(SEGMENT);
-    assert_eq!(room(&one), Room::Low);
-    one.take().unwrap();
-    one.active_has(SEGMENT / 2);
-    assert_eq!(room(&one), Room::None);
-    assert_eq!(one.take(), None);
+    let taken = first_space.take().unwrap();
+    assert_eq!(
+        free_space_level(&first_space),
+        FreeSpace::Plenty,
+        "another may be made in a moment"
+    );
+    assert_eq!(
+        (make_all_spares(&first_space), free_space_level(&first_space)),
+        (0, FreeSpace::Low)
+    );
+    first_space.set_active_free_bytes(0);
+    assert_eq!(
+        free_space_level(&first_space),
+        FreeSpace::Low,
+        "the reserve is whole"
+    );
+    first_space.take().unwrap();
+    first_space.set_active_free_bytes(EDITLOG);
+    assert_eq!(free_space_level(&first_space), FreeSpace::Low);
+    first_space.take().unwrap();
+    first_space.set_active_free_bytes(EDITLOG / 2);
+    assert_eq!(free_space_level(&first_space), FreeSpace::None);
+    assert_eq!(first_space.take(), None);
     node.files.set_capacity(None);
-    assert_eq!((provide(&one), room(&one)), (3, Room::Plenty));
+    assert_eq!(
+        (make_all_spares(&first_space), free_space_level(&first_space)),
+        (3, FreeSpace::Plenty)
+    );
     assert_eq!(taken.filled, 0);
 }
 
 #[test]
 fn spares_are_taken_over_at_the_next_opening_unless_they_have_the_wrong_size() {
     let node = Node::new(1);
-    let one = space(&node);
-    provide(&one);
-    let again = space(&node);
-    assert_eq!(provide(&again), 0);
+    let first_space = space(&node);
+    make_all_spares(&first_space);
+    let second_space = space(&node);
+    assert_eq!(make_all_spares(&second_space), 0);
     let file = redoubt_env::files::Files::open(
         &node.files,
-        &again.take().unwrap().path,
+        &second_space.take().unwrap().path,
         redoubt_env::files::Mode::Write,
     );
-    file.unwrap().set_len(SEGMENT + 1).unwrap();
-    assert_eq!(provide(&space(&node)), 1);
+    file.unwrap().set_len(EDITLOG + 1).unwrap();
+    assert_eq!(make_all_spares(&space(&node)), 1);
 }
 
 #[test]
-fn the_spare_that_comes_next_is_filled_once_its_turn_is_near() {
+fn the_next_spare_is_zeroed_shortly_before_it_is_needed() {
     let node = Node::new(1);
-    let one = space(&node);
-    one.active_has(SEGMENT);
-    provide(&one);
-    assert_eq!(one.take().unwrap().filled, 0);
-    provide(&one);
-    one.active_has(SEGMENT / 4);
-    provide(&one);
-    assert_eq!(one.take().unwrap().filled, SEGMENT);
+    let first_space = space(&node);
+    first_space.set_active_free_bytes(EDITLOG);
+    make_all_spares(&first_space);
+    assert_eq!(first_space.take().unwrap().filled, 0);
+    make_all_spares(&first_space);
+    first_space.set_active_free_bytes(EDITLOG / 4);
+    make_all_spares(&first_space);
+    assert_eq!(first_space.take().unwrap().filled, EDITLOG);
 }
 
 /// Appends until the disk is full and the log's space has dropped to `until`. Returns the next index. On a busy machine, the log may use
 /// spares faster than they are made. This function then waits, as a real node's admission does.
-fn fill_up(node: &Node, storage: &Storage, from: u64, until: Room) -> u64 {
-    let is_full = || node.files.free_space() < SEGMENT + 8192;
+fn fill_up(node: &Node, storage: &Storage, from: u64, until: FreeSpace) -> u64 {
+    let is_full = || node.files.free_space() < EDITLOG + 8192;
     let mut next = from;
     let (tx, rx) = std::sync::mpsc::channel();
     loop {
-        if *storage.room().borrow() >= until {
+        if *storage.space().borrow() >= until {
             if is_full() {
                 return next;
             }
@@ -114,17 +136,17 @@ fn close(storage: Storage) {
 }
 
 #[test]
-fn h04_no_write_fails_for_want_of_space_and_all_goes_on_by_itself_when_there_is_some() {
+fn h04_no_write_fails_on_a_full_disk_and_appends_resume_later() {
     let mut node = Node::new(1);
     node.options.execution = Execution::Threads;
-    node.options.reserve_bytes = 4 * SEGMENT;
-    node.files.set_capacity(Some(40 * SEGMENT));
+    node.options.reserve_bytes = 4 * EDITLOG;
+    node.files.set_capacity(Some(40 * EDITLOG));
     let (storage, _) = node.open().unwrap();
-    let low = fill_up(&node, &storage, 0, Room::Low);
-    let none = fill_up(&node, &storage, low, Room::None);
+    let low = fill_up(&node, &storage, 0, FreeSpace::Low);
+    let none = fill_up(&node, &storage, low, FreeSpace::None);
     let between = (none - low) * 1000;
     assert!(
-        between >= SEGMENT,
+        between >= EDITLOG,
         "only {between} bytes were left for control entries"
     );
     assert!(storage.failed().borrow().is_none());
@@ -136,8 +158,13 @@ fn h04_no_write_fails_for_want_of_space_and_all_goes_on_by_itself_when_there_is_
         .build()
         .unwrap();
     runtime.block_on(async {
-        let mut room = storage.room();
-        assert!(room.wait_for(|r| *r != Room::Plenty).await.is_ok());
+        let mut free_space_level = storage.space();
+        assert!(
+            free_space_level
+                .wait_for(|r| *r != FreeSpace::Plenty)
+                .await
+                .is_ok()
+        );
         let read = storage.read(0, 1, 1).await.unwrap();
         assert_eq!(read[0].payload, payload(1, 0, 1000));
     });
@@ -151,8 +178,13 @@ fn h04_no_write_fails_for_want_of_space_and_all_goes_on_by_itself_when_there_is_
     rx.recv_timeout(Duration::from_secs(10)).unwrap().unwrap();
     node.files.set_capacity(None);
     runtime.block_on(async {
-        let mut room = storage.room();
-        assert!(room.wait_for(|r| *r == Room::Plenty).await.is_ok());
+        let mut free_space_level = storage.space();
+        assert!(
+            free_space_level
+                .wait_for(|r| *r == FreeSpace::Plenty)
+                .await
+                .is_ok()
+        );
     });
     for i in none..none + 100 {
         let (tx, rx) = std::sync::mpsc::channel();

@@ -1,15 +1,15 @@
 //! Tests H7: recovery cuts off a torn (interrupted) write, but never cuts off corruption. Records that were cut off never come back.
 
 use super::*;
-use format::{Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader};
+use format::{EDITLOG_HEADER_BYTES, EditlogHeader, Kind, Position, RECORD_HEADER_BYTES, RecordHeader};
 use proptest::prelude::*;
 
 /// Returns every valid record header in an editlog, in order.
-fn headers(node: &Node, segment: u32) -> Vec<(u32, RecordHeader)> {
-    let bytes = node.bytes(&node.segment(segment));
-    let (header, _) = SegmentHeader::decode(&bytes[..SEGMENT_HEADER_BYTES as usize]).unwrap();
-    let at = |offset| Position { segment, offset };
-    (SEGMENT_HEADER_BYTES..bytes.len() as u32)
+fn headers(node: &Node, editlog: u32) -> Vec<(u32, RecordHeader)> {
+    let bytes = node.bytes(&node.editlog(editlog));
+    let (header, _) = EditlogHeader::decode(&bytes[..EDITLOG_HEADER_BYTES as usize]).unwrap();
+    let at = |offset| Position { editlog, offset };
+    (EDITLOG_HEADER_BYTES..bytes.len() as u32)
         .filter_map(|o| {
             Some((
                 o,
@@ -19,18 +19,18 @@ fn headers(node: &Node, segment: u32) -> Vec<(u32, RecordHeader)> {
         .collect()
 }
 
-fn offset_of(node: &Node, segment: u32, index: u64) -> u32 {
-    let is_it = |h: &RecordHeader| matches!(h.kind, Kind::Log(_)) && h.index == index;
-    headers(node, segment)
+fn offset_of(node: &Node, editlog: u32, index: u64) -> u32 {
+    let is_wanted = |h: &RecordHeader| matches!(h.kind, Kind::Log(_)) && h.index == index;
+    headers(node, editlog)
         .into_iter()
-        .find(|(_, h)| is_it(h))
+        .find(|(_, h)| is_wanted(h))
         .unwrap()
         .0
 }
 
 /// Overwrites a sector with zeros, as if it had never reached the disk.
-fn lose_sector(node: &Node, segment: u32, offset: u32) {
-    let path = node.segment(segment);
+fn lose_sector(node: &Node, editlog: u32, offset: u32) {
+    let path = node.editlog(editlog);
     let mut bytes = node.bytes(&path);
     let from = offset as usize / 512 * 512;
     bytes[from..from + 512].fill(0);
@@ -87,10 +87,10 @@ fn h07_rot_below_the_mark_is_not_cut() {
         drop(storage);
         let before = node.files.clone();
         let offset = offset_of(&node, 1, 4);
-        node.files.flip_bit(&node.segment(1), u64::from(offset) + 70, 2);
+        node.files.flip_bit(&node.editlog(1), u64::from(offset) + 70, 2);
         // Even without the idle mark, the batch of record 5 states that record 4 was durable.
         let Err(OpenError::Rot {
-            segment,
+            segment: editlog,
             position,
             index,
             ..
@@ -98,74 +98,77 @@ fn h07_rot_below_the_mark_is_not_cut() {
         else {
             panic!("rot was not refused, marked {marked}");
         };
-        assert_eq!((segment, position, index), (1, offset, 4));
+        assert_eq!((editlog, position, index), (1, offset, 4));
         assert_eq!(
-            node.bytes(&node.segment(1)),
-            before.contents(&node.segment(1)).unwrap(),
+            node.bytes(&node.editlog(1)),
+            before.contents(&node.editlog(1)).unwrap(),
             "nothing is changed"
         );
-        node.files.flip_bit(&node.segment(1), u64::from(offset) + 70, 2);
+        node.files.flip_bit(&node.editlog(1), u64::from(offset) + 70, 2);
         assert_eq!(last_index(&node.open().unwrap().1), Some(5), "restored");
     }
 }
 
 #[test]
-fn h07_rot_of_the_last_record_is_told_from_a_torn_write_by_the_mark() {
+fn h07_the_mark_distinguishes_a_corrupt_last_record_from_a_torn_write() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 6, 100);
-    let beside = Path::new(DIR).join(end::END);
-    let earlier = node.bytes(&beside);
+    let end_file = Path::new(DIR).join(end::END);
+    let earlier = node.bytes(&end_file);
     storage.idle();
     drop(storage);
     // Restore the older file `end`, so that only the mark is evidence. This state can occur, because the mark is written before that file.
-    node.files.put(&beside, &earlier);
+    node.files.put(&end_file, &earlier);
     node.files
-        .flip_bit(&node.segment(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
+        .flip_bit(&node.editlog(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
     assert!(matches!(node.open(), Err(OpenError::Rot { index: 5, .. })));
 }
 
 #[test]
-fn h07_what_remains_undecidable_is_rot_of_the_last_batch_and_its_mark_until_the_log_was_quiet() {
+fn h07_a_corrupt_last_batch_and_mark_look_torn_without_the_end_file() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 6, 100);
-    let beside = Path::new(DIR).join(end::END);
-    let earlier = node.bytes(&beside);
+    let end_file = Path::new(DIR).join(end::END);
+    let earlier = node.bytes(&end_file);
     storage.idle();
     drop(storage);
-    let quiet = node.bytes(&beside);
+    let quiet = node.bytes(&end_file);
     assert_ne!(quiet, earlier);
     let (mark, _) = headers(&node, 1)
         .into_iter()
         .find(|(_, h)| h.kind == Kind::Mark)
         .unwrap();
     node.files
-        .flip_bit(&node.segment(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
-    node.files.flip_bit(&node.segment(1), u64::from(mark) + 20, 2);
+        .flip_bit(&node.editlog(1), u64::from(offset_of(&node, 1, 5)) + 70, 2);
+    node.files.flip_bit(&node.editlog(1), u64::from(mark) + 20, 2);
     assert!(
         matches!(node.open(), Err(OpenError::Rot { index: 5, .. })),
         "the file beside the log tells"
     );
-    node.files.put(&beside, &earlier);
+    node.files.put(&end_file, &earlier);
     // This looks exactly like a torn write, as docs/disk-format.md says.
     assert_eq!(last_index(&node.open().unwrap().1), Some(4));
 }
 
 #[test]
-fn h07_the_header_of_an_unused_segment_is_a_witness_too() {
+fn h07_an_unused_editlogs_header_proves_earlier_records_durable() {
     // The process crashes after it creates the next editlog and before the seal. Then the last record is corrupted. Nothing in its own file
     // shows that it was durable, but the unused editlog's header does.
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 7, 1600);
     node.files.power_off_after(7);
-    storage.append(vec![record(1, 7, payload(1, 7, 1600))], Answer::default().done());
+    storage.append(
+        vec![record(1, 7, payload(1, 7, 1600))],
+        Completion::default().callback(),
+    );
     drop(storage);
     node.files.kill();
-    assert!(node.files.contents(&node.segment(2)).is_some());
+    assert!(node.files.contents(&node.editlog(2)).is_some());
     assert!(headers(&node, 1).iter().all(|(_, h)| h.kind != Kind::Seal));
-    let path = node.segment(1);
+    let path = node.editlog(1);
     let rotten = u64::from(offset_of(&node, 1, 6)) + 70;
     node.files.flip_bit(&path, rotten, 2);
     assert!(matches!(node.open(), Err(OpenError::Rot { index: 6, .. })));
@@ -178,9 +181,9 @@ fn h07_truncated_suffix_stays_dead() {
     let node = Node::new(1);
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 30, 900);
-    let answer = Answer::default();
-    storage.truncate_after(Some(4), answer.done());
-    assert!(answer.is_ok());
+    let completion = Completion::default();
+    storage.truncate_after(Some(4), completion.callback());
+    assert!(completion.is_ok());
     drop(storage);
     node.files.power_cut(1);
     let (storage, recovered) = node.open().unwrap();
@@ -204,12 +207,12 @@ fn h07_truncated_suffix_stays_dead() {
     drop(storage);
     // Damage to the truncation record does not bring the old records back either.
     let found = (1..9).flat_map(|s| headers(&node, s).into_iter().map(move |(o, h)| (s, o, h)));
-    let (segment, offset, _) = found
+    let (editlog, offset, _) = found
         .into_iter()
         .find(|(_, _, h)| h.kind == Kind::Truncate)
         .unwrap();
     node.files
-        .flip_bit(&node.segment(segment), u64::from(offset) + 33, 0);
+        .flip_bit(&node.editlog(editlog), u64::from(offset) + 33, 0);
     assert!(matches!(node.open(), Err(OpenError::Rot { index: 5, .. })));
 }
 
@@ -221,14 +224,14 @@ fn h07_records_of_an_older_file_in_the_same_place_stay_dead() {
     fill(&storage, 1, 0, 9, 100);
     storage.idle();
     drop(storage);
-    let old = node.bytes(&node.segment(1));
+    let old = node.bytes(&node.editlog(1));
     let fresh = Node::new(2);
     let (storage, _) = fresh.open().unwrap();
     drop(storage);
-    let path = fresh.segment(1);
+    let path = fresh.editlog(1);
     let mut mixed = fresh.bytes(&path);
     mixed.resize(old.len(), 0);
-    mixed[SEGMENT_HEADER_BYTES as usize..].copy_from_slice(&old[SEGMENT_HEADER_BYTES as usize..]);
+    mixed[EDITLOG_HEADER_BYTES as usize..].copy_from_slice(&old[EDITLOG_HEADER_BYTES as usize..]);
     fresh.files.put(&path, &mixed);
     let (storage, recovered) = fresh.open().unwrap();
     assert_eq!(recovered.last, None);
@@ -244,10 +247,10 @@ fn a_damaged_record_is_never_handed_out() {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 40, 1500);
     drop(storage);
-    let (segment, index) = (2, headers(&node, 2)[3].1.index);
-    let payload_at = offset_of(&node, segment, index) + RECORD_HEADER_BYTES;
+    let (editlog, index) = (2, headers(&node, 2)[3].1.index);
+    let payload_at = offset_of(&node, editlog, index) + RECORD_HEADER_BYTES;
     node.files
-        .flip_bit(&node.segment(segment), u64::from(payload_at) + 700, 5);
+        .flip_bit(&node.editlog(editlog), u64::from(payload_at) + 700, 5);
     // The start skips the sealed editlog because of its summary, so only a read finds the corruption.
     let (storage, _) = node.open().unwrap();
     let before = ready(storage.read(0, 40, u64::MAX)).unwrap();
@@ -266,7 +269,7 @@ fn a_damaged_record_is_never_handed_out() {
         "and what lies behind"
     );
     drop(storage);
-    node.metadata.remove(&summary::key(segment)).unwrap();
+    node.metadata.remove(&summary::key(editlog)).unwrap();
     assert!(matches!(node.open(), Err(OpenError::Rot { index: i, .. }) if i == index));
 }
 
@@ -305,9 +308,9 @@ fn a_crash_anywhere_in_a_roll_loses_nothing() {
             let (storage, _) = node.open().unwrap();
             fill(&storage, 1, 0, 7, 1600);
             node.files.power_off_after(calls);
-            let answer = Answer::default();
-            storage.append(vec![record(1, 7, payload(1, 7, 1600))], answer.done());
-            let acked = answer.is_ok();
+            let completion = Completion::default();
+            storage.append(vec![record(1, 7, payload(1, 7, 1600))], completion.callback());
+            let acked = completion.is_ok();
             drop(storage);
             if seed % 2 == 0 {
                 // The process dies first. The next process finds its writes in the page cache and continues, and then the power fails.
@@ -339,7 +342,7 @@ proptest! {
     fn one_flipped_bit_is_refused_or_harmless(
         sizes in prop::collection::vec(0usize..2500, 1..30),
         cut in 0u64..30,
-        segment: prop::sample::Index,
+        editlog: prop::sample::Index,
         byte: prop::sample::Index,
         bit in 0u8..8,
         summaries: bool,
@@ -350,7 +353,7 @@ proptest! {
             append(&storage, vec![record(1, i, payload(1, i, *size))]);
         }
         if cut < sizes.len() as u64 {
-            storage.truncate_after(Some(cut), Answer::default().done());
+            storage.truncate_after(Some(cut), Completion::default().callback());
             fill(&storage, 2, cut + 1, cut + 3, 300);
         }
         storage.idle();
@@ -359,9 +362,9 @@ proptest! {
         if !summaries {
             node.metadata = Arc::default();
         }
-        let segments: Vec<_> = node.files.paths().into_iter().filter(|p| p.starts_with("/node/editlog")
+        let editlogs: Vec<_> = node.files.paths().into_iter().filter(|p| p.starts_with("/node/editlog")
             || p.to_string_lossy().contains("editlog")).collect();
-        let path = &segments[segment.index(segments.len())];
+        let path = &editlogs[editlog.index(editlogs.len())];
         node.files.flip_bit(path, byte.index(node.bytes(path).len()) as u64, bit);
         match node.open() {
             Err(OpenError::Rot { .. }) => {}

@@ -1,16 +1,16 @@
 //! Tests trimming: trimmed records never come back, while the later records and the state at the new beginning survive.
 
-use super::history::Act;
-use super::world::World;
+use super::history::Action;
+use super::world::Simulation;
 use super::*;
 use redoubt_env::sim_files::Fault;
 use std::ops::Range;
 
-/// Writes a log of `segments` editlogs.
-fn log(node: &Node, segments: u32) -> (Storage, Vec<LogRecord>) {
+/// Writes a log of `editlogs` editlogs.
+fn log(node: &Node, editlogs: u32) -> (Storage, Vec<LogRecord>) {
     let (storage, _) = node.open().unwrap();
     let mut index = 0;
-    while node.segment_bytes(segments).is_none() {
+    while node.editlog_bytes(editlogs).is_none() {
         fill(&storage, 1 + index / 30, index, index + 1, 900);
         index += 1;
     }
@@ -19,13 +19,13 @@ fn log(node: &Node, segments: u32) -> (Storage, Vec<LogRecord>) {
     (storage, all)
 }
 
-fn trim(storage: &Storage, last: LogId, state: &[u8]) -> Answer {
-    let answer = Answer::default();
-    storage.begin_behind(last, state.to_vec(), answer.done());
-    answer
+fn trim(storage: &Storage, last: LogId, state: &[u8]) -> Completion {
+    let completion = Completion::default();
+    storage.trim_through(last, state.to_vec(), completion.callback());
+    completion
 }
 
-fn not_found(storage: &Storage, indexes: Range<u64>) {
+fn assert_not_found(storage: &Storage, indexes: Range<u64>) {
     for index in indexes {
         let read = ready(storage.read(index, index + 1, u64::MAX));
         assert!(
@@ -36,7 +36,7 @@ fn not_found(storage: &Storage, indexes: Range<u64>) {
 }
 
 #[test]
-fn what_is_trimmed_is_gone_and_what_follows_is_there_also_after_a_restart() {
+fn a_trim_removes_only_earlier_records_and_survives_a_restart() {
     // Trim to the start of a file, to the middle of a file, and to the last record.
     for at in 0..3 {
         let node = Node::new(1);
@@ -57,7 +57,7 @@ fn what_is_trimmed_is_gone_and_what_follows_is_there_also_after_a_restart() {
             "the last one's id is known"
         );
         assert_eq!(storage.log_id_at(first.saturating_sub(2)), None);
-        not_found(&storage, 0..first);
+        assert_not_found(&storage, 0..first);
         assert!(read_all(&storage).unwrap() == all[first as usize..]);
         let gone = if at < 2 { 3 } else { 5 };
         assert_eq!(storage.remove_trimmed(), gone);
@@ -69,7 +69,7 @@ fn what_is_trimmed_is_gone_and_what_follows_is_there_also_after_a_restart() {
         let (storage, recovered) = node.open().unwrap();
         assert_eq!(recovered.beginning.as_deref(), Some(&b"state"[..]));
         assert!(read_all(&storage).unwrap() == now);
-        not_found(&storage, 0..first);
+        assert_not_found(&storage, 0..first);
         // Trim a second time.
         let later = *storage.starts().last().unwrap();
         let last = now[(later - first) as usize - 1].id;
@@ -81,7 +81,7 @@ fn what_is_trimmed_is_gone_and_what_follows_is_there_also_after_a_restart() {
 }
 
 #[test]
-fn a_log_that_does_not_reach_so_far_goes_on_there() {
+fn a_log_trimmed_beyond_its_end_continues_after_the_trim() {
     for records in [0, 5, 40] {
         let node = Node::new(2);
         let (storage, _) = node.open().unwrap();
@@ -96,7 +96,7 @@ fn a_log_that_does_not_reach_so_far_goes_on_there() {
             (storage.first_index(), storage.last_log_id()),
             (Some(101), Some(last))
         );
-        not_found(&storage, 0..101);
+        assert_not_found(&storage, 0..101);
         drop(storage);
         node.files.power_cut(4);
         let (storage, recovered) = node.open().unwrap();
@@ -118,7 +118,7 @@ fn a_log_that_does_not_reach_so_far_goes_on_there() {
 }
 
 #[test]
-fn a_record_that_is_not_of_this_log_trims_nothing() {
+fn a_trim_to_a_record_of_another_log_fails() {
     let node = Node::new(3);
     let (storage, all) = log(&node, 4);
     let other = LogId {
@@ -142,14 +142,14 @@ fn a_damaged_copy_of_the_beginning_is_made_again_and_two_are_refused() {
     storage.remove_trimmed();
     drop(storage);
     let path = node.paths("beginning").remove(0);
-    let whole = node.bytes(&path);
-    let half = whole.len() as u64 / 2;
+    let fault_free = node.bytes(&path);
+    let half = fault_free.len() as u64 / 2;
     for byte in [9, half + 9] {
         node.files.flip_bit(&path, byte, 1);
         let (storage, recovered) = node.open().unwrap();
         assert_eq!(recovered.beginning.as_deref(), Some(&b"state"[..]));
         drop(storage);
-        assert!(node.bytes(&path) == whole, "made again");
+        assert!(node.bytes(&path) == fault_free, "made again");
     }
     for byte in [9, half + 9] {
         node.files.flip_bit(&path, byte, 1);
@@ -160,7 +160,7 @@ fn a_damaged_copy_of_the_beginning_is_made_again_and_two_are_refused() {
 }
 
 #[test]
-fn what_rots_behind_the_beginning_is_repaired_and_what_lay_before_is_not_missed() {
+fn a_trimmed_log_is_repaired_without_its_trimmed_records() {
     let mut node = Node::new(5);
     let (storage, all) = log(&node, 6);
     let first = storage.starts()[3];
@@ -169,15 +169,15 @@ fn what_rots_behind_the_beginning_is_repaired_and_what_lay_before_is_not_missed(
     drop(storage);
     // Drop the summaries. Otherwise the start would trust them and skip the files.
     node.metadata = Arc::default();
-    for (segment, offset, _) in repair::places(&node).into_iter().step_by(7) {
-        repair::flip(&node, segment, offset + 70);
+    for (editlog, offset, _) in repair::record_positions(&node).into_iter().step_by(7) {
+        repair::flip_bit_in_editlog(&node, editlog, offset + 70);
         match node.open() {
-            Ok(_) => panic!("{segment} at {offset}: not found"),
+            Ok(_) => panic!("{editlog} at {offset}: not found"),
             Err(OpenError::Rot { .. }) => {
                 let healed = repair::try_heal(&node, &all);
-                assert!(matches!(healed, Ok(1)), "{segment} at {offset}: {healed:?}");
+                assert!(matches!(healed, Ok(1)), "{editlog} at {offset}: {healed:?}");
             }
-            Err(e) => panic!("{segment} at {offset}: {e}"),
+            Err(e) => panic!("{editlog} at {offset}: {e}"),
         }
         let (storage, _) = node.open().unwrap();
         assert!(read_all(&storage).unwrap() == all[first as usize..]);
@@ -185,7 +185,7 @@ fn what_rots_behind_the_beginning_is_repaired_and_what_lay_before_is_not_missed(
 }
 
 #[test]
-fn the_power_may_go_off_at_any_moment() {
+fn a_trim_survives_a_power_cut_at_any_call() {
     let template = Node::new(6);
     let (storage, all) = log(&template, 5);
     let first = storage.starts()[2];
@@ -197,15 +197,15 @@ fn the_power_may_go_off_at_any_moment() {
             let node = Node::new(6);
             let (storage, _) = log(&node, 5);
             node.files.power_off_after(calls);
-            let answer = trim(&storage, last, b"state");
-            let is_told = answer.is_ok();
+            let completion = trim(&storage, last, b"state");
+            let is_acknowledged = completion.is_ok();
             storage.remove_trimmed();
             drop(storage);
             node.files.power_cut(seed * 100 + calls);
             let (storage, recovered) = node.open().unwrap_or_else(|e| panic!("{calls}: {e}"));
             let found = read_all(&storage).unwrap();
             match recovered.beginning {
-                None => assert!(found == all && !is_told, "{calls}"),
+                None => assert!(found == all && !is_acknowledged, "{calls}"),
                 Some(state) => {
                     assert_eq!(state, b"state");
                     assert!(found == all[first as usize..], "{calls}");
@@ -219,65 +219,65 @@ fn the_power_may_go_off_at_any_moment() {
 }
 
 /// Returns a history with several trims: at the start of a file and within one, with and without merged files, and of the whole log.
-fn life() -> Vec<Act> {
-    let grow = Act::Append {
+fn history() -> Vec<Action> {
+    let grow = Action::Append {
         sizes: vec![700, 3000, 2000, 3000],
         new_term: false,
     };
     let trim = |upto, at_a_file| {
         [
-            Act::Commit { upto: 16 },
-            Act::Trim { upto, at_a_file },
-            Act::Turn,
-            Act::RemoveTrimmed,
+            Action::Commit { upto: 16 },
+            Action::Trim { upto, at_a_file },
+            Action::ProcessBatch,
+            Action::RemoveTrimmed,
         ]
     };
-    let mut life = vec![
+    let mut history = vec![
         grow.clone(),
-        Act::Turn,
+        Action::ProcessBatch,
         grow.clone(),
-        Act::Turn,
+        Action::ProcessBatch,
         grow.clone(),
-        Act::Turn,
+        Action::ProcessBatch,
     ];
-    life.extend(trim(8, true));
-    life.extend([
+    history.extend(trim(8, true));
+    history.extend([
         grow.clone(),
-        Act::Turn,
-        Act::Merge,
+        Action::ProcessBatch,
+        Action::Merge,
         grow.clone(),
-        Act::Turn,
-        Act::Kill,
+        Action::ProcessBatch,
+        Action::Kill,
     ]);
-    life.extend(trim(9, false));
-    life.extend([Act::Read, Act::Kill, grow, Act::Turn]);
-    life.extend(trim(16, false));
-    life.extend([Act::Read, Act::Vote, Act::Turn, Act::Read]);
-    life
+    history.extend(trim(9, false));
+    history.extend([Action::Read, Action::Kill, grow, Action::ProcessBatch]);
+    history.extend(trim(16, false));
+    history.extend([Action::Read, Action::Vote, Action::ProcessBatch, Action::Read]);
+    history
 }
 
 #[test]
-fn every_call_may_fail_once_and_what_is_not_trimmed_is_there() {
-    let live = |fail: Option<(u64, Fault, bool)>| {
-        let mut world = World::new(SimFiles::new(7), 7);
+fn every_call_may_fail_once_without_losing_untrimmed_records() {
+    let run_history = |fail: Option<(u64, Fault, bool)>| {
+        let mut world = Simulation::new(SimFiles::new(7), 7);
         if let Some((nth, fault, kill)) = fail {
             world.fail(nth, fault, kill);
         }
-        if let Err(why) = world.run(&life()) {
+        if let Err(why) = world.run(&history()) {
             panic!("{fail:?}, {:?}: {why}", world.files().failed_calls());
         }
         world
     };
-    let whole = live(None);
+    let fault_free = run_history(None);
     assert!(
-        whole.removed > 1 && whole.merges == 1,
+        fault_free.removed > 1 && fault_free.merges == 1,
         "{} removed",
-        whole.removed
+        fault_free.removed
     );
-    for nth in 1..=whole.files().all_calls() {
+    for nth in 1..=fault_free.files().all_calls() {
         for kill in [false, true] {
-            live(Some((nth, Fault::Io, kill)));
-            live(Some((nth, Fault::NoSpace, kill)));
+            run_history(Some((nth, Fault::Io, kill)));
+            run_history(Some((nth, Fault::NoSpace, kill)));
         }
     }
 }
@@ -304,7 +304,7 @@ fn a_trim_during_a_merge_of_merged_files_is_no_corruption() {
     let (storage, all) = log(&node, 3);
     node.merge_all(&storage);
     let mut end = all.len() as u64;
-    while node.segment_bytes(5).is_none() {
+    while node.editlog_bytes(5).is_none() {
         fill(&storage, 9, end, end + 1, 900);
         end += 1;
     }

@@ -16,9 +16,9 @@ fn path() -> PathBuf {
 }
 
 fn save(storage: &Storage, term: u64) -> bool {
-    let answer = Answer::default();
-    storage.save_vote(vote(term), answer.done());
-    answer.is_ok()
+    let completion = Completion::default();
+    storage.save_vote(vote(term), completion.callback());
+    completion.is_ok()
 }
 
 #[test]
@@ -55,12 +55,16 @@ fn h05_crash_between_the_votes_slots() {
             let (storage, _) = node.open().unwrap();
             assert!(save(&storage, 8));
             node.files.power_off_after(calls);
-            let answered = save(&storage, 9);
-            assert_eq!(answered, calls >= 4, "a vote takes two writes and two syncs");
+            let is_acknowledged = save(&storage, 9);
+            assert_eq!(
+                is_acknowledged,
+                calls >= 4,
+                "a vote takes two writes and two syncs"
+            );
             drop(storage);
             node.files.power_cut(seed);
             let found = node.open().unwrap().1.vote;
-            if answered {
+            if is_acknowledged {
                 assert_eq!(found, Some(vote(9)));
             }
             assert!(found == Some(vote(8)) || found == Some(vote(9)), "{found:?}");
@@ -110,7 +114,7 @@ fn two_rotten_slots_are_refused() {
 
 proptest! {
     #[test]
-    fn slots_read_what_was_written(sequence: u64, payload in prop::collection::vec(any::<u8>(), 0..4069)) {
+    fn a_slot_survives_its_encoding(sequence: u64, payload in prop::collection::vec(any::<u8>(), 0..4069)) {
         let block = slots::encode(b"RDBTVOTE", sequence, &payload);
         prop_assert_eq!(slots::decode(b"RDBTVOTE", &block), Ok((sequence, payload)));
         prop_assert!(slots::decode(b"RDBTIDEN", &block).is_err());

@@ -1,6 +1,6 @@
 //! Runs actions (`acts`) on a node's storage, and compares the result with a model.
 
-use super::history::{Act, Kept, Pending, Step};
+use super::history::{Action, Pending, Step, VersionHistory};
 use super::repair::try_heal;
 use super::*;
 use redoubt_env::sim_files::{Call, Fault};
@@ -15,7 +15,7 @@ macro_rules! check {
 
 mod acts;
 
-pub(super) struct World {
+pub(super) struct Simulation {
     node: Node,
     storage: Option<Storage>,
     /// The log as last recovered.
@@ -23,11 +23,11 @@ pub(super) struct World {
     /// The steps submitted since then, and how many of them were acknowledged.
     steps: Vec<Step>,
     acked_steps: usize,
-    vote: Kept<Option<Vote>>,
+    vote: VersionHistory<Option<Vote>>,
     /// `None` until a start succeeds.
-    identity: Option<Kept<Identity>>,
+    identity: Option<VersionHistory<Identity>>,
     /// The index of the first record that is not trimmed.
-    trims: Kept<u64>,
+    trims: VersionHistory<u64>,
     pending: Vec<Pending>,
     committed_end: u64,
     /// The lowest committed end that a recovery may find.
@@ -41,7 +41,7 @@ pub(super) struct World {
     /// The number of injected faults that have been handled.
     faults_seen: usize,
     /// The file that was corrupted since the last start, with its earlier contents.
-    rotted: Option<(PathBuf, Vec<u8>)>,
+    corrupted_file: Option<(PathBuf, Vec<u8>)>,
     /// The number of starts that cut off a torn end.
     pub(super) cuts: usize,
     /// The number of merges.
@@ -61,24 +61,24 @@ fn has_failed_sync(faults: &[(Call, Fault)]) -> bool {
 
 pub(super) type Check<T = ()> = Result<T, String>;
 
-impl World {
+impl Simulation {
     pub(super) fn new(files: SimFiles, seed: u64) -> Self {
-        let mut node = Node::over(files);
+        let mut node = Node::with_files(files);
         node.options.execution = Execution::Manual;
         node.options.batch_bytes = 8 * 1024;
         // These settings let merged files be merged again.
         node.options.merge_bytes = 128 * 1024;
         node.options.merge_at_files = 2;
         node.options.reserve_bytes = 0;
-        World {
+        Simulation {
             node,
             storage: None,
             base: Vec::new(),
             steps: Vec::new(),
             acked_steps: 0,
-            vote: Kept::new(None),
+            vote: VersionHistory::new(None),
             identity: None,
-            trims: Kept::new(0),
+            trims: VersionHistory::new(0),
             removed: 0,
             pending: Vec::new(),
             committed_end: 0,
@@ -89,7 +89,7 @@ impl World {
             kill_when_failed: false,
             full: false,
             faults_seen: 0,
-            rotted: None,
+            corrupted_file: None,
             cuts: 0,
             merges: 0,
             merged_again: 0,
@@ -99,11 +99,11 @@ impl World {
     }
 
     /// Starts the node and performs all `acts`. Restarts the node whenever it must end, and finally cuts the power.
-    pub(super) fn run(&mut self, acts: &[Act]) -> Check {
+    pub(super) fn run(&mut self, acts: &[Action]) -> Check {
         self.reopen()?;
         for act in acts {
             self.act(act)?;
-            self.consequences()?;
+            self.handle_failures()?;
         }
         self.seed ^= 1;
         self.restart_disk(false)?;
@@ -130,14 +130,14 @@ impl World {
         self.storage.as_ref().unwrap()
     }
 
-    fn pend(&mut self, carries_committed: bool) -> Done {
-        let answer = Answer::default();
-        let done = answer.done();
+    fn track_operation(&mut self, carries_committed: bool) -> Done {
+        let completion = Completion::default();
+        let done = completion.callback();
         self.pending.push(Pending {
-            answer,
+            completion,
             steps: self.steps.len(),
             vote: self.vote.newest(),
-            identity: self.identity.as_ref().map_or(0, Kept::newest),
+            identity: self.identity.as_ref().map_or(0, VersionHistory::newest),
             trim: self.trims.newest(),
             committed_end: if carries_committed { self.committed_end } else { 0 },
         });
@@ -145,7 +145,7 @@ impl World {
     }
 
     /// Whether the power is on and the storage has not failed.
-    fn undisturbed(&self) -> bool {
+    fn is_healthy(&self) -> bool {
         !self.node.files.is_off() && self.storage().failed().borrow().is_none()
     }
 
@@ -157,12 +157,12 @@ impl World {
     }
 
     /// Collects the completed operations. They must complete in order, and may fail only after a fault.
-    fn collect(&mut self) -> Check {
-        let excused = !self.undisturbed();
-        let mut waits = false;
+    fn collect_completions(&mut self) -> Check {
+        let may_fail = !self.is_healthy();
+        let mut is_earlier_pending = false;
         for p in std::mem::take(&mut self.pending) {
-            if p.answer.is_ok() {
-                check!(!waits, "an answer overtook another");
+            if p.completion.is_ok() {
+                check!(!is_earlier_pending, "an answer overtook another");
                 self.acked_steps = self.acked_steps.max(p.steps);
                 self.vote.acked = self.vote.acked.max(p.vote);
                 self.trims.acked = self.trims.acked.max(p.trim);
@@ -171,8 +171,8 @@ impl World {
                 }
                 self.committed_floor = self.committed_floor.max(p.committed_end);
             } else {
-                check!(!p.answer.is_err() || excused, "an answer was an error");
-                waits = true;
+                check!(!p.completion.is_err() || may_fail, "an answer was an error");
+                is_earlier_pending = true;
                 self.pending.push(p);
             }
         }
@@ -199,7 +199,7 @@ impl World {
 
     /// Restarts the process or the machine if the power or the storage has failed. Checks that the storage did not ignore an injected
     /// fault.
-    fn consequences(&mut self) -> Check {
+    fn handle_failures(&mut self) -> Check {
         if self.node.files.is_off() {
             let kill = std::mem::take(&mut self.kill_when_off);
             self.restart_disk(kill)?;
@@ -207,10 +207,10 @@ impl World {
         }
         let faults = self.new_faults();
         if self.storage().failed().borrow().is_none() {
-            return self.taken_well(&faults);
+            return self.check_faults_are_harmless(&faults);
         }
         check!(!faults.is_empty() || self.full, "it failed for no reason");
-        self.refuses_everything()?;
+        self.check_refuses_operations()?;
         // A failed sync leaves pages that read as written but are not on disk (docs/disk-format.md, "What remains"). Cut the power in that
         // case. Otherwise the next process could read data that a later power cut loses.
         let kill = self.kill_when_failed && !has_failed_sync(&faults);
@@ -220,38 +220,38 @@ impl World {
 
     /// Checks that the storage was allowed to continue after `faults`. It may skip or retry reads and preallocations. It may also retry any
     /// call except a sync that found no space, because it may have removed a spare to free space.
-    fn taken_well(&self, faults: &[(Call, Fault)]) -> Check {
+    fn check_faults_are_harmless(&self, faults: &[(Call, Fault)]) -> Check {
         let reads = [Call::Open, Call::Read, Call::List, Call::Allocate];
         let syncs = [Call::Sync, Call::SyncDir];
-        let is_well = |(call, fault): &(Call, Fault)| {
+        let is_harmless = |(call, fault): &(Call, Fault)| {
             reads.contains(call) || (*fault != Fault::Io && !syncs.contains(call))
         };
-        match faults.iter().find(|fault| !is_well(fault)) {
+        match faults.iter().find(|fault| !is_harmless(fault)) {
             Some(fault) => Err(format!("a failed {fault:?} was taken for a success")),
             None => Ok(()),
         }
     }
 
-    fn refuses_everything(&mut self) -> Check {
-        self.collect()?;
+    fn check_refuses_operations(&mut self) -> Check {
+        self.collect_completions()?;
         let acked = self.acked_steps;
-        self.act(&Act::Append {
+        self.act(&Action::Append {
             sizes: vec![10],
             new_term: false,
         })?;
-        self.act(&Act::Vote)?;
-        self.act(&Act::Identity)?;
-        self.act(&Act::Truncate { keep: 15 })?;
+        self.act(&Action::Vote)?;
+        self.act(&Action::Identity)?;
+        self.act(&Action::Truncate { keep: 15 })?;
         while self.storage().turn() > 0 {}
         self.storage().idle();
         let waiting = self.pending.len();
-        self.collect()?;
+        self.collect_completions()?;
         check!(
             self.acked_steps == acked && self.pending.len() == waiting,
             "an operation was answered Ok after a failure"
         );
         check!(
-            self.pending.iter().all(|p| p.answer.is_err()),
+            self.pending.iter().all(|p| p.completion.is_err()),
             "an operation was not answered after a failure"
         );
         Ok(())
@@ -297,7 +297,7 @@ impl World {
                         faults.drain(at..at + 2);
                     }
                 }
-                self.taken_well(&faults)?;
+                self.check_faults_are_harmless(&faults)?;
             }
             let why = match opened {
                 Ok((storage, recovered)) => {
@@ -308,7 +308,7 @@ impl World {
                         Err(e) => e.to_string(),
                     }
                 }
-                Err(e) => match self.mend(e)? {
+                Err(e) => match self.repair(e)? {
                     None => continue,
                     Some(e) => format!("{e}: {e:?}"),
                 },
@@ -326,7 +326,7 @@ impl World {
             };
             self.restart_disk(kill)?;
         };
-        self.rotted = None;
+        self.corrupted_file = None;
         self.cuts += usize::from(recovered.truncated_bytes > 0);
         self.compare(recovered, found)
     }
@@ -339,10 +339,10 @@ impl World {
     }
 
     /// Repairs the corruption if `error` reports any. Returns `None` if the start should be retried.
-    fn mend(&mut self, error: OpenError) -> Check<Option<OpenError>> {
+    fn repair(&mut self, error: OpenError) -> Check<Option<OpenError>> {
         let log = self.log();
         let Some((path, before)) = self
-            .rotted
+            .corrupted_file
             .as_ref()
             .filter(|_| matches!(error, OpenError::Rot { .. }))
         else {
@@ -388,7 +388,10 @@ impl World {
         let vote = recovered.vote;
         check!(self.vote.allows(&vote), "vote is {vote:?}");
         let identity = recovered.identity;
-        let known = self.identity.as_ref().is_none_or(|kept| kept.allows(&identity));
+        let known = self
+            .identity
+            .as_ref()
+            .is_none_or(|versions| versions.allows(&identity));
         check!(known, "identity is {identity:?}");
         let committed = recovered.committed.map_or(0, |c| c.index + 1);
         let (floor, end) = (self.committed_floor, self.committed_end);
@@ -398,12 +401,12 @@ impl World {
         );
 
         self.base = log;
-        self.trims = Kept::new(first);
+        self.trims = VersionHistory::new(first);
         self.steps.clear();
         self.pending.clear();
         self.acked_steps = 0;
-        self.vote = Kept::new(vote);
-        self.identity = Some(Kept::new(identity));
+        self.vote = VersionHistory::new(vote);
+        self.identity = Some(VersionHistory::new(identity));
         self.committed_end = committed;
         self.committed_floor = committed;
         Ok(())

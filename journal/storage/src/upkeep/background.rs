@@ -3,11 +3,11 @@
 //!
 //! Each job runs when an event makes it due. It polls only while the disk refuses its requests.
 
-use super::merge::{Merge, Merging, Stopped};
+use super::merge::{Merge, MergeError, Merging};
 use super::scrub::{Checked, Scrub};
-use crate::log::write_queue::{Core, Op};
+use crate::log::write_queue::{Op, WriteQueue};
 use crate::mutex::lock;
-use crate::workers::Duty;
+use crate::workers::RecurringJob;
 use redoubt_env::Env;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -15,30 +15,29 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// Assigns a step function to each background job, and schedules the first runs.
-pub(crate) fn start(core: &Arc<Core>, env: &Env) -> io::Result<()> {
-    let (duties, options) = (&core.duties, &core.options);
-    assign(core, &duties.remove, remove_step)?;
-    assign(core, &duties.provide, provide_step)?;
-    assign(core, &duties.merge, merge_steps(env.clone()))?;
-    assign(core, &duties.scrub, scrub_step)?;
-    assign(core, &duties.revive, revive_step)?;
-    duties.provide.wake();
-    duties.merge.wake_within(options.merge_every);
-    duties
-        .scrub
+pub(crate) fn start(core: &Arc<WriteQueue>, env: &Env) -> io::Result<()> {
+    let (jobs, options) = (&core.jobs, &core.options);
+    assign(core, &jobs.remove, remove_step)?;
+    assign(core, &jobs.make_spares, make_spare_step)?;
+    assign(core, &jobs.merge, merge_steps(env.clone()))?;
+    assign(core, &jobs.scrub, scrub_step)?;
+    assign(core, &jobs.reopen_metadata, reopen_metadata_step)?;
+    jobs.make_spares.wake();
+    jobs.merge.wake_within(options.merge_every);
+    jobs.scrub
         .wake_within(first_scrub_after(options.scrub_every, env.random_bytes()));
-    duties.revive.wake_within(REVIVE_EVERY);
+    jobs.reopen_metadata.wake_within(REOPEN_METADATA_EVERY);
     Ok(())
 }
 
 /// Assigns a step that runs only until the storage ends, and does not keep the storage alive.
 fn assign(
-    core: &Arc<Core>,
-    duty: &Duty,
-    mut step: impl FnMut(&Core) -> Option<Duration> + Send + 'static,
+    core: &Arc<WriteQueue>,
+    job: &RecurringJob,
+    mut step: impl FnMut(&WriteQueue) -> Option<Duration> + Send + 'static,
 ) -> io::Result<()> {
     let core = Arc::downgrade(core);
-    duty.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
+    job.assign(move || step(&*core.upgrade().filter(|core| !core.has_ended())?))
 }
 
 /// Returns a random time in the second half of the period. A node opens all its journals at once, and they should not all scrub together.
@@ -46,73 +45,81 @@ fn first_scrub_after(every: Duration, random: [u8; 2]) -> Duration {
     every - every / (2 << u16::BITS) * u32::from(u16::from_le_bytes(random))
 }
 
-fn scrub(core: &Core) -> Scrub {
+fn scrub(core: &WriteQueue) -> Scrub {
     Scrub {
         files: core.files.clone(),
         dir: core.dir.clone(),
         shared: core.shared.clone(),
-        known: core.known.clone(),
+        known_damage: core.known_damage.clone(),
     }
 }
 
 /// Returns a callback that pauses long enough to keep the rate at `bytes_per_second`.
-fn pace(core: &Core, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
+fn throttle(core: &WriteQueue, bytes_per_second: u64) -> impl FnMut(u64) -> bool {
     let per_second = bytes_per_second.max(1) as f64;
     move |bytes| core.pause(Duration::from_secs_f64(bytes as f64 / per_second))
 }
 
 /// Implements [`Storage::check`](crate::Storage::check). `work` must cause the queue to be processed.
-pub(crate) fn check(core: &Core, pace: &mut dyn FnMut(u64) -> bool, work: impl FnOnce()) -> Checked {
+pub(crate) fn check(
+    core: &WriteQueue,
+    throttle: &mut dyn FnMut(u64) -> bool,
+    work: impl FnOnce(),
+) -> Checked {
     let mut checked = Checked::default();
-    scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && pace(bytes));
+    scrub(core).run(&mut checked, &mut |bytes| !core.is_closed() && throttle(bytes));
     // The writing thread checks the files with two copies. On any other thread, a copy that is being written would look damaged.
-    let (answer, answered) = mpsc::channel();
-    core.submit(Op::CheckSlots(Box::new(move |mended| drop(answer.send(mended)))));
+    let (sender, receiver) = mpsc::channel();
+    core.submit(Op::CheckSlots(Box::new(move |mended| drop(sender.send(mended)))));
     work();
-    match answered.recv() {
+    match receiver.recv() {
         Ok(mended) => checked.mended = mended,
         Err(_) => checked
             .unchecked
             .push("the vote and the identity: the storage has ended".to_owned()),
     }
     {
-        let mut tally = lock(&core.tally);
-        tally.copies_mended += checked.mended.len() as u64;
-        tally.passes += 1;
+        let mut counters = lock(&core.damage_counters);
+        counters.copies_mended += checked.mended.len() as u64;
+        counters.passes += 1;
     }
     for name in &checked.mended {
         tracing::error!("one of the two copies in {name} was damaged, and was made again from the other");
     }
     for rot in &checked.rot {
-        core.found(rot);
+        core.record_rot(rot);
     }
     checked
 }
 
 /// The interval between attempts to make a spare while the disk refuses.
-const PROVIDE_EVERY: Duration = Duration::from_millis(250);
+const SPARE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The pause between two steps of zeroing a spare. It keeps the disk free for the log's syncs most of the time.
 const FILL_EVERY: Duration = Duration::from_millis(20);
 
 /// Does one step of making the log's spares.
-fn provide_step(core: &Core) -> Option<Duration> {
+fn make_spare_step(core: &WriteQueue) -> Option<Duration> {
     if core.space.is_starved() {
-        core.duties.remove.wake();
+        core.jobs.remove.wake();
     }
-    match core.held.change(|| core.space.provide())? {
-        Ok(_) if core.space.is_short() => Some(Duration::ZERO),
+    match core.dir_lock.run_if_locked(|| core.space.allocate_step())? {
+        Ok(_) if core.space.is_spare_missing() => Some(Duration::ZERO),
         Ok(true) => Some(FILL_EVERY),
-        Ok(false) => core.space.lacks_anything().then_some(PROVIDE_EVERY),
+        Ok(false) => core.space.needs_more_space().then_some(SPARE_RETRY_INTERVAL),
         Err(error) => {
             tracing::warn!(%error, "no spare segment can be made");
-            Some(PROVIDE_EVERY)
+            Some(SPARE_RETRY_INTERVAL)
         }
     }
 }
 
 /// Rereads all files.
-fn scrub_step(core: &Core) -> Option<Duration> {
-    let checked = check(core, &mut pace(core, core.options.scrub_bytes_per_second), || {});
+fn scrub_step(core: &WriteQueue) -> Option<Duration> {
+    let checked = check(
+        core,
+        &mut throttle(core, core.options.scrub_bytes_per_second),
+        || {},
+    );
     for why in &checked.unchecked {
         tracing::warn!("could not be checked: {why}");
     }
@@ -125,21 +132,21 @@ fn scrub_step(core: &Core) -> Option<Duration> {
 }
 
 /// Implements [`Storage::merge`](crate::Storage::merge).
-pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
+pub(crate) fn merge(core: &WriteQueue, throttle: &mut dyn FnMut(u64) -> bool) -> Merging {
     let _one_at_a_time = lock(&core.merging);
     let mut merge = Merge {
         core,
         scrub: scrub(core),
-        pace: &mut |bytes| !core.is_closed() && pace(bytes),
+        on_progress: &mut |bytes| !core.is_closed() && throttle(bytes),
     };
     match merge.run() {
         Ok(merging) => merging,
-        Err(Stopped::NotNow(why)) => Merging::NotNow(why),
-        Err(Stopped::Rot(rot)) => {
-            core.found(&rot);
+        Err(MergeError::NotNow(why)) => Merging::NotNow(why),
+        Err(MergeError::Rot(rot)) => {
+            core.record_rot(&rot);
             Merging::NotNow("what is to be merged is damaged".to_owned())
         }
-        Err(Stopped::Failure(failure)) => {
+        Err(MergeError::Failure(failure)) => {
             let why = failure.to_string();
             core.fail(failure);
             Merging::NotNow(why)
@@ -148,26 +155,26 @@ pub(crate) fn merge(core: &Core, pace: &mut dyn FnMut(u64) -> bool) -> Merging {
 }
 
 /// The factor by which the pause is longer after a failed attempt.
-const MERGE_LATER: u32 = 6;
+const MERGE_BACKOFF_FACTOR: u32 = 6;
 
 /// Returns a step function that merges one series of adjacent small editlogs each time it runs.
-fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
-    let (mut last_attempt, mut pause, mut told) = (env.now(), Duration::ZERO, String::new());
+fn merge_steps(env: Env) -> impl FnMut(&WriteQueue) -> Option<Duration> {
+    let (mut last_attempt, mut pause, mut last_reason) = (env.now(), Duration::ZERO, String::new());
     move |core| {
         // A new editlog wakes this job, but must not shorten the pause.
         if let Some(left) = pause.checked_sub(env.now().since(last_attempt)) {
             return Some(left);
         }
         pause = core.options.merge_every;
-        match merge(core, &mut pace(core, core.options.merge_bytes_per_second)) {
+        match merge(core, &mut throttle(core, core.options.merge_bytes_per_second)) {
             Merging::Nothing => return None,
             Merging::Done { files, bytes } => tracing::info!(files, bytes, "merged editlogs into one"),
             Merging::NotNow(why) => {
-                if why != told {
+                if why != last_reason {
                     tracing::warn!("editlogs are not merged now: {why}");
-                    told = why;
+                    last_reason = why;
                 }
-                pause = pause.saturating_mul(MERGE_LATER);
+                pause = pause.saturating_mul(MERGE_BACKOFF_FACTOR);
             }
         }
         last_attempt = env.now();
@@ -178,11 +185,11 @@ fn merge_steps(env: Env) -> impl FnMut(&Core) -> Option<Duration> {
 /// The interval between attempts to remove trimmed files while the disk refuses.
 const REMOVE_EVERY: Duration = Duration::from_millis(500);
 /// The pause between two removals, because the log's syncs wait while a file's blocks are freed.
-const NEXT_FILE_AFTER: Duration = Duration::from_millis(20);
+const REMOVAL_PAUSE: Duration = Duration::from_millis(20);
 
-/// Implements [`Storage::remove_trimmed`](crate::Storage::remove_trimmed). Calls `goes_on` before each file.
-pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) -> usize {
-    let first = lock(&core.shared).first_segment;
+/// Implements [`Storage::remove_trimmed`](crate::Storage::remove_trimmed). Calls `should_continue` before each file.
+pub(crate) fn remove_trimmed(core: &WriteQueue, should_continue: &mut dyn FnMut(u64) -> bool) -> usize {
+    let first = lock(&core.shared).first_editlog;
     if first <= core.removed_before.load(Ordering::SeqCst) {
         return 0;
     }
@@ -190,7 +197,7 @@ pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) 
     let mut merge = Merge {
         core,
         scrub: scrub(core),
-        pace: goes_on,
+        on_progress: should_continue,
     };
     match merge.remove_before(first) {
         Ok(Some(count)) => {
@@ -199,7 +206,7 @@ pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) 
         }
         Ok(None) => 0,
         // On a copy-on-write file system, even a removal needs space. Retry later.
-        Err(failure) if failure.is_for_want_of_room() => {
+        Err(failure) if failure.is_out_of_space() => {
             tracing::warn!(%failure, "editlogs that a base covers are left");
             0
         }
@@ -211,23 +218,23 @@ pub(crate) fn remove_trimmed(core: &Core, goes_on: &mut dyn FnMut(u64) -> bool) 
 }
 
 /// Removes the files of trimmed editlogs.
-fn remove_step(core: &Core) -> Option<Duration> {
-    core.begin_meanwhile();
-    let files = remove_trimmed(core, &mut |_| core.pause(NEXT_FILE_AFTER));
+fn remove_step(core: &WriteQueue) -> Option<Duration> {
+    core.trim_while_starved();
+    let files = remove_trimmed(core, &mut |_| core.pause(REMOVAL_PAUSE));
     if files > 0 {
         tracing::info!(files, "removed editlogs that a base covers");
     }
-    let some_are_left = lock(&core.shared).first_segment > core.removed_before.load(Ordering::SeqCst);
+    let some_are_left = lock(&core.shared).first_editlog > core.removed_before.load(Ordering::SeqCst);
     some_are_left.then_some(REMOVE_EVERY)
 }
 
 /// The interval between attempts to reopen the metadata store.
-const REVIVE_EVERY: Duration = Duration::from_secs(10);
+const REOPEN_METADATA_EVERY: Duration = Duration::from_secs(10);
 
 /// Tries to move the metadata from memory back to its disk.
-fn revive_step(core: &Core) -> Option<Duration> {
+fn reopen_metadata_step(core: &WriteQueue) -> Option<Duration> {
     core.revive_metadata();
-    core.metadata_needs_revival().then_some(REVIVE_EVERY)
+    core.metadata_needs_revival().then_some(REOPEN_METADATA_EVERY)
 }
 
 #[cfg(test)]

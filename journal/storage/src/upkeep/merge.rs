@@ -6,18 +6,18 @@
 //! After any failure, every editlog still exists whole in some file. The originals are removed only after the merged file is durable, has
 //! been read back and checked record by record, and has its final name.
 
-use super::scrub::{Left, Scrub};
+use super::scrub::{CheckError, Scrub};
 use crate::files::beginning;
 use crate::files::damage::Rot;
 use crate::files::file;
-use crate::files::layout::{self, Lies};
-use crate::files::merged::{self, MEMBERS_MAX, Member, Merged};
-use crate::files::spares::Room;
-use crate::log::reader::Stop;
-use crate::log::write_queue::Core;
+use crate::files::layout::{self, EditlogLocation};
+use crate::files::merged::{self, MEMBERS_MAX, Member, MergeTable};
+use crate::files::spares::FreeSpace;
+use crate::log::reader::ReadStop;
+use crate::log::write_queue::WriteQueue;
 use crate::mutex::lock;
 use crate::record::error::{Failure, SYNC};
-use crate::record::format::SEGMENT_HEADER_BYTES;
+use crate::record::format::EDITLOG_HEADER_BYTES;
 use crate::record::model::{Execution, Options};
 use redoubt_env::files::{File, Mode, set_aside};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,31 +32,31 @@ const SYNC_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A file that holds sealed editlogs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Piece {
+pub(crate) struct SealedFile {
     first: u32,
     last: u32,
     bytes: u64,
 }
 
-/// Chooses adjacent `pieces` to merge into one file. They are given in log order. Returns the first and the last editlog.
+/// Chooses adjacent `sealed_files` to merge into one file. They are given in log order. Returns the first and the last editlog.
 ///
 /// A merged file waits for neighbours of similar size: the largest input may be at most two thirds of the total. A byte is therefore copied
 /// again only when its file grows by half, as in a size-tiered log-structured merge tree.
-pub(crate) fn plan(pieces: &[Piece], options: &Options) -> Option<(u32, u32)> {
-    let most = options.merge_bytes;
-    (0..pieces.len()).find_map(|from| {
-        let first = pieces[from].first;
+pub(crate) fn plan(sealed_files: &[SealedFile], options: &Options) -> Option<(u32, u32)> {
+    let bytes_max = options.merge_bytes;
+    (0..sealed_files.len()).find_map(|from| {
+        let first = sealed_files[from].first;
         let (mut bytes, mut largest, mut found) = (0, 0, None);
-        for (piece, count) in pieces[from..].iter().zip(1..) {
-            let members = u64::from(piece.last) + 1 - u64::from(first);
-            bytes += piece.bytes;
-            largest = largest.max(piece.bytes);
-            if largest > most / 2 || bytes > most || members > MEMBERS_MAX as u64 {
+        for (sealed_file, count) in sealed_files[from..].iter().zip(1..) {
+            let members = u64::from(sealed_file.last) + 1 - u64::from(first);
+            bytes += sealed_file.bytes;
+            largest = largest.max(sealed_file.bytes);
+            if largest > bytes_max / 2 || bytes > bytes_max || members > MEMBERS_MAX as u64 {
                 break;
             }
-            let enough = count >= options.merge_at_files || bytes >= most / 2;
+            let enough = count >= options.merge_at_files || bytes >= bytes_max / 2;
             if count >= 2 && enough && 3 * largest <= 2 * bytes {
-                found = Some((first, piece.last));
+                found = Some((first, sealed_file.last));
             }
         }
         found
@@ -80,7 +80,7 @@ pub enum Merging {
 }
 
 /// The reason why a merge stopped.
-pub(crate) enum Stopped {
+pub(crate) enum MergeError {
     /// An input is corrupt.
     Rot(Rot),
     /// A write or sync failed, which is fatal.
@@ -89,233 +89,259 @@ pub(crate) enum Stopped {
     NotNow(String),
 }
 
-impl From<Failure> for Stopped {
+impl From<Failure> for MergeError {
     /// A lack of space only postpones the merge, because nothing depends on the new file yet. A failed sync is always fatal.
     fn from(failure: Failure) -> Self {
-        match failure.is_for_want_of_room() {
-            true => Stopped::NotNow("the disk has no room for it".to_owned()),
-            false => Stopped::Failure(failure),
+        match failure.is_out_of_space() {
+            true => MergeError::NotNow("the disk has no room for it".to_owned()),
+            false => MergeError::Failure(failure),
         }
     }
 }
 
-impl Stopped {
+impl MergeError {
     fn trimmed() -> Self {
-        Stopped::NotNow("what was to be merged was trimmed meanwhile".to_owned())
+        MergeError::NotNow("what was to be merged was trimmed meanwhile".to_owned())
     }
 
     fn ended() -> Self {
-        Stopped::NotNow("the storage was closed".to_owned())
+        MergeError::NotNow("the storage was closed".to_owned())
     }
 }
 
 /// A merge of a log's editlogs.
 pub(crate) struct Merge<'a> {
-    pub(crate) core: &'a Core,
+    pub(crate) core: &'a WriteQueue,
     /// Locates and checks the files.
     pub(crate) scrub: Scrub,
     /// Gets the size of each read and write, and returns whether to continue.
-    pub(crate) pace: &'a mut dyn FnMut(u64) -> bool,
+    pub(crate) on_progress: &'a mut dyn FnMut(u64) -> bool,
 }
 
 impl Merge<'_> {
     /// Merges one series of adjacent editlogs, if any series qualifies.
-    pub(crate) fn run(&mut self) -> Result<Merging, Stopped> {
-        let Some(range) = plan(&self.pieces(), &self.core.options) else {
+    pub(crate) fn run(&mut self) -> Result<Merging, MergeError> {
+        let Some(range) = plan(&self.sealed_files(), &self.core.options) else {
             return Ok(Merging::Nothing);
         };
-        self.unhindered()?;
-        let (merged, sources) = self.read(range)?;
+        self.check_may_merge()?;
+        let (merged, sources) = self.collect_sources(range)?;
         let path = merged::path_of(&self.scrub.dir, merged.range());
-        let fresh = path.with_extension("new");
-        let made = self.make(&merged, &sources, &path, &fresh);
-        if matches!(made, Err(Stopped::NotNow(_) | Stopped::Rot(_))) {
+        let temp_path = path.with_extension("new");
+        let result = self.write_and_publish(&merged, &sources, &path, &temp_path);
+        if matches!(result, Err(MergeError::NotNow(_) | MergeError::Rot(_))) {
             // The unfinished file holds only copies, so remove it. After a fatal failure no file may change, so the next start removes it
             // instead.
             let files = &self.scrub.files;
             self.core
-                .held
-                .change(|| file::remove(&**files, &fresh))
+                .dir_lock
+                .run_if_locked(|| file::remove(&**files, &temp_path))
                 .transpose()?;
         }
-        made?;
+        result?;
         Ok(Merging::Done {
             files: sources
                 .iter()
-                .map(|lies| &lies.path)
+                .map(|location| &location.path)
                 .collect::<BTreeSet<_>>()
                 .len(),
             bytes: merged.file_bytes(),
         })
     }
 
-    fn unhindered(&self) -> Result<(), Stopped> {
-        hindrance(self.core).map_or(Ok(()), |why| Err(Stopped::NotNow(why)))
+    fn check_may_merge(&self) -> Result<(), MergeError> {
+        merge_blocker(self.core).map_or(Ok(()), |why| Err(MergeError::NotNow(why)))
     }
 
     /// Reports progress of `bytes`. Fails if the merge must stop.
-    fn goes_on(&mut self, bytes: u64) -> Result<(), Stopped> {
-        self.unhindered()?;
-        match (self.pace)(bytes) {
+    fn report_progress(&mut self, bytes: u64) -> Result<(), MergeError> {
+        self.check_may_merge()?;
+        match (self.on_progress)(bytes) {
             true => Ok(()),
-            false => Err(Stopped::ended()),
+            false => Err(MergeError::ended()),
         }
     }
 
     /// Returns the files that hold sealed editlogs, in log order.
-    fn pieces(&self) -> Vec<Piece> {
+    fn sealed_files(&self) -> Vec<SealedFile> {
         let shared = lock(&self.scrub.shared);
-        let mut pieces: Vec<(Piece, Option<&Lies>)> = Vec::new();
-        for (&number, &end) in shared.layout.ends.range(..shared.durable.segment) {
-            let (home, bytes) = (shared.layout.merged.get(&number), u64::from(end));
-            match pieces.last_mut() {
-                Some((piece, Some(lies))) if home.is_some_and(|home| home.path == lies.path) => {
-                    piece.last = number;
-                    piece.bytes += bytes;
+        let mut sealed_files: Vec<(SealedFile, Option<&EditlogLocation>)> = Vec::new();
+        for (&number, &end) in shared.layout.ends.range(..shared.durable.editlog) {
+            let (merged_location, bytes) = (shared.layout.merged.get(&number), u64::from(end));
+            match sealed_files.last_mut() {
+                Some((sealed_file, Some(location)))
+                    if merged_location
+                        .is_some_and(|merged_location| merged_location.path == location.path) =>
+                {
+                    sealed_file.last = number;
+                    sealed_file.bytes += bytes;
                 }
-                _ => pieces.push((
-                    Piece {
+                _ => sealed_files.push((
+                    SealedFile {
                         first: number,
                         last: number,
                         bytes,
                     },
-                    home,
+                    merged_location,
                 )),
             }
         }
-        pieces.into_iter().map(|(piece, _)| piece).collect()
+        sealed_files
+            .into_iter()
+            .map(|(sealed_file, _)| sealed_file)
+            .collect()
     }
 
     /// Returns the table of the new merged file, and the current location of each editlog.
-    fn read(&self, (first, last): (u32, u32)) -> Result<(Merged, Vec<Lies>), Stopped> {
+    fn collect_sources(
+        &self,
+        (first, last): (u32, u32),
+    ) -> Result<(MergeTable, Vec<EditlogLocation>), MergeError> {
         let (mut members, mut sources) = (Vec::new(), Vec::new());
         for number in first..=last {
-            let rot = || self.stopped(Left::Rot(0), number);
+            let rot = || self.to_merge_error(CheckError::Rot(0), number);
             let (header, header_crc) = self
                 .scrub
                 .header_of(number)
-                .map_err(|left| self.stopped(left, number))?
+                .map_err(|check_error| self.to_merge_error(check_error, number))?
                 .ok_or_else(rot)?;
             let end = lock(&self.scrub.shared).layout.ends.get(&number).copied();
-            let bytes = end.filter(|end| *end >= SEGMENT_HEADER_BYTES).ok_or_else(rot)?;
+            let bytes = end.filter(|end| *end >= EDITLOG_HEADER_BYTES).ok_or_else(rot)?;
             members.push(Member {
                 header,
                 header_crc,
                 bytes,
             });
-            sources.push(self.scrub.lies(number));
+            sources.push(self.scrub.location(number));
         }
-        let merged = Merged::new(members).ok_or_else(|| self.stopped(Left::Rot(0), first))?;
+        let merged =
+            MergeTable::new(members).ok_or_else(|| self.to_merge_error(CheckError::Rot(0), first))?;
         Ok((merged, sources))
     }
 
-    fn stopped(&self, left: Left, number: u32) -> Stopped {
-        match left {
-            _ if self.scrub.is_trimmed(number) => Stopped::trimmed(),
-            Left::Rot(offset) => Stopped::Rot(Rot::at(&self.scrub.lies(number), number, offset)),
-            Left::Io(e) => Stopped::NotNow(format!("segment {number} can't be read: {e}")),
-            Left::Enough => Stopped::ended(),
+    fn to_merge_error(&self, check_error: CheckError, number: u32) -> MergeError {
+        match check_error {
+            _ if self.scrub.is_trimmed(number) => MergeError::trimmed(),
+            CheckError::Rot(offset) => MergeError::Rot(Rot::at(&self.scrub.location(number), number, offset)),
+            CheckError::Io(e) => MergeError::NotNow(format!("segment {number} can't be read: {e}")),
+            CheckError::Cancelled => MergeError::ended(),
         }
     }
 
-    /// Writes the merged file as `fresh`, checks it, renames it, and removes the files that it replaces.
-    fn make(&mut self, merged: &Merged, sources: &[Lies], path: &Path, fresh: &Path) -> Result<(), Stopped> {
+    /// Writes the merged file as `temp_path`, checks it, renames it, and removes the files that it replaces.
+    fn write_and_publish(
+        &mut self,
+        merged: &MergeTable,
+        sources: &[EditlogLocation],
+        path: &Path,
+        temp_path: &Path,
+    ) -> Result<(), MergeError> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
         // These errors are not fatal, because nothing depends on the file yet.
-        let refused = |e: io::Error| Stopped::NotNow(format!("{} can't be made: {e}", path.display()));
+        let refused = |e: io::Error| MergeError::NotNow(format!("{} can't be made: {e}", path.display()));
         // Like every change of the directory, this needs the lock, because the directory may have another owner by now.
         let create = || {
-            file::remove(&*files, fresh)?;
-            files.open(fresh, Mode::CreateNew).map_err(refused)
+            file::remove(&*files, temp_path)?;
+            files.open(temp_path, Mode::CreateNew).map_err(refused)
         };
-        let new = self.core.held.change(create).ok_or_else(Stopped::ended)??;
+        let new = self
+            .core
+            .dir_lock
+            .run_if_locked(create)
+            .ok_or_else(MergeError::ended)??;
         set_aside(&*files, &dir, &*new, merged.file_bytes()).map_err(refused)?;
         new.write_at(&[IoSlice::new(&merged.encode())], 0)
             .map_err(Failure::new("write", path))?;
         let mut unsynced = 0;
-        for (member, lies) in merged.lie(&dir) {
-            self.copy(member, &lies, &*new, path, &mut unsynced)?;
+        for (member, location) in merged.locations(&dir) {
+            self.copy(member, &location, &*new, path, &mut unsynced)?;
         }
         sync(&*new, path)?;
         // Drop the cached pages, so that the check reads from the disk.
         new.forget(0, merged.file_bytes());
-        for (member, lies) in merged.lie(&dir) {
+        for (member, location) in merged.locations(&dir) {
             if !redoubt_env::planted::on("merge_not_checked") {
-                self.check(member, layout::part_of(&new, lies.part), path)?;
+                self.check(member, layout::part_of(&new, location.part), path)?;
             }
         }
-        self.unhindered()?;
+        self.check_may_merge()?;
         self.core
-            .held
-            .change(|| {
+            .dir_lock
+            .run_if_locked(|| {
                 if self.scrub.is_trimmed(merged.range().0) {
-                    return Err(Stopped::trimmed());
+                    return Err(MergeError::trimmed());
                 }
-                Ok(self.publish(merged, sources, path, fresh)?)
+                Ok(self.publish(merged, sources, path, temp_path)?)
             })
-            .ok_or_else(Stopped::ended)?
+            .ok_or_else(MergeError::ended)?
     }
 
     /// Copies one editlog, with zeros for unreadable bytes. The later check finds out whether a repair has already replaced those bytes.
     fn copy(
         &mut self,
         member: &Member,
-        to: &Lies,
+        to: &EditlogLocation,
         new: &dyn File,
         path: &Path,
         unsynced: &mut u64,
-    ) -> Result<(), Stopped> {
-        let number = member.header.segment;
-        let source = self.scrub.open(number).map_err(|e| self.unread(e, number))?;
-        let from = self.scrub.lies(number).path;
+    ) -> Result<(), MergeError> {
+        let number = member.header.editlog;
+        let source = self.scrub.open(number).map_err(|e| self.read_error(e, number))?;
+        let from = self.scrub.location(number).path;
         let mut buf = vec![0; COPY_BYTES];
         for at in (0..member.bytes).step_by(COPY_BYTES) {
             let part = &mut buf[..(member.bytes - at).min(COPY_BYTES as u32) as usize];
-            file::fill_with_what_can_be_read(&*source, &from, part, at.into())
-                .map_err(|e| self.unread(e, number))?;
-            new.write_at(&[IoSlice::new(part)], to.byte(at))
+            file::read_at_zeroing_unreadable(&*source, &from, part, at.into())
+                .map_err(|e| self.read_error(e, number))?;
+            new.write_at(&[IoSlice::new(part)], to.file_offset(at))
                 .map_err(Failure::new("write", path))?;
             *unsynced += part.len() as u64;
             if *unsynced >= SYNC_BYTES {
                 sync(new, path)?;
                 *unsynced = 0;
             }
-            self.goes_on(2 * part.len() as u64)?;
+            self.report_progress(2 * part.len() as u64)?;
         }
         Ok(())
     }
 
-    fn unread(&self, e: io::Error, number: u32) -> Stopped {
-        let left = match Stop::from(e) {
-            Stop::Damaged => Left::Rot(0),
-            Stop::Io(e) => Left::Io(e),
+    fn read_error(&self, e: io::Error, number: u32) -> MergeError {
+        let check_error = match ReadStop::from(e) {
+            ReadStop::Damaged => CheckError::Rot(0),
+            ReadStop::Io(e) => CheckError::Io(e),
         };
-        self.stopped(left, number)
+        self.to_merge_error(check_error, number)
     }
 
     /// Checks the copy of an editlog like any other editlog, with its patches applied.
-    fn check(&mut self, member: &Member, copy: Arc<dyn File>, path: &Path) -> Result<(), Stopped> {
-        let number = member.header.segment;
+    fn check(&mut self, member: &Member, copy: Arc<dyn File>, path: &Path) -> Result<(), MergeError> {
+        let number = member.header.editlog;
         let generation = |number| lock(&self.scrub.shared).generations.get(&number).copied();
         let next = generation(number + 1).map(|generation| (number + 1, generation));
         let generation = generation(number).unwrap_or(member.header.generation);
-        let Merge { core, scrub, pace } = self;
-        let checked = scrub.file(copy, number, generation, next, None, &mut |bytes| {
-            hindrance(core).is_none() && pace(bytes)
+        let Merge {
+            core,
+            scrub,
+            on_progress,
+        } = self;
+        let checked = scrub.check_file(copy, number, generation, next, None, &mut |bytes| {
+            merge_blocker(core).is_none() && on_progress(bytes)
         });
-        self.unhindered()?;
+        self.check_may_merge()?;
         match checked {
             Ok(()) => Ok(()),
-            Err(Left::Rot(_)) => {
+            Err(CheckError::Rot(_)) => {
                 // Check whether the original is damaged too.
-                let source = self.scrub.open(number).map_err(|e| self.unread(e, number))?;
+                let source = self.scrub.open(number).map_err(|e| self.read_error(e, number))?;
                 self.scrub
-                    .file(source, number, generation, next, None, self.pace)
-                    .map_err(|left| self.stopped(left, number))?;
+                    .check_file(source, number, generation, next, None, self.on_progress)
+                    .map_err(|check_error| self.to_merge_error(check_error, number))?;
                 let path = path.display();
-                Err(Stopped::NotNow(format!("{path} is not what was written to it")))
+                Err(MergeError::NotNow(format!(
+                    "{path} is not what was written to it"
+                )))
             }
-            Err(left) => Err(self.stopped(left, number)),
+            Err(check_error) => Err(self.to_merge_error(check_error, number)),
         }
     }
 
@@ -323,40 +349,46 @@ impl Merge<'_> {
     ///
     /// The order matters. The `contents-` file exists before any original is removed, so a lost table can be restored from its copy. The
     /// layout changes before the originals are removed, so a reader that misses a file finds the new one when it looks again.
-    fn publish(&self, merged: &Merged, sources: &[Lies], path: &Path, fresh: &Path) -> Result<(), Failure> {
+    fn publish(
+        &self,
+        merged: &MergeTable,
+        sources: &[EditlogLocation],
+        path: &Path,
+        temp_path: &Path,
+    ) -> Result<(), Failure> {
         let Scrub {
             shared, dir, files, ..
         } = &self.scrub;
         let sync = || files.sync_dir(dir).map_err(Failure::new(SYNC, dir));
         let named = files
-            .rename(fresh, path)
+            .rename(temp_path, path)
             .map_err(Failure::new("rename", path))
             .and_then(|()| sync())
-            .and_then(|()| merged.write_beside(&**files, dir));
+            .and_then(|()| merged.write_contents_file(&**files, dir));
         if let Err(failure) = named {
             // On a full disk, remove the new files again. Keep them if the merged file replaced an input of the same name.
-            if failure.is_for_want_of_room() && sources.iter().all(|lies| *lies.path != *path) {
+            if failure.is_out_of_space() && sources.iter().all(|location| *location.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
                 file::remove(
                     &**files,
-                    &merged::beside(dir, merged.range()).with_extension("new"),
+                    &merged::contents_path(dir, merged.range()).with_extension("new"),
                 )?;
             }
             return Err(failure);
         }
-        lock(shared).layout.adopt(dir, merged);
+        lock(shared).layout.record_merge(dir, merged);
         let replaced = merged
             .numbers()
             .zip(sources)
-            .map(|(number, lies)| (&lies.path, number));
-        let mut used = None;
+            .map(|(number, location)| (&location.path, number));
+        let mut recycled = None;
         for (old, number) in BTreeMap::from_iter(replaced) {
-            match self.dispose_of(old, number, used.is_none()) {
+            match self.remove_or_recycle(old, number, recycled.is_none()) {
                 // On a copy-on-write file system, even a removal needs space. The next start removes the file.
-                Err(failure) if failure.is_for_want_of_room() => {
+                Err(failure) if failure.is_out_of_space() => {
                     tracing::warn!(%failure, "an editlog that was merged is left");
                 }
-                disposed => used = used.or(disposed?),
+                disposed => recycled = recycled.or(disposed?),
             }
         }
         if !redoubt_env::planted::on("reused_before_its_name_is_gone") {
@@ -364,7 +396,7 @@ impl Merge<'_> {
         }
         // Recycle the file only after the sync. Until then a power cut could restore its old name, and its contents would count as an
         // editlog.
-        if let Some(number) = used {
+        if let Some(number) = recycled {
             self.core.space.reuse(number);
         }
         Ok(())
@@ -385,22 +417,22 @@ impl Merge<'_> {
             .filter_map(|n| Some((number_in(n)?, dir.join(n))))
             .collect();
         old.sort();
-        let mut used = None;
+        let mut recycled = None;
         for (number, path) in &old {
-            if !(self.pace)(0) {
+            if !(self.on_progress)(0) {
                 return Ok(None);
             }
-            let may_be_used = used.is_none();
+            let may_recycle = recycled.is_none();
             let disposed = self
                 .core
-                .held
-                .change(|| self.dispose_of(path, *number, may_be_used));
+                .dir_lock
+                .run_if_locked(|| self.remove_or_recycle(path, *number, may_recycle));
             match disposed {
                 None => return Ok(None),
-                Some(disposed) => used = used.or(disposed?),
+                Some(disposed) => recycled = recycled.or(disposed?),
             }
         }
-        let ended = self.core.held.change(|| {
+        let ended = self.core.dir_lock.run_if_locked(|| {
             beginning::remove_earlier(&*files, &dir, first)?;
             files.sync_dir(&dir).map_err(Failure::new(SYNC, &dir))
         });
@@ -409,21 +441,25 @@ impl Merge<'_> {
             Some(ended) => ended?,
         }
         // Recycle the file only after the sync, as in `publish`.
-        if let Some(number) = used {
+        if let Some(number) = recycled {
             self.core.space.reuse(number);
         }
         Ok(Some(old.len()))
     }
 
-    /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_be_used` is set, it may rename the file for
+    /// Removes the file that held editlog `number`, and perhaps other editlogs. If `may_recycle` is set, it may rename the file for
     /// recycling instead. It then returns the file's number as a spare.
-    fn dispose_of(&self, old: &Path, number: u32, may_be_used: bool) -> Result<Option<u32>, Failure> {
+    fn remove_or_recycle(&self, old: &Path, number: u32, may_recycle: bool) -> Result<Option<u32>, Failure> {
         let Scrub {
             shared, dir, files, ..
         } = &self.scrub;
-        if let Some(range) = merged::range_at(old) {
+        if let Some(range) = merged::range_of_path(old) {
             // The file may still hold other editlogs, or be the new merged file under the same name.
-            let is_in_use = lock(shared).layout.merged.values().any(|lies| *lies.path == *old);
+            let is_in_use = lock(shared)
+                .layout
+                .merged
+                .values()
+                .any(|location| *location.path == *old);
             let removed = if is_in_use {
                 Ok(())
             } else {
@@ -432,21 +468,21 @@ impl Merge<'_> {
             return removed.map(|()| None);
         }
         let is_open = lock(shared).layout.is_open(number) && !redoubt_env::planted::on("reused_while_open");
-        let place = (may_be_used && !is_open).then(|| self.core.space.place_for_used());
-        let Some((used, place)) = place.flatten() else {
+        let place = (may_recycle && !is_open).then(|| self.core.space.path_for_recycling());
+        let Some((recycled, place)) = place.flatten() else {
             return file::remove(&**files, old).map(|()| None);
         };
         let moved = files.rename(old, &place).map_err(Failure::new("rename", old));
         match moved {
             // The directory has no space for another name, so remove the file instead.
-            Err(failure) if failure.is_for_want_of_room() => file::remove(&**files, old).map(|()| None),
-            moved => moved.map(|()| Some(used)),
+            Err(failure) if failure.is_out_of_space() => file::remove(&**files, old).map(|()| None),
+            moved => moved.map(|()| Some(recycled)),
         }
     }
 }
 
 /// Returns the reason why nothing may be merged now, if there is one.
-fn hindrance(core: &Core) -> Option<String> {
+fn merge_blocker(core: &WriteQueue) -> Option<String> {
     if let Some(failure) = &*core.failed.borrow() {
         return Some(failure.to_string());
     }
@@ -454,8 +490,8 @@ fn hindrance(core: &Core) -> Option<String> {
         return Some("what rotted is to be repaired first".to_owned());
     }
     // Without threads no spares are made, so space never counts as plentiful.
-    let is_kept = core.options.execution == Execution::Threads;
-    let is_low = is_kept && *core.space.room().borrow() != Room::Plenty;
+    let has_spares = core.options.execution == Execution::Threads;
+    let is_low = has_spares && *core.space.free_space().borrow() != FreeSpace::Plenty;
     is_low.then(|| "the disk has no room for it".to_owned())
 }
 
@@ -478,18 +514,18 @@ mod tests {
         }
     }
 
-    fn pieces(bytes: &[u64]) -> Vec<Piece> {
-        let piece = |(number, bytes): (u32, &u64)| Piece {
+    fn sealed_files(bytes: &[u64]) -> Vec<SealedFile> {
+        let sealed_file = |(number, bytes): (u32, &u64)| SealedFile {
             first: number,
             last: number,
             bytes: *bytes,
         };
-        (1..).zip(bytes).map(piece).collect()
+        (1..).zip(bytes).map(sealed_file).collect()
     }
 
     #[test]
-    fn many_small_neighbours_are_merged_or_few_that_are_large_together() {
-        let plan = |bytes: &[u64]| plan(&pieces(bytes), &options(100));
+    fn a_merge_needs_many_small_files_or_enough_bytes() {
+        let plan = |bytes: &[u64]| plan(&sealed_files(bytes), &options(100));
         assert_eq!(plan(&[]), None);
         assert_eq!(plan(&[5, 5, 5]), None, "few and small");
         assert_eq!(plan(&[5, 5, 5, 5]), Some((1, 4)));
@@ -498,23 +534,30 @@ mod tests {
         assert_eq!(plan(&[5, 5, 90, 5, 5]), None, "no neighbours");
         assert_eq!(plan(&[40, 40, 40, 40]), Some((1, 2)), "not more than fits");
         assert_eq!(plan(&[0; 3000]), Some((1, MEMBERS_MAX as u32)));
-        assert_eq!(super::plan(&pieces(&[4096; 9]), &options(0)), None, "not at all");
+        assert_eq!(
+            super::plan(&sealed_files(&[4096; 9]), &options(0)),
+            None,
+            "not at all"
+        );
     }
 
     #[test]
-    fn a_file_that_grew_by_merges_waits_for_neighbours_of_its_size() {
-        assert_eq!(plan(&pieces(&[20, 1, 1, 1]), &options(100)), None);
-        assert_eq!(plan(&pieces(&[20, 1, 1, 1, 1]), &options(100)), Some((2, 5)));
+    fn a_merged_file_waits_for_neighbours_of_its_size() {
+        assert_eq!(plan(&sealed_files(&[20, 1, 1, 1]), &options(100)), None);
+        assert_eq!(
+            plan(&sealed_files(&[20, 1, 1, 1, 1]), &options(100)),
+            Some((2, 5))
+        );
         let many = [[1; 10].as_slice(), &[45]].concat();
         assert_eq!(
-            plan(&pieces(&many), &options(100)),
+            plan(&sealed_files(&many), &options(100)),
             Some((1, 10)),
             "it keeps none from it"
         );
-        assert_eq!(plan(&pieces(&[20, 4, 4, 2]), &options(100)), Some((1, 4)));
+        assert_eq!(plan(&sealed_files(&[20, 4, 4, 2]), &options(100)), Some((1, 4)));
         let (mut files, mut copied) = (Vec::new(), 0);
         for number in 1..=4096 {
-            files.push(Piece {
+            files.push(SealedFile {
                 first: number,
                 last: number,
                 bytes: 1,
@@ -527,7 +570,7 @@ mod tests {
                     .collect();
                 let at = files.iter().position(|p| p.first == first).unwrap();
                 let bytes = merged.iter().map(|p| p.bytes).sum();
-                files.splice(at..at + merged.len(), [Piece { first, last, bytes }]);
+                files.splice(at..at + merged.len(), [SealedFile { first, last, bytes }]);
                 copied += bytes;
             }
         }

@@ -11,7 +11,7 @@ use crate::files::metadata::Metadata;
 use crate::files::patch::{self, Gap};
 use crate::files::persisted::{IDENTITY, VOTE};
 use crate::log::reader::Reader;
-use crate::log::state::Shared;
+use crate::log::state::LogState;
 use crate::mutex::lock;
 use crate::record::error::{Failure, OpenError, ReadError};
 use crate::record::model::{Identity, LogId, LogRecord};
@@ -64,22 +64,22 @@ impl Salvage {
         let mut spoilt_copies = Vec::new();
         spoilt_copies.extend(identity_damaged.then(|| IDENTITY.to_owned()));
         spoilt_copies.extend(peek_vote(&**files, dir)?.then(|| VOTE.to_owned()));
-        let scan = Scan::of(env, dir, identity.node, metadata, progress)?;
-        spoilt_copies.extend(scan.beginning_is_spoilt.then(|| BEGINNING.to_owned()));
-        spoilt_copies.extend(scan.end_is_spoilt.then(|| END.to_owned()));
-        spoilt_copies.extend(scan.spoilt_merged.iter().map(merged::Found::name));
+        let scan = Scan::read_directory(env, dir, identity.node, metadata, progress)?;
+        spoilt_copies.extend(scan.is_beginning_damaged.then(|| BEGINNING.to_owned()));
+        spoilt_copies.extend(scan.is_end_file_damaged.then(|| END.to_owned()));
+        spoilt_copies.extend(scan.damaged_tables.iter().map(merged::FoundMergedFile::name));
         // Use only commit information from before the first gap. Later information may refer to records that replaced the earlier ones.
         let first_gap = scan
             .gaps
             .first()
             .map_or(u64::MAX, |gap| gap.committed_end.min(gap.first_wanted()));
         let committed_end = scan.index.committed_end.min(scan.index.ids.end).min(first_gap);
-        let shared = Shared {
+        let shared = LogState {
             ids: scan.index.ids.clone(),
             places: scan.index.places,
             generations: scan.generations,
             layout: scan.layout,
-            ..Shared::default()
+            ..LogState::default()
         };
         let reader = Reader::new(files.clone(), dir.to_owned(), Arc::new(Mutex::new(shared)), None);
         Ok(Salvage {
@@ -88,7 +88,7 @@ impl Salvage {
             identity,
             gaps: scan.gaps,
             spoilt_copies,
-            spoilt_headers: scan.spoilt.iter().map(|s| s.header.segment).collect(),
+            spoilt_headers: scan.damaged_headers.iter().map(|s| s.header.editlog).collect(),
             committed_end,
             patch_number: scan.patch_number,
             ids: scan.index.ids,
@@ -136,7 +136,9 @@ impl Salvage {
 
     /// Returns the id of the record at `index`, unless that record is missing.
     pub fn log_id_at(&self, index: u64) -> Option<LogId> {
-        self.ids.get(index).filter(|id| id.leader != patch::MISSING)
+        self.ids
+            .get(index)
+            .filter(|id| id.leader != patch::MISSING_LEADER)
     }
 
     /// Returns the records from `start` up to `end`: at most `bytes_max` of payload, but at least one record. Stops early at a record that

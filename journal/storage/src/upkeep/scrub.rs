@@ -3,17 +3,17 @@
 //! The scrub decides only whether durable data is still readable, and leaves the repair to its callers. It never mistakes a write in
 //! progress for damage: in the active editlog, it checks only the bytes that were durable before it began.
 
-use crate::files::damage::{Known, Rot};
+use crate::files::damage::{RecoveredFacts, Rot};
 use crate::files::file::{self, PATCH_BIT};
-use crate::files::layout::Lies;
+use crate::files::layout::EditlogLocation;
 use crate::files::merged;
 use crate::log::locate;
-use crate::log::reader::{Chunk, Stop};
-use crate::log::state::Shared;
+use crate::log::reader::{Chunk, ReadStop};
+use crate::log::state::LogState;
 use crate::mutex::lock;
 use crate::record::error::OpenError;
 use crate::record::format::{
-    Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, SEGMENT_HEADER_BYTES, SegmentHeader,
+    EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader,
 };
 use crate::record::image::Cursor;
 use redoubt_env::files::{File, Files};
@@ -42,88 +42,89 @@ pub struct Checked {
 pub(crate) struct Scrub {
     pub(crate) files: Arc<dyn Files>,
     pub(crate) dir: PathBuf,
-    pub(crate) shared: Arc<Mutex<Shared>>,
-    pub(crate) known: Arc<Known>,
+    pub(crate) shared: Arc<Mutex<LogState>>,
+    pub(crate) known_damage: Arc<RecoveredFacts>,
 }
 
 /// The reason why the check of a file ended early.
-pub(crate) enum Left {
+pub(crate) enum CheckError {
     /// Corruption at this offset in the editlog.
     Rot(u32),
     Io(io::Error),
     /// The caller stopped the check.
-    Enough,
+    Cancelled,
 }
 
-impl From<Stop> for Left {
-    fn from(stop: Stop) -> Self {
+impl From<ReadStop> for CheckError {
+    fn from(stop: ReadStop) -> Self {
         match stop {
-            Stop::Damaged => Left::Rot(0),
-            Stop::Io(e) => Left::Io(e),
+            ReadStop::Damaged => CheckError::Rot(0),
+            ReadStop::Io(e) => CheckError::Io(e),
         }
     }
 }
 
 impl Scrub {
-    /// Reads all files. `pace` gets the size of each read and returns whether to continue.
-    pub(crate) fn run(&self, checked: &mut Checked, pace: &mut dyn FnMut(u64) -> bool) {
+    /// Reads all files. `on_progress` gets the size of each read and returns whether to continue.
+    pub(crate) fn run(&self, checked: &mut Checked, on_progress: &mut dyn FnMut(u64) -> bool) {
         let (generations, durable) = {
             let shared = lock(&self.shared);
             (shared.generations.clone(), shared.durable)
         };
         for (&number, &generation) in &generations {
             let is_patch = number & PATCH_BIT != 0;
-            if !is_patch && number > durable.segment {
+            if !is_patch && number > durable.editlog {
                 continue;
             }
-            let mut counted = |bytes| {
+            let mut count_bytes = |bytes| {
                 checked.bytes += bytes;
-                pace(bytes)
+                on_progress(bytes)
             };
-            let is_sealed = !is_patch && number < durable.segment;
+            let is_sealed = !is_patch && number < durable.editlog;
             let next = generations.get(&(number + 1)).map(|g| (number + 1, *g));
             let next = next.filter(|_| is_sealed);
             let end = (!is_patch && !is_sealed).then_some(durable.offset);
-            let walked = self
+            let result = self
                 .open(number)
-                .map_err(|e| Stop::from(e).into())
-                .and_then(|file| self.file(file, number, generation, next, end, &mut counted));
-            let lies = self.lies(number);
-            match walked {
+                .map_err(|e| ReadStop::from(e).into())
+                .and_then(|file| self.check_file(file, number, generation, next, end, &mut count_bytes));
+            let location = self.location(number);
+            match result {
                 Ok(()) => {}
-                Err(Left::Enough) => return,
+                Err(CheckError::Cancelled) => return,
                 // A trim during the scrub has removed the file.
                 Err(_) if self.is_trimmed(number) => {}
-                Err(Left::Rot(offset)) => checked.rot.push(Rot::at(&lies, number, offset)),
-                Err(Left::Io(e)) => {
-                    let path = lies.path.display();
+                Err(CheckError::Rot(offset)) => checked.rot.push(Rot::at(&location, number, offset)),
+                Err(CheckError::Io(e)) => {
+                    let path = location.path.display();
                     checked.unchecked.push(format!("{path}: {e}"));
                 }
             }
         }
-        self.tables(checked);
+        self.check_tables(checked);
     }
 
     /// Whether the log now begins after editlog `number`. An error in reading that editlog then does not count as corruption.
     pub(crate) fn is_trimmed(&self, number: u32) -> bool {
-        number < lock(&self.shared).first_segment
+        number < lock(&self.shared).first_editlog
     }
 
     /// Checks the tables of the merged files.
-    fn tables(&self, checked: &mut Checked) {
+    fn check_tables(&self, checked: &mut Checked) {
         let in_use = || -> BTreeSet<_> {
             let shared = lock(&self.shared);
             shared
                 .layout
                 .merged
                 .values()
-                .map(|lies| lies.path.clone())
+                .map(|location| location.path.clone())
                 .collect()
         };
         for path in in_use() {
-            let found = merged::range_at(&path).map(|range| merged::find_one(&*self.files, &self.dir, range));
-            let spoilt = match found {
-                Some(Ok(found)) => found.is_spoilt(),
+            let found =
+                merged::range_of_path(&path).map(|range| merged::read_tables(&*self.files, &self.dir, range));
+            let is_damaged = match found {
+                Some(Ok(found)) => found.has_damaged_table(),
                 None | Some(Err(OpenError::Rot { .. })) => true,
                 Some(Err(e)) => {
                     checked.unchecked.push(e.to_string());
@@ -131,7 +132,7 @@ impl Scrub {
                 }
             };
             // A larger merged file may have replaced this one in the meantime.
-            if spoilt && in_use().contains(&path) {
+            if is_damaged && in_use().contains(&path) {
                 let path = path.to_path_buf();
                 checked.rot.push(Rot {
                     path,
@@ -143,7 +144,7 @@ impl Scrub {
     }
 
     /// Returns the location of editlog or patch `number`.
-    pub(crate) fn lies(&self, number: u32) -> Lies {
+    pub(crate) fn location(&self, number: u32) -> EditlogLocation {
         locate::find(&self.shared, &self.dir, number)
     }
 
@@ -154,105 +155,118 @@ impl Scrub {
 
     /// Checks the records of one file. It stops at `end`, at the seal that names `next`, or where the header of `next` says that the file
     /// was cut. For a patch (a file of records from a repair), `end` and `next` are `None`, and the check stops at the patch's seal.
-    pub(crate) fn file(
+    pub(crate) fn check_file(
         &self,
         opened: Arc<dyn File>,
         number: u32,
         generation: u64,
         next: Option<(u32, u64)>,
         end: Option<u32>,
-        pace: &mut dyn FnMut(u64) -> bool,
-    ) -> Result<(), Left> {
+        on_progress: &mut dyn FnMut(u64) -> bool,
+    ) -> Result<(), CheckError> {
         let mut chunk = Chunk::new(opened, CHUNK_BYTES);
-        let block = chunk.get(0, SEGMENT_HEADER_BYTES as usize)?;
-        let mut at = match SegmentHeader::decode(&block) {
-            Ok((header, crc)) if header.segment == number && header.generation == generation => {
+        let block = chunk.get(0, EDITLOG_HEADER_BYTES as usize)?;
+        let mut at = match EditlogHeader::decode(&block) {
+            Ok((header, crc)) if header.editlog == number && header.generation == generation => {
                 Cursor::start(crc)
             }
-            _ => return Err(Left::Rot(0)),
+            _ => return Err(CheckError::Rot(0)),
         };
         let next_header = match next {
             Some((next, _)) => self.header_of(next)?.map(|(header, _)| header),
             None => None,
         };
-        let led_to = next_header.map(|h| Cursor {
+        let expected_end = next_header.map(|h| Cursor {
             offset: h.previous_end.offset,
             link: h.previous_link,
         });
-        let cut = led_to.filter(|_| next_header.is_some_and(|h| h.follows == Follows::Cut));
-        let mut told = 0;
+        let cut = expected_end.filter(|_| next_header.is_some_and(|h| h.follows == Follows::Cut));
+        let mut reported_offset = 0;
         loop {
-            if u64::from(at.offset) >= told + CHUNK_BYTES {
-                if !pace(u64::from(at.offset) - told) {
-                    return Err(Left::Enough);
+            if u64::from(at.offset) >= reported_offset + CHUNK_BYTES {
+                if !on_progress(u64::from(at.offset) - reported_offset) {
+                    return Err(CheckError::Cancelled);
                 }
-                told = at.offset.into();
+                reported_offset = at.offset.into();
             }
             if end.is_some_and(|end| at.offset >= end) || cut == Some(at) {
                 break;
             }
-            let here = Position {
-                segment: number,
+            let position = Position {
+                editlog: number,
                 offset: at.offset,
             };
-            match record(&mut chunk, generation, here, at.link) {
+            match record(&mut chunk, generation, position, at.link) {
                 Ok((header, link)) => {
                     at = Cursor {
                         offset: at.offset + header.span() as u32,
                         link,
                     };
-                    let names = (header.term, header.leader);
+                    let named_next = (header.term, header.leader);
                     match header.kind {
-                        Kind::Seal if next.is_none_or(|(n, generation)| names == (n.into(), generation)) => {
+                        Kind::Seal
+                            if next.is_none_or(|(n, generation)| named_next == (n.into(), generation)) =>
+                        {
                             break;
                         }
-                        Kind::Seal => return Err(Left::Rot(here.offset)),
+                        Kind::Seal => return Err(CheckError::Rot(position.offset)),
                         Kind::Log(_) | Kind::Truncate | Kind::Mark => {}
                     }
                 }
-                Err(Stop::Io(e)) => return Err(Left::Io(e)),
-                Err(Stop::Damaged) => {
-                    let patch = self.known.patches.continuing(generation, here, at.link);
-                    at = patch.ok_or(Left::Rot(here.offset))?.resume;
-                    if led_to == Some(at) {
+                Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
+                Err(ReadStop::Damaged) => {
+                    let patch = self
+                        .known_damage
+                        .patches
+                        .find_continuation(generation, position, at.link);
+                    at = patch.ok_or(CheckError::Rot(position.offset))?.resume;
+                    if expected_end == Some(at) {
                         break;
                     }
                 }
             }
         }
-        match pace(u64::from(at.offset) - told) {
+        match on_progress(u64::from(at.offset) - reported_offset) {
             true => Ok(()),
-            false => Err(Left::Enough),
+            false => Err(CheckError::Cancelled),
         }
     }
 
     /// Returns an editlog's header and its block's checksum, or `None` if the header is damaged. That damage is reported when the editlog
     /// itself is checked.
-    pub(crate) fn header_of(&self, number: u32) -> Result<Option<(SegmentHeader, u32)>, Left> {
-        let file = match self.open(number).map_err(Stop::from) {
+    pub(crate) fn header_of(&self, number: u32) -> Result<Option<(EditlogHeader, u32)>, CheckError> {
+        let file = match self.open(number).map_err(ReadStop::from) {
             Ok(file) => file,
-            Err(Stop::Damaged) => return Ok(None),
-            Err(Stop::Io(e)) => return Err(Left::Io(e)),
+            Err(ReadStop::Damaged) => return Ok(None),
+            Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
         };
         match file::read_header(&*file, &self.dir, number) {
             Ok(read) => Ok(Some(read)),
-            Err(OpenError::Io { source, .. }) => Err(Left::Io(source)),
+            Err(OpenError::Io { source, .. }) => Err(CheckError::Io(source)),
             Err(_) => Ok(None),
         }
     }
 }
 
 /// Returns the header and checksum of the record at `at`, if the record is valid and links to `link`.
-fn record(chunk: &mut Chunk, generation: u64, at: Position, link: u32) -> Result<(RecordHeader, u32), Stop> {
+fn record(
+    chunk: &mut Chunk,
+    generation: u64,
+    at: Position,
+    link: u32,
+) -> Result<(RecordHeader, u32), ReadStop> {
     let head = chunk.get(at.offset, RECORD_HEADER_BYTES as usize)?;
-    let (header, crc) = RecordHeader::decode(&head, generation, at).ok_or(Stop::Damaged)?;
+    let (header, crc) = RecordHeader::decode(&head, generation, at).ok_or(ReadStop::Damaged)?;
     if header.link != link {
-        return Err(Stop::Damaged);
+        return Err(ReadStop::Damaged);
     }
-    let payload_at = at.offset.checked_add(RECORD_HEADER_BYTES).ok_or(Stop::Damaged)?;
+    let payload_at = at
+        .offset
+        .checked_add(RECORD_HEADER_BYTES)
+        .ok_or(ReadStop::Damaged)?;
     let payload = chunk.get(payload_at, header.payload_bytes as usize)?;
-    match header.owns(&payload, generation, at) {
+    match header.matches_payload(&payload, generation, at) {
         true => Ok((header, crc)),
-        false => Err(Stop::Damaged),
+        false => Err(ReadStop::Damaged),
     }
 }

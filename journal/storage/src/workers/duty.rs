@@ -10,18 +10,18 @@ use std::time::Duration;
 use tracing::Span;
 
 /// How long a job waits before it retries after the operating system refused to start a thread.
-const ASK_FOR_THREAD_AGAIN: Duration = Duration::from_millis(100);
+const THREAD_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type Step = Box<dyn FnMut() -> Option<Duration> + Send>;
 
 /// A job that runs a function, its *step*, whenever it is woken. Cheap to clone; dropping the last clone cancels its alarm.
 ///
 /// - Two runs never overlap.
-/// - A run begins after every [`Duty::wake`]. Several wake-ups may share one run.
+/// - A run begins after every [`RecurringJob::wake`]. Several wake-ups may share one run.
 /// - A job has one alarm, which keeps the earliest requested time. So the step may run early, and MUST always return when it is due next.
 /// - A step that panics is dropped, and never runs again.
 #[derive(Clone)]
-pub struct Duty(Arc<Runner>);
+pub struct RecurringJob(Arc<Runner>);
 
 pub(super) struct Runner {
     env: Env,
@@ -39,10 +39,10 @@ struct Schedule {
     alarm: Option<Alarm>,
 }
 
-impl Duty {
+impl RecurringJob {
     /// Creates a job that runs in the current tracing span. It ignores wake-ups until it has a step.
     pub fn new(env: &Env) -> Self {
-        Duty(Arc::new(Runner {
+        RecurringJob(Arc::new(Runner {
             env: env.clone(),
             span: Span::current(),
             schedule: Mutex::default(),
@@ -104,7 +104,7 @@ impl Runner {
         if let Err(error) = POOL.start(&self.env, Box::new(move || runner.run())) {
             tracing::warn!(parent: &self.span, %error, "no thread can be started: work on the disk waits");
             lock(&self.schedule).has_thread = false;
-            self.wake_within(ASK_FOR_THREAD_AGAIN);
+            self.wake_within(THREAD_RETRY_DELAY);
         }
     }
 
@@ -122,7 +122,7 @@ impl Runner {
         }
     }
 
-    pub(super) fn ring(self: &Arc<Self>, alarm: Alarm) {
+    pub(super) fn on_alarm(self: &Arc<Self>, alarm: Alarm) {
         lock(&self.schedule).alarm.take_if(|set| *set == alarm);
         self.wake();
     }

@@ -14,7 +14,7 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(super) struct Pool {
     /// The thread that became idle last gets the next job, so that the surplus threads stay idle and end.
     idle: Mutex<Vec<Arc<Inbox>>>,
-    thread_ends_after: Duration,
+    idle_timeout: Duration,
 }
 
 /// Where an idle thread gets its next job.
@@ -25,10 +25,10 @@ struct Inbox {
 }
 
 impl Pool {
-    pub(super) const fn new(thread_ends_after: Duration) -> Self {
+    pub(super) const fn new(idle_timeout: Duration) -> Self {
         Pool {
             idle: Mutex::new(Vec::new()),
-            thread_ends_after,
+            idle_timeout,
         }
     }
 
@@ -53,7 +53,7 @@ impl Pool {
         lock(&self.idle).push(inbox.clone());
         loop {
             let Inbox { job, filled } = &**inbox;
-            let waited = filled.wait_timeout_while(lock(job), self.thread_ends_after, |job| job.is_none());
+            let waited = filled.wait_timeout_while(lock(job), self.idle_timeout, |job| job.is_none());
             if let Some(job) = waited.unwrap_or_else(PoisonError::into_inner).0.take() {
                 return Some(job);
             }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-fn until(what: &str, holds: impl Fn() -> bool) {
+fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let env = Env::real();
     let began = env.now();
-    while !holds() {
-        assert!(env.now().since(began) < DEADLINE, "never: {what}");
+    while !condition() {
+        assert!(env.now().since(began) < DEADLINE, "never: {description}");
         env.block(Duration::from_millis(1));
     }
 }
@@ -35,58 +35,58 @@ fn the_thread_that_became_idle_last_gets_the_next_job() {
     static POOL: Pool = Pool::new(Duration::from_secs(600));
     let start = || {
         let (release, released) = mpsc::channel::<()>();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let job = move || {
-            tell.send(thread::current().id()).unwrap();
+            sender.send(thread::current().id()).unwrap();
             released.recv().unwrap_err();
         };
         POOL.start(&Env::real(), Box::new(job)).unwrap();
-        (told.recv_timeout(DEADLINE).unwrap(), release)
+        (receiver.recv_timeout(DEADLINE).unwrap(), release)
     };
     let ((_, first), (last_thread, last)) = (start(), start());
     drop(first);
-    until("one is idle", || POOL.idle_threads() == 1);
+    wait_until("one is idle", || POOL.idle_threads() == 1);
     drop(last);
-    until("both are idle", || POOL.idle_threads() == 2);
+    wait_until("both are idle", || POOL.idle_threads() == 2);
     assert_eq!(start().0, last_thread);
 }
 
 #[test]
-fn idle_threads_end_and_take_no_job_with_them() {
+fn idle_threads_end_without_losing_a_job() {
     static POOL: Pool = Pool::new(Duration::from_micros(50));
     let env = Env::real();
     for round in 0..1000 {
-        let (tell, told) = mpsc::channel();
-        POOL.start(&env, Box::new(move || tell.send(()).unwrap()))
+        let (sender, receiver) = mpsc::channel();
+        POOL.start(&env, Box::new(move || sender.send(()).unwrap()))
             .unwrap();
-        told.recv_timeout(DEADLINE).unwrap();
+        receiver.recv_timeout(DEADLINE).unwrap();
         env.block(Duration::from_micros(round % 100));
     }
-    until("all have ended", || POOL.idle_threads() == 0);
+    wait_until("all have ended", || POOL.idle_threads() == 0);
 }
 
 #[test]
-fn a_duty_keeps_the_order_and_misses_no_wake_up() {
-    let duty = Duty::new(&Env::real());
+fn a_recurring_job_keeps_the_order_and_misses_no_wake_up() {
+    let job = RecurringJob::new(&Env::real());
     let (jobs, inbox) = mpsc::channel::<(u64, mpsc::Sender<u64>)>();
     let step = move || {
         inbox
             .try_iter()
-            .for_each(|(number, answer)| answer.send(number).unwrap());
+            .for_each(|(number, result_sender)| result_sender.send(number).unwrap());
         // The next job often arrives here: after the last check of the inbox, and before the run ends.
         thread::yield_now();
         None
     };
-    duty.assign(step).unwrap();
+    job.assign(step).unwrap();
     let submit = || {
-        let (answer, answers) = mpsc::channel();
+        let (result_sender, results) = mpsc::channel();
         for round in 0..300 {
             for number in 0..3 {
-                jobs.send((number, answer.clone())).unwrap();
-                duty.wake_within(Duration::from_micros(round % 2 * 20));
+                jobs.send((number, result_sender.clone())).unwrap();
+                job.wake_within(Duration::from_micros(round % 2 * 20));
             }
             assert_eq!(
-                [(); 3].map(|()| answers.recv_timeout(DEADLINE).unwrap()),
+                [(); 3].map(|()| results.recv_timeout(DEADLINE).unwrap()),
                 [0, 1, 2]
             );
         }
@@ -94,27 +94,27 @@ fn a_duty_keeps_the_order_and_misses_no_wake_up() {
     // Submit from a single thread first. With several threads, one thread's wake-up would hide that another thread's wake-up was lost.
     submit();
     thread::scope(|scope| drop([(); 3].map(|()| scope.spawn(submit))));
-    until("it sleeps", || duty.is_asleep());
+    wait_until("it sleeps", || job.is_asleep());
 }
 
 #[test]
-fn the_earliest_alarm_wins_and_does_not_keep_its_duty_alive() {
+fn the_earliest_alarm_wins_and_does_not_keep_its_job_alive() {
     let (env, soon) = (Env::real(), Duration::from_millis(10));
-    let duty = Duty::new(&env);
-    let (tell, told) = mpsc::channel();
+    let job = RecurringJob::new(&env);
+    let (sender, receiver) = mpsc::channel();
     let mut delays = [soon, Duration::MAX].into_iter();
-    duty.assign(move || tell.send(()).ok().and(delays.next()))
+    job.assign(move || sender.send(()).ok().and(delays.next()))
         .unwrap();
     let began = env.now();
     for delay in [Duration::MAX, soon, 10 * DEADLINE] {
-        duty.wake_within(delay);
+        job.wake_within(delay);
     }
-    told.recv_timeout(DEADLINE).unwrap();
-    told.recv_timeout(DEADLINE).unwrap();
+    receiver.recv_timeout(DEADLINE).unwrap();
+    receiver.recv_timeout(DEADLINE).unwrap();
     assert!(env.now().since(began) >= 2 * soon);
-    drop(duty);
+    drop(job);
     assert_eq!(
-        told.recv_timeout(DEADLINE),
+        receiver.recv_timeout(DEADLINE),
         Err(mpsc::RecvTimeoutError::Disconnected)
     );
 }

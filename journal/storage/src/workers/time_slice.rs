@@ -22,7 +22,7 @@ impl TimeSlice {
     }
 
     /// Lets other tasks run if the slice is used up, and then begins a new one.
-    pub async fn yield_if_over(&mut self) {
+    pub async fn yield_if_used_up(&mut self) {
         if self.env.now().since(self.began) >= SLICE {
             tokio::task::yield_now().await;
             self.began = self.env.now();

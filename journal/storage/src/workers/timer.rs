@@ -69,7 +69,7 @@ fn ring_alarms(env: &Env) {
     loop {
         let (alarm, runner) = next_due(env);
         if let Some(runner) = runner.upgrade() {
-            runner.ring(alarm);
+            runner.on_alarm(alarm);
         }
     }
 }

@@ -5,7 +5,7 @@ use redoubt_client::parse_listed_address;
 use redoubt_env::Env;
 use redoubt_env::files::read_password;
 use redoubt_types::JournalName;
-use redoubt_vip::{Question, VirtualIp};
+use redoubt_vip::{MasterQuery, VirtualIp};
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ impl AddressFlags {
         let mut all: Vec<VirtualIp> = Vec::new();
         for mut vip in self.virtual_ip.iter().cloned() {
             let (flag, voters) = match vip.authority.question {
-                Question::Sentinel(_) => ("--sentinels", &self.sentinels),
+                MasterQuery::Sentinel(_) => ("--sentinels", &self.sentinels),
                 _ => ("--endpoints", &self.endpoints),
             };
             vip.authority = authority(voters, vip.authority.question);
@@ -75,9 +75,9 @@ fn parse_virtual_ip(text: &str) -> Result<VirtualIp, String> {
     const FORM: &str = "write journal:NAME=IP/PREFIX or sentinel:NAME=IP/PREFIX";
     let (master, address) = text.trim().rsplit_once('=').ok_or(FORM)?;
     let (kind, name) = master.split_once(':').ok_or(FORM)?;
-    let question = match kind {
-        "journal" => Question::Writer(JournalName::parse(name).map_err(|error| error.to_string())?),
-        "sentinel" if !name.is_empty() => Question::Sentinel(name.to_owned()),
+    let query = match kind {
+        "journal" => MasterQuery::Writer(JournalName::parse(name).map_err(|error| error.to_string())?),
+        "sentinel" if !name.is_empty() => MasterQuery::Sentinel(name.to_owned()),
         _ => return Err(FORM.to_owned()),
     };
     let (ip, prefix) = address.split_once('/').ok_or(FORM)?;
@@ -88,7 +88,7 @@ fn parse_virtual_ip(text: &str) -> Result<VirtualIp, String> {
         instance: name.to_owned(),
         ip,
         prefix: prefix.ok_or_else(|| format!("the prefix must be from 1 to {bits}"))?,
-        authority: authority(&[], question),
+        authority: authority(&[], query),
     })
 }
 
@@ -105,13 +105,13 @@ mod tests {
     }
 
     #[test]
-    fn design_2_a_voter_that_is_listed_twice_has_one_vote() {
+    fn a_voter_that_is_listed_twice_has_one_vote() {
         let parsed = parse("journal:orders=fd00::1/64").unwrap();
         assert_eq!(Vec::from_iter(&parsed[0].authority.voters), ["a:1", "b:1"]);
     }
 
     #[test]
-    fn design_2_wrong_flags_are_refused_with_the_reason() {
+    fn wrong_flags_are_refused_with_the_reason() {
         let rows = [
             ("10.0.0.1/24", "write journal:NAME"),
             ("etcd:a=10.0.0.1/24", "write journal:NAME"),

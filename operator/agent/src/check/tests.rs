@@ -3,7 +3,7 @@ use crate::samples::{tls_host, workload};
 use serde_json::json;
 
 #[test]
-fn design_1_a_description_is_accepted_or_refused_with_the_reason() {
+fn a_description_is_accepted_or_refused_with_the_reason() {
     let mut neighbour = workload("cell", json!({ "port": 7000 }));
     neighbour.name = "carts".to_owned();
     let others = [neighbour, workload("cell", json!({}))];
@@ -38,10 +38,10 @@ fn design_1_a_description_is_accepted_or_refused_with_the_reason() {
     ];
     for (kind, changes, expected) in rows {
         let result = check(&tls_host(), &workload(kind, changes.clone()), &others);
-        let verdict = result.err().unwrap_or("accepted".to_owned());
+        let outcome = result.err().unwrap_or("accepted".to_owned());
         assert!(
-            verdict.contains(expected) && !verdict.contains("hunter2"),
-            "{kind} {changes}: {verdict}"
+            outcome.contains(expected) && !outcome.contains("hunter2"),
+            "{kind} {changes}: {outcome}"
         );
     }
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 
 const HIGHEST: Token = Token { epoch: 5, task: 5 };
 
-fn running(kind: &str) -> Record {
+fn running_record(kind: &str) -> Record {
     let workload = workload(kind, json!({}));
     Record {
         token: Some(HIGHEST),
@@ -17,15 +17,15 @@ fn running(kind: &str) -> Record {
 }
 
 #[test]
-fn design_1_an_action_changes_the_record_once_or_is_refused() {
-    let (unknown, cell, node) = (Record::default(), running("cell"), running("node"));
+fn an_action_changes_the_record_once_or_is_refused() {
+    let (unknown, cell, node) = (Record::default(), running_record("cell"), running_record("node"));
     let [restarting, removing] = [Goal::Restart, Goal::Remove].map(|goal| Record {
         goal,
-        ..running("node")
+        ..running_record("node")
     });
     let founder = Record {
         token: Some(Token::NONE),
-        ..running("node")
+        ..running_record("node")
     };
     let removed = removing.after_removal();
     let [old_task, old_epoch, newer, none] =
@@ -95,14 +95,14 @@ fn design_1_an_action_changes_the_record_once_or_is_refused() {
 }
 
 #[test]
-fn design_1_a_revived_process_gets_the_new_description_if_it_fits_the_others() {
+fn a_revived_process_gets_new_settings_unless_port_or_secret_changed() {
     let settings = json!({ "proxy": { "lease-ms": "2s" }, "config": ["hz 5"] });
     for (changes, is_renewed) in [
         (settings, true),
         (json!({ "port": 7000 }), false),
         (json!({ "secret": "s" }), false),
     ] {
-        let mut record = running("cell");
+        let mut record = running_record("cell");
         let wanted = render(&tls_host(), &workload("cell", changes));
         let mut expected = record.started.clone().unwrap();
         if is_renewed {
@@ -110,7 +110,7 @@ fn design_1_a_revived_process_gets_the_new_description_if_it_fits_the_others() {
                 .processes
                 .insert(Role::Proxy, wanted.processes[&Role::Proxy].clone());
         }
-        record.start_part(wanted, &[Role::Proxy]);
+        record.prepare_partial_start(wanted, &[Role::Proxy]);
         assert_eq!(record.started, Some(expected));
     }
 }

@@ -7,18 +7,18 @@ fn virtual_ip(ip: &str) -> Value {
 }
 
 #[test]
-fn design_1_a_description_becomes_flags_and_directives() {
-    let (lan, shared, six, tls) = (host("10.0.0.1"), host("127.0.0.9"), host("fd00::1"), tls_host());
+fn a_description_becomes_flags_and_directives() {
+    let (lan, shared, ipv6, tls) = (host("10.0.0.1"), host("127.0.0.9"), host("fd00::1"), tls_host());
     #[rustfmt::skip]
     let rows = [
         (&lan,    "cell",  json!({}), Role::Proxy, "--listen=10.0.0.1:6379"),
         (&lan,    "cell",  json!({}), Role::Replay, "--listen=127.0.0.1:6381"),
         (&shared, "cell",  json!({}), Role::Server, "replicaof 127.0.0.9 6381"),
-        (&six,    "cell",  json!({}), Role::Proxy, "--advertise=[fd00::1]:6379"),
+        (&ipv6,    "cell",  json!({}), Role::Proxy, "--advertise=[fd00::1]:6379"),
         (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=0.0.0.0:6379"),
         (&lan,    "cell",  virtual_ip("10.0.0.9"), Role::Server, "bind 127.0.0.1"),
         (&lan,    "cell",  virtual_ip("fd00::9"), Role::Proxy, "--listen=[::]:6379"),
-        (&six,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=[::]:6379"),
+        (&ipv6,    "cell",  virtual_ip("10.0.0.9"), Role::Proxy, "--listen=[::]:6379"),
         (&lan,    "cell",  json!({ "secret": "s" }), Role::Proxy, "--upstream-password-file=/secrets/s"),
         (&lan,    "cell",  json!({ "secret": "s" }), Role::Replay, "--listen-password-file=/secrets/s"),
         (&lan,    "cell",  json!({ "proxy": { "proxy-protocol": "true" } }), Role::Proxy, "--proxy-protocol"),
@@ -45,7 +45,7 @@ fn design_1_a_description_becomes_flags_and_directives() {
 }
 
 #[test]
-fn design_1_only_some_changes_need_a_restart() {
+fn only_some_changes_need_a_restart() {
     #[rustfmt::skip]
     let rows = [
         ("cell",  virtual_ip("10.0.0.8"), virtual_ip("10.0.0.9"), false),

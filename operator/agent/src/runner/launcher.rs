@@ -18,7 +18,7 @@ use std::process::{Command, ExitCode, Stdio};
 /// The first argument that makes `redoubt-agent` a launcher.
 const LAUNCH: &str = "--launch";
 /// The prefixes of environment variables that are meant only for the agent. The processes that the agent starts don't inherit them.
-const OWN_VARIABLES: [&str; 3] = ["REDOUBT_", "NOTIFY_SOCKET", "WATCHDOG_"];
+const AGENT_VARIABLE_PREFIXES: [&str; 3] = ["REDOUBT_", "NOTIFY_SOCKET", "WATCHDOG_"];
 
 /// Starts a launcher, writes its pid file and lets it execute `command`. Runs in the agent, and blocks.
 pub(super) fn spawn(
@@ -35,9 +35,11 @@ pub(super) fn spawn(
         .map_err(failed("open", &path))?;
     let inherited = std::env::vars_os().filter(|(variable, _)| {
         let variable = variable.to_string_lossy();
-        !OWN_VARIABLES.iter().any(|own| variable.starts_with(own))
+        !AGENT_VARIABLE_PREFIXES
+            .iter()
+            .any(|prefix| variable.starts_with(prefix))
     });
-    let (waiting, mut release) = io::pipe()?;
+    let (pipe_reader, mut pipe_writer) = io::pipe()?;
     // This path works even after an upgrade has replaced the agent's file.
     let mut launcher = Command::new("/proc/self/exe")
         .arg0("redoubt-agent")
@@ -46,23 +48,23 @@ pub(super) fn spawn(
         .env_clear()
         .envs(inherited)
         .current_dir(directory.workload(name))
-        .stdin(waiting)
+        .stdin(pipe_reader)
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()?;
     let recorded = Process::record(launcher.id(), &directory.pid_file(name, role));
     if matches!(recorded, Ok(Some(_))) {
         // The write fails only if the launcher has died. The returned `Process` then reports that it has ended.
-        let _ = release.write_all(b"\n");
+        let _ = pipe_writer.write_all(b"\n");
     } else {
-        drop(release);
+        drop(pipe_writer);
         launcher.wait()?;
     }
     recorded
 }
 
 /// If this process is a launcher, executes the program, and returns only if that fails. In any other process, returns `None`.
-pub(crate) fn run_if_asked() -> Option<ExitCode> {
+pub(crate) fn run_if_launcher() -> Option<ExitCode> {
     let mut args = std::env::args_os().skip(1);
     args.next().filter(|first| first == LAUNCH)?;
     let program = args.next()?;

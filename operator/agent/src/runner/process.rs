@@ -79,7 +79,7 @@ impl Process {
     }
 
     /// Waits until all threads of the process have ended, so that its ports and locks are free. Cancel-safe.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_for_end(&self) {
         // The wait fails only while the runtime shuts down. The process may still run then, so this function must not return.
         if self.pidfd.readable().await.is_err() {
             std::future::pending().await
@@ -133,7 +133,7 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[tokio::test]
-    async fn design_1_only_the_recorded_live_process_is_adopted() {
+    async fn only_the_recorded_live_process_is_adopted() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("server.pid");
         let is_adopted = |line: &str| {
@@ -153,7 +153,7 @@ mod tests {
             assert!(!is_adopted(damaged), "{damaged:?}");
         }
         child.kill().unwrap();
-        process.ended().await;
+        process.wait_for_end().await;
         assert!(!is_adopted(&line), "a zombie");
         child.wait().unwrap();
         assert!(!is_adopted(&line), "a reaped process");

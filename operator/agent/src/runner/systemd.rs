@@ -54,7 +54,7 @@ impl Systemd {
         role: Role,
         command: &[String],
     ) -> io::Result<Option<Process>> {
-        let unit = self.unit(name, role);
+        let unit = self.unit_name(name, role);
         let text = self.unit_file(directory, name, role, command);
         let (dir, path) = (self.units_dir.clone(), self.units_dir.join(&unit));
         let writing = directory.run(move |directory| {
@@ -91,12 +91,12 @@ Process::open(pid)
     }
 
     pub(super) async fn stop(&self, name: &str, role: Role) -> io::Result<()> {
-        self.if_loaded("stop", name, role).await
+        self.systemctl_if_loaded("stop", name, role).await
     }
 
     /// Returns the exit status of a unit's process, or `None` if systemd does not know it. systemd forgets a unit that ended successfully.
     pub(super) async fn exit_status(&self, name: &str, role: Role) -> Option<ExitStatus> {
-        let unit = self.unit(name, role);
+        let unit = self.unit_name(name, role);
         let cause = self.property(name, &unit, "ExecMainCode").await.ok()?;
         let number: i32 = self
             .property(name, &unit, "ExecMainStatus")
@@ -114,8 +114,8 @@ Process::open(pid)
 
     pub(super) async fn remove(&self, directory: &Directory, name: &str, roles: &[Role]) -> io::Result<()> {
         for &role in roles {
-            self.if_loaded("reset-failed", name, role).await?;
-            let path = self.units_dir.join(self.unit(name, role));
+            self.systemctl_if_loaded("reset-failed", name, role).await?;
+            let path = self.units_dir.join(self.unit_name(name, role));
             directory
                 .run(move |directory| {
                     if_found(directory.files().remove(&path)).map_err(failed("remove", &path))
@@ -127,20 +127,24 @@ Process::open(pid)
 
     /// Returns the unit's name. It must not begin with `redoubt-`, because Redoubt's package installs a drop-in file for units with that
     /// prefix. The drop-in sets their user and makes systemd restart them.
-    fn unit(&self, name: &str, role: Role) -> String {
+    fn unit_name(&self, name: &str, role: Role) -> String {
         format!("redoubt.{}.{name}-{role}.service", self.agent)
     }
 
     fn unit_file(&self, directory: &Directory, name: &str, role: Role, command: &[String]) -> String {
         // When the host shuts down, systemd stops the units in the reverse of this order.
         let after = match role {
-            Role::Proxy => format!(" {}", self.unit(name, Role::Server)),
-            Role::Server => format!(" {}", self.unit(name, Role::Replay)),
+            Role::Proxy => format!(" {}", self.unit_name(name, Role::Server)),
+            Role::Server => format!(" {}", self.unit_name(name, Role::Replay)),
             Role::Replay | Role::Node | Role::Etcd => String::new(),
         };
         // env(1) finds the program on the agent's PATH, and writes a failure to the log.
-        let search = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
-        let words: Vec<String> = search.iter().chain(command).map(|word| quote(word)).collect();
+        let path_variable = std::env::var("PATH").ok().map(|path| format!("PATH={path}"));
+        let words: Vec<String> = path_variable
+            .iter()
+            .chain(command)
+            .map(|word| quote(word))
+            .collect();
         let escape = |path: PathBuf| path.to_string_lossy().replace('%', "%%");
         // With systemd's default OOMPolicy, the whole unit would stop when the kernel kills a server's forked child or a scratch server.
         format!(
@@ -170,8 +174,8 @@ Process::open(pid)
 
     /// Runs `systemctl VERB` on the unit if the unit is loaded. The unit is given as a pattern, because a pattern matches only loaded
     /// units, and systemctl succeeds if no unit matches.
-    async fn if_loaded(&self, verb: &str, name: &str, role: Role) -> io::Result<()> {
-        let pattern = format!("{}*", self.unit(name, role));
+    async fn systemctl_if_loaded(&self, verb: &str, name: &str, role: Role) -> io::Result<()> {
+        let pattern = format!("{}*", self.unit_name(name, role));
         self.systemctl(name, &[verb, &pattern]).await.map(drop)
     }
 

@@ -1,6 +1,6 @@
 //! The state of one workload. The request handlers and the workload's supervisor share it. A record appears here only once it is durable.
 
-use super::{Shared, lock};
+use super::{SharedState, lock};
 use crate::health::Health;
 use crate::record::Record;
 use redoubt_workload::Deployed;
@@ -8,33 +8,33 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedMutexGuard};
 
-pub(super) struct Entry {
+pub(super) struct WorkloadEntry {
     pub(super) name: String,
     /// Wakes the supervisor.
     pub(super) changed: Notify,
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     record: Mutex<Arc<Record>>,
     health: Mutex<Health>,
     /// Serializes updates of the record. It is the only lock that is held during I/O.
-    updating: Arc<tokio::sync::Mutex<()>>,
+    update_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The exclusive right to replace a record.
-pub(super) struct Update {
+pub(super) struct RecordUpdate {
     pub(super) record: Arc<Record>,
-    entry: Arc<Entry>,
+    entry: Arc<WorkloadEntry>,
     _guard: OwnedMutexGuard<()>,
 }
 
-impl Entry {
-    pub(super) fn new(shared: &Arc<Shared>, name: &str, record: Record) -> Arc<Entry> {
-        let entry = Entry {
+impl WorkloadEntry {
+    pub(super) fn new(shared: &Arc<SharedState>, name: &str, record: Record) -> Arc<WorkloadEntry> {
+        let entry = WorkloadEntry {
             name: name.to_owned(),
             changed: Notify::new(),
             shared: Arc::clone(shared),
             record: Mutex::default(),
             health: Mutex::default(),
-            updating: Arc::default(),
+            update_lock: Arc::default(),
         };
         entry.publish(record);
         Arc::new(entry)
@@ -57,9 +57,9 @@ impl Entry {
         self.changed.notify_one();
     }
 
-    pub(super) async fn update(self: &Arc<Self>) -> Update {
-        let _guard = Arc::clone(&self.updating).lock_owned().await;
-        Update {
+    pub(super) async fn begin_update(self: &Arc<Self>) -> RecordUpdate {
+        let _guard = Arc::clone(&self.update_lock).lock_owned().await;
+        RecordUpdate {
             record: self.record(),
             entry: Arc::clone(self),
             _guard,
@@ -67,11 +67,11 @@ impl Entry {
     }
 
     fn publish(&self, record: Record) {
-        if record.current() != self.record().current() {
-            self.shared.current.send_modify(|all| {
-                all.retain(|workload| workload.name != self.name);
-                all.extend(record.current().cloned());
-                all.sort_by(|a, b| a.name.cmp(&b.name));
+        if record.current_workload() != self.record().current_workload() {
+            self.shared.current.send_modify(|workloads| {
+                workloads.retain(|workload| workload.name != self.name);
+                workloads.extend(record.current_workload().cloned());
+                workloads.sort_by(|a, b| a.name.cmp(&b.name));
             });
         }
         *lock(&self.record) = Arc::new(record);
@@ -79,7 +79,7 @@ impl Entry {
     }
 }
 
-impl Update {
+impl RecordUpdate {
     /// Stores a record and then publishes it. The writing thread does both while it holds the lock, so a cancelled request can't leave an
     /// older record in memory than on disk.
     pub(super) async fn commit(self, next: Record) -> io::Result<()> {

@@ -3,8 +3,8 @@
 //! The agent may die between any two steps. So a start is recorded before it happens, and a goal is cleared only after the processes
 //! have stopped or the data is gone.
 
-use super::entry::Entry;
-use super::{Shared, Supervised};
+use super::entry::WorkloadEntry;
+use super::{SharedState, SupervisedEntry};
 use crate::health::Health;
 use crate::logs;
 use crate::record::{Goal, Record};
@@ -24,17 +24,17 @@ use tracing::Instrument;
 const TICK: Duration = Duration::from_millis(250);
 
 pub(super) struct Supervisor {
-    shared: Arc<Shared>,
-    entry: Arc<Entry>,
+    shared: Arc<SharedState>,
+    entry: Arc<WorkloadEntry>,
     processes: BTreeMap<Role, Process>,
     log: PacedLog,
 }
 
 impl Supervisor {
-    pub(super) fn new(shared: &Arc<Shared>, name: &str, record: Record) -> Supervisor {
+    pub(super) fn new(shared: &Arc<SharedState>, name: &str, record: Record) -> Supervisor {
         Supervisor {
             shared: Arc::clone(shared),
-            entry: Entry::new(shared, name, record),
+            entry: WorkloadEntry::new(shared, name, record),
             processes: BTreeMap::new(),
             log: PacedLog::new(&shared.env),
         }
@@ -51,17 +51,17 @@ impl Supervisor {
                 .await?
             {
                 tracing::info!(workload = self.entry.name, pid = %process.pid(), "adopted {role}");
-                self.watch(role, process);
+                self.track_process(role, process);
             }
         }
-        self.tend_files().await;
+        self.check_data_and_rotate_logs().await;
         Ok(())
     }
 
-    pub(super) fn spawn(self) -> Supervised {
+    pub(super) fn spawn(self) -> SupervisedEntry {
         let (env, entry) = (self.shared.env.clone(), Arc::clone(&self.entry));
         let span = tracing::error_span!("workload", name = entry.name);
-        Supervised {
+        SupervisedEntry {
             entry,
             _supervisor: env.spawn(self.run().instrument(span)),
         }
@@ -78,7 +78,7 @@ impl Supervisor {
             let exists = self.entry.record().workload.is_some();
             tokio::select! {
                 biased;
-                _ = self.next_end() => {}
+                _ = self.next_ended_process() => {}
                 () = self.entry.changed.notified() => {}
                 () = self.shared.env.sleep(TICK), if exists => {}
             }
@@ -86,8 +86,8 @@ impl Supervisor {
     }
 
     async fn step(&mut self) -> io::Result<()> {
-        self.tend_files().await;
-        while let Some(role) = self.next_end().now_or_never() {
+        self.check_data_and_rotate_logs().await;
+        while let Some(role) = self.next_ended_process().now_or_never() {
             let process = self.processes.remove(&role);
             let why = self
                 .shared
@@ -114,17 +114,17 @@ impl Supervisor {
 
     /// Starts the processes that are due. If no process is running, starts all of them as a new incarnation.
     async fn start(&mut self, mut due: &[Role]) -> io::Result<()> {
-        let update = self.entry.update().await;
-        let Some(workload) = update.record.current() else {
+        let update = self.entry.begin_update().await;
+        let Some(workload) = update.record.current_workload() else {
             return Ok(());
         };
         let wanted = render(&self.shared.host, workload);
         let mut next = Record::clone(&update.record);
         if self.processes.is_empty() {
             due = next.roles();
-            next.start_whole(wanted, format!("{:016x}", self.shared.env.random_nonzero()));
+            next.prepare_full_start(wanted, format!("{:016x}", self.shared.env.random_nonzero()));
         } else {
-            next.start_part(wanted, due);
+            next.prepare_partial_start(wanted, due);
         }
         due.iter().for_each(|&role| self.entry.health().forget(role));
         let mut rendering = next.started.clone().unwrap_or_default();
@@ -139,7 +139,7 @@ impl Supervisor {
             {
                 Ok(Some(process)) => {
                     tracing::info!(pid = %process.pid(), "started {role}");
-                    self.watch(role, process);
+                    self.track_process(role, process);
                 }
                 Ok(None) => self.report_end(role, runner.explain_end(name, role, None).await),
                 Err(error) => self.report_end(role, format!("{role} can't start: {error}")),
@@ -175,7 +175,7 @@ impl Supervisor {
         });
         clearing.await?;
         *self.entry.health() = Health::default();
-        let update = self.entry.update().await;
+        let update = self.entry.begin_update().await;
         let next = update.record.after_removal();
         update.commit(next).await?;
         tracing::info!("removed");
@@ -183,9 +183,9 @@ impl Supervisor {
     }
 
     /// Checks whether a quorum member has data on disk, and rotates the logs.
-    async fn tend_files(&self) {
+    async fn check_data_and_rotate_logs(&self) {
         let entry = Arc::clone(&self.entry);
-        let tending = self.shared.directory.run(move |directory| {
+        let file_work = self.shared.directory.run(move |directory| {
             let (name, record) = (&entry.name, entry.record());
             let has_data = record.roles().iter().any(|&role| directory.has_data(name, role));
             entry.health().has_data = has_data;
@@ -194,12 +194,12 @@ impl Supervisor {
                 .iter()
                 .try_for_each(|&role| logs::rotate(directory.files(), &directory.log(name, role)))
         });
-        if let Err(error) = tending.await {
+        if let Err(error) = file_work.await {
             self.log.warn(format!("a log can't be rotated: {error}"));
         }
     }
 
-    fn watch(&mut self, role: Role, process: Process) {
+    fn track_process(&mut self, role: Role, process: Process) {
         self.processes.insert(role, process);
         self.entry.health().started(role, self.shared.env.now());
     }
@@ -216,10 +216,10 @@ impl Supervisor {
     }
 
     /// Waits until a process has ended. Cancel-safe.
-    async fn next_end(&self) -> Role {
+    async fn next_ended_process(&self) -> Role {
         let mut ends = vec![std::future::pending().boxed()];
         for (&role, process) in &self.processes {
-            ends.push(process.ended().map(move |()| role).boxed());
+            ends.push(process.wait_for_end().map(move |()| role).boxed());
         }
         select_all(ends).await.0
     }

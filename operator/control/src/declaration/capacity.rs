@@ -1,6 +1,6 @@
 //! Checks that each instance has enough hosts, and that no address or port is used twice. The checks use maps, so large files stay fast.
 
-use super::{Access, DeclaredSite, Instance};
+use super::{DeclaredSite, Instance, SiteAccess};
 use redoubt_kubernetes::KubernetesConfig;
 use redoubt_workload::Cell;
 use std::collections::BTreeMap;
@@ -29,8 +29,8 @@ impl Capacity {
         let cluster = self.clusters.entry(site.cluster.clone()).or_default();
         cluster.hosts += usize::from(!site.drained);
         let other = match &site.access {
-            Access::Agent(address) => self.agents.insert(address.clone(), name.to_owned()),
-            Access::Kubernetes(config) => {
+            SiteAccess::Agent(address) => self.agents.insert(address.clone(), name.to_owned()),
+            SiteAccess::Kubernetes(config) => {
                 cluster.is_kubernetes = true;
                 let other = self.kubernetes.iter().find(|(known, _)| *known == **config);
                 let other = other.map(|(_, name)| name.clone());

@@ -1,7 +1,7 @@
 //! The declaration's file format, and its checks.
 
 use super::capacity::Capacity;
-use super::{Access, Declaration, DeclaredSite, Instance, Patience};
+use super::{ActionDelays, Declaration, DeclaredSite, Instance, SiteAccess};
 use redoubt_client::parse_address;
 use redoubt_kubernetes::KubernetesConfig;
 use redoubt_workload::{Address, Cell, Server, Settings, check_name, from_toml};
@@ -73,11 +73,11 @@ struct InstanceTable {
 
 pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
     let file: File = from_toml(bytes)?;
-    let patience = Patience {
-        down: duration("down-after", file.down_after.as_deref().unwrap_or("5s"))?,
-        hung: duration("hung-after", file.hung_after.as_deref().unwrap_or("30s"))?,
-        failback: duration("failback-after", file.failback_after.as_deref().unwrap_or("30s"))?,
-        replace: duration("replace-after", file.replace_after.as_deref().unwrap_or("10m"))?,
+    let delays = ActionDelays {
+        down_after: duration("down-after", file.down_after.as_deref().unwrap_or("5s"))?,
+        hung_after: duration("hung-after", file.hung_after.as_deref().unwrap_or("30s"))?,
+        failback_after: duration("failback-after", file.failback_after.as_deref().unwrap_or("30s"))?,
+        replace_after: duration("replace-after", file.replace_after.as_deref().unwrap_or("10m"))?,
     };
     if file.clusters.is_empty() {
         return Err("no cluster is declared: add a table [clusters.NAME.hosts]".to_owned());
@@ -95,7 +95,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Declaration, String> {
         instances.insert(name, checked);
     }
     Ok(Declaration {
-        patience,
+        delays,
         sites,
         instances,
     })
@@ -136,10 +136,10 @@ fn add_cluster(
     };
     for (host, address) in &table.hosts {
         let address = parse_address(address).map_err(|why| format!("host {host}: {why}"))?;
-        add(host, Access::Agent(address))?;
+        add(host, SiteAccess::Agent(address))?;
     }
     table.kubernetes.map_or(Ok(()), |config| {
-        add(cluster, Access::Kubernetes(Box::new(config)))
+        add(cluster, SiteAccess::Kubernetes(Box::new(config)))
     })
 }
 

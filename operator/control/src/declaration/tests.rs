@@ -10,7 +10,7 @@ instances.orders = { rule = 'both', containers = 4 }
 ";
 
 #[test]
-fn design_1_the_rule_gives_the_containers_of_each_cluster() {
+fn the_rule_divides_the_containers_among_the_clusters() {
     let counts = |text: &str| {
         Vec::from_iter(
             parse(text.as_bytes()).unwrap().instances["orders"]
@@ -29,7 +29,7 @@ fn design_1_the_rule_gives_the_containers_of_each_cluster() {
 }
 
 #[test]
-fn a_file_from_windows_means_the_same() {
+fn a_byte_order_mark_and_crlf_are_accepted_but_utf16_is_not() {
     let windows = format!("\u{feff}{}", FILE.replace('\n', "\r\n"));
     assert_eq!(
         parse(windows.as_bytes()).unwrap(),
@@ -43,7 +43,7 @@ fn a_file_from_windows_means_the_same() {
 }
 
 #[test]
-fn a_mistake_is_refused_with_its_place() {
+fn the_error_for_a_mistake_names_its_location() {
     for (right, wrong, message) in [
         (FILE, "", "no cluster is declared"),
         ("port", "prot", "line 5: unknown field `prot`"),

@@ -1,9 +1,9 @@
 //! Reads the state of an instance's cells from its journal's leader.
 
-use super::{Journal, Role};
+use super::{JournalState, Role};
 use crate::context::Context;
 use crate::record::JournalEnd;
-use redoubt_client::{Cell, Client, ClientError, Happened, NodeStatus, Reason, Writer};
+use redoubt_client::{Cell, Client, ClientError, EventKind, NodeStatus, Reason, Writer};
 use redoubt_executor::Failure;
 use redoubt_types::Epoch;
 use std::collections::BTreeMap;
@@ -11,18 +11,18 @@ use std::time::Duration;
 
 const DESCRIBE_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a report counts as current. Cells and replays report at least once a second.
-const REPORT_LIFE: Duration = Duration::from_millis(2500);
+const REPORT_AGE_MAX: Duration = Duration::from_millis(2500);
 /// The text with which a proxy reports that its server does not reply. A server that is busy with a script does reply.
 const SERVER_IS_SILENT: &str = "the server can't be asked";
 
 #[derive(Clone)]
 pub(super) struct JournalView {
-    pub(super) journal: Journal,
+    pub(super) journal: JournalState,
     roles: BTreeMap<String, Role>,
 }
 
 impl JournalView {
-    pub(super) fn without_cells(journal: Journal) -> Self {
+    pub(super) fn without_cells(journal: JournalState) -> Self {
         JournalView {
             journal,
             roles: BTreeMap::new(),
@@ -31,7 +31,7 @@ impl JournalView {
 
     pub(super) fn role(&self, cell: &str) -> Role {
         match &self.journal {
-            Journal::Found { .. } => self
+            JournalState::Found { .. } => self
                 .roles
                 .get(cell)
                 .cloned()
@@ -48,7 +48,7 @@ pub(super) struct JournalReader {
     /// A client for the leader alone. A status request to all nodes would wait for any dead node.
     leader: CachedClient,
     /// The result of [`released_by`] for the latest epoch.
-    released: Option<(Option<Epoch>, Option<String>)>,
+    last_release: Option<(Option<Epoch>, Option<String>)>,
 }
 
 #[derive(Default)]
@@ -67,14 +67,14 @@ impl CachedClient {
 impl JournalReader {
     pub(super) async fn read(&mut self, context: &Context, name: &str) -> Result<JournalView, Failure> {
         let nodes = self.nodes.get(context, name, context.endpoints())?;
-        let described = match nodes.describe(DESCRIBE_DEADLINE).await {
-            Ok(described) => described,
+        let description = match nodes.describe(DESCRIBE_DEADLINE).await {
+            Ok(description) => description,
             Err(ClientError::Refused { reason, message }) => {
                 // Drop the cached clients. A client stays bound to the first journal that it has seen, even if a new journal gets the same
                 // name.
                 *self = JournalReader::default();
                 return match reason {
-                    Reason::UnknownJournal => Ok(JournalView::without_cells(Journal::Missing)),
+                    Reason::UnknownJournal => Ok(JournalView::without_cells(JournalState::Missing)),
                     _ => Err(Failure::Refused(message)),
                 };
             }
@@ -83,30 +83,34 @@ impl JournalReader {
         let no_leader = || Failure::Transient("the journal's leader does not answer".to_owned());
         let leader = self
             .leader
-            .get(context, name, vec![described.leader.ok_or_else(no_leader)?])?;
-        let mut answers = leader
+            .get(context, name, vec![description.leader.ok_or_else(no_leader)?])?;
+        let mut responses = leader
             .status()
             .await
             .into_iter()
             .filter_map(|(_, status)| status.ok());
-        let status = answers
+        let status = responses
             .find(|status| status.role == "leader")
             .ok_or_else(no_leader)?;
         let end = JournalEnd {
-            cluster: described.cluster.to_string(),
-            offset: described.position.tail.get(),
+            cluster: description.cluster.to_string(),
+            offset: description.position.tail.get(),
         };
         let writer = status
             .description
             .as_ref()
-            .and_then(|newer| serving(&newer.writer));
+            .and_then(|newer| serving_cell(&newer.writer));
         let epoch = status.description.as_ref().and_then(|newer| newer.writer.epoch);
-        if self.released.as_ref().is_none_or(|(known, _)| *known != epoch) {
-            let asked = context
+        if self
+            .last_release
+            .as_ref()
+            .is_none_or(|(known, _)| *known != epoch)
+        {
+            let response = context
                 .env
                 .timeout(DESCRIBE_DEADLINE, released_by(leader, epoch))
                 .await;
-            self.released = asked.ok().and_then(Result::ok).map(|cell| (epoch, cell));
+            self.last_release = response.ok().and_then(Result::ok).map(|cell| (epoch, cell));
         }
         let mut roles = roles(&status);
         let reporting = roles.keys().cloned().collect();
@@ -116,11 +120,11 @@ impl JournalReader {
                 .map(|name| (name.clone(), role_of_writer(&status, name))),
         );
         Ok(JournalView {
-            journal: Journal::Found {
+            journal: JournalState::Found {
                 writer,
-                released_by: self.released.clone().and_then(|(_, cell)| cell),
+                released_by: self.last_release.clone().and_then(|(_, cell)| cell),
                 end,
-                reporting,
+                reporting_cells: reporting,
             },
             roles,
         })
@@ -131,7 +135,7 @@ impl JournalReader {
 async fn released_by(client: &Client, epoch: Option<Epoch>) -> Result<Option<String>, ClientError> {
     let mut cell = None;
     let read = client.events(0, false, |event| {
-        if let Happened::Acquired { from, given_back, .. } = event.what
+        if let EventKind::Acquired { from, given_back, .. } = event.what
             && event.epoch == epoch
         {
             cell = from.filter(|_| given_back);
@@ -142,7 +146,7 @@ async fn released_by(client: &Client, epoch: Option<Epoch>) -> Result<Option<Str
 }
 
 /// The cell that serves with a valid lease.
-pub(crate) fn serving(writer: &Writer) -> Option<String> {
+pub(crate) fn serving_cell(writer: &Writer) -> Option<String> {
     let has_lease = writer.lease_remaining.is_some_and(|left| !left.is_zero());
     (writer.serves() && has_lease).then(|| writer.holder_name.clone())
 }
@@ -158,13 +162,13 @@ fn role_of_writer(status: &NodeStatus, name: &str) -> Role {
 }
 
 fn roles(status: &NodeStatus) -> BTreeMap<String, Role> {
-    let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_LIFE);
+    let fresh = status.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
     let roles = fresh.map(|(cell, _)| {
-        let is_fed = status
+        let has_replay = status
             .replicas
             .iter()
-            .any(|(replay, _, age)| *replay == cell.name && *age < REPORT_LIFE);
-        let role = match (is_fed && !cell.server.is_empty(), cell.unfit.is_empty()) {
+            .any(|(replay, _, age)| *replay == cell.name && *age < REPORT_AGE_MAX);
+        let role = match (has_replay && !cell.server.is_empty(), cell.unfit.is_empty()) {
             _ if cell.unfit == Cell::LOADING => Role::Unready(cell.unfit.clone()),
             (true, true) => Role::Replica {
                 offset: cell.offset.get(),

@@ -1,7 +1,7 @@
 //! Gathers the responses of the sites, the journal and the servers, and measures how long each state has lasted.
 
 use super::journal::{JournalReader, JournalView};
-use super::{Journal, Observed, Probe, Role, Seen, SeenSite, SiteState};
+use super::{JournalState, ObservedContainer, ObservedInstance, ObservedSite, Role, ServerState, SiteState};
 use crate::context::Context;
 use crate::declaration::Instance;
 use crate::record::Record;
@@ -9,7 +9,7 @@ use crate::server::Servers;
 use futures_util::future::join_all;
 use redoubt_executor::Failure;
 use redoubt_types::BootTime;
-use redoubt_workload::{Cell, Container, Kind, Poller, Sight, Sights, Status};
+use redoubt_workload::{Cell, Container, Kind, PollResult, PollResults, Poller, Status};
 use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::net::IpAddr;
@@ -23,25 +23,25 @@ const GAP_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Observer {
     context: Arc<Context>,
-    began: BootTime,
+    started_at: BootTime,
     observed_at: BootTime,
     journal: Option<Poller<JournalView>>,
     servers: Servers,
     /// A poller for each plain server, by address. The inner error is for a server that replies but is not ready, and gives the reason.
-    probes: BTreeMap<String, Poller<Result<Probe, String>>>,
+    probes: BTreeMap<String, Poller<Result<ServerState, String>>>,
     /// Each site's containers as it last reported them.
-    known: BTreeMap<String, Vec<Container>>,
-    site_timers: Timers<bool>,
-    container_timers: Timers<(Discriminant<Role>, Discriminant<Status>, String, bool)>,
+    known_containers: BTreeMap<String, Vec<Container>>,
+    site_timers: StateTimers<bool>,
+    container_timers: StateTimers<(Discriminant<Role>, Discriminant<Status>, String, bool)>,
 }
 
 /// The current state of each site or container, and the time at which that state began.
-struct Timers<S>(BTreeMap<String, (S, BootTime)>);
+struct StateTimers<S>(BTreeMap<String, (S, BootTime)>);
 
-impl<S: PartialEq> Timers<S> {
-    fn lasted(&mut self, name: &str, state: S, now: BootTime) -> Duration {
-        let same = self.0.get(name).filter(|(known, _)| *known == state);
-        let since = same.map_or(now, |(_, since)| *since);
+impl<S: PartialEq> StateTimers<S> {
+    fn unchanged_for(&mut self, name: &str, state: S, now: BootTime) -> Duration {
+        let unchanged = self.0.get(name).filter(|(known, _)| *known == state);
+        let since = unchanged.map_or(now, |(_, since)| *since);
         self.0.insert(name.to_owned(), (state, since));
         now.since(since)
     }
@@ -63,21 +63,25 @@ impl Observer {
         };
         Observer {
             context: Arc::clone(context),
-            began: context.env.now(),
+            started_at: context.env.now(),
             observed_at: context.env.now(),
             journal: instance
                 .journal
                 .then(|| Poller::start(&context.env, POLL_PAUSE, read)),
             servers: Servers::new(context, instance),
             probes: BTreeMap::new(),
-            known: BTreeMap::new(),
-            site_timers: Timers(BTreeMap::new()),
-            container_timers: Timers(BTreeMap::new()),
+            known_containers: BTreeMap::new(),
+            site_timers: StateTimers(BTreeMap::new()),
+            container_timers: StateTimers(BTreeMap::new()),
         }
     }
 
     /// Waits until every site, journal and server has answered or failed once, and then observes the instance.
-    pub(crate) async fn observe_patiently(&mut self, record: &Record, since: BootTime) -> Observed {
+    pub(crate) async fn observe_after_first_polls(
+        &mut self,
+        record: &Record,
+        since: BootTime,
+    ) -> ObservedInstance {
         self.context.fleet.first_polls().await;
         self.observe(record, since).await;
         join_all(self.journal.iter().map(Poller::first)).await;
@@ -86,27 +90,28 @@ impl Observer {
     }
 
     /// Observes the instance within a second, even if a peer hangs. Ignores the responses to requests that were sent before `since`.
-    pub(crate) async fn observe(&mut self, record: &Record, since: BootTime) -> Observed {
-        let sights = self.context.fleet.look(since).await;
-        let taken = addresses_of_others(&sights, &record.instance);
-        let mut sites: BTreeMap<_, _> = sights
+    pub(crate) async fn observe(&mut self, record: &Record, since: BootTime) -> ObservedInstance {
+        let site_reports = self.context.fleet.latest_results(since).await;
+        let other_virtual_ips = addresses_of_others(&site_reports, &record.instance);
+        let mut sites: BTreeMap<_, _> = site_reports
             .into_iter()
-            .map(|(name, sight)| (name, site(sight, &record.instance)))
+            .map(|(name, site_report)| (name, site(site_report, &record.instance)))
             .collect();
         let mut containers = self.containers(record, &sites);
         let journal = match &self.journal {
             Some(poller) => {
                 let view = poller.latest(since).await;
-                let view = view
-                    .unwrap_or_else(|why| JournalView::without_cells(Journal::Unavailable(why.to_string())));
-                for seen in &mut containers {
-                    seen.role = view.role(seen.name());
+                let view = view.unwrap_or_else(|why| {
+                    JournalView::without_cells(JournalState::Unavailable(why.to_string()))
+                });
+                for container in &mut containers {
+                    container.role = view.role(container.name());
                 }
                 view.journal
             }
             None => {
                 self.probe(record, &mut containers, since).await;
-                Journal::Unused
+                JournalState::Unused
             }
         };
         let now = self.context.env.now();
@@ -116,78 +121,85 @@ impl Observer {
             .retain(|name, _| !was_paused && sites.contains_key(name));
         self.container_timers
             .0
-            .retain(|name, _| !was_paused && containers.iter().any(|seen| seen.name() == name));
+            .retain(|name, _| !was_paused && containers.iter().any(|container| container.name() == name));
         for (name, site) in &mut sites {
-            site.lasted = self.site_timers.lasted(name, site.is_silent(), now);
+            site.unchanged_for = self.site_timers.unchanged_for(name, site.is_silent(), now);
         }
-        for seen in &mut containers {
+        for container in &mut containers {
             let state = (
-                discriminant(&seen.role),
-                discriminant(&seen.container.status),
-                seen.container.incarnation.clone(),
-                seen.container.address_problem.is_some(),
+                discriminant(&container.role),
+                discriminant(&container.report.status),
+                container.report.incarnation.clone(),
+                container.report.address_problem.is_some(),
             );
-            seen.lasted = self.container_timers.lasted(seen.name(), state, now);
+            container.unchanged_for = self.container_timers.unchanged_for(container.name(), state, now);
         }
-        Observed {
+        ObservedInstance {
             sites,
             containers,
             journal,
             endpoints: self.context.endpoints(),
-            taken,
-            watched: now.since(self.began),
+            other_virtual_ips,
+            watched_for: now.since(self.started_at),
         }
     }
 
     /// Returns the containers; the caller fills in their roles. Silent sites are included, because a server keeps running if its agent
     /// dies.
-    fn containers(&mut self, record: &Record, sites: &BTreeMap<String, SeenSite>) -> Vec<Seen> {
-        self.known.retain(|name, _| {
-            sites.get(name).is_some_and(SeenSite::is_silent) && record.sites.contains(name)
+    fn containers(
+        &mut self,
+        record: &Record,
+        sites: &BTreeMap<String, ObservedSite>,
+    ) -> Vec<ObservedContainer> {
+        self.known_containers.retain(|name, _| {
+            sites.get(name).is_some_and(ObservedSite::is_silent) && record.sites.contains(name)
         });
         for (name, site) in sites {
             if let Some(deployed) = site.deployed().filter(|deployed| !deployed.removing) {
-                self.known.insert(name.clone(), deployed.containers.clone());
+                self.known_containers
+                    .insert(name.clone(), deployed.containers.clone());
             }
         }
         // The master may still be serving, even on a host that is no longer declared.
-        let is_silent = |name: &String| sites.get(name).is_none_or(SeenSite::is_silent);
+        let is_silent = |name: &String| sites.get(name).is_none_or(ObservedSite::is_silent);
         if let Some(master) = record.master.as_ref().filter(|master| is_silent(&master.site)) {
-            self.known.entry(master.site.clone()).or_insert_with(|| {
-                vec![Container {
-                    name: master.container.clone(),
-                    incarnation: String::new(),
-                    address: master.address.clone(),
-                    status: Status::Running,
-                    outdated: false,
-                    has_data: true,
-                    address_problem: None,
-                    leaves_addresses: false,
-                    is_unready: false,
-                }]
-            });
+            self.known_containers
+                .entry(master.site.clone())
+                .or_insert_with(|| {
+                    vec![Container {
+                        name: master.container.clone(),
+                        incarnation: String::new(),
+                        address: master.address.clone(),
+                        status: Status::Running,
+                        outdated: false,
+                        has_data: true,
+                        address_problem: None,
+                        leaves_addresses: false,
+                        is_unready: false,
+                    }]
+                });
         }
         let all = self
-            .known
+            .known_containers
             .iter()
-            .flat_map(|(site, containers)| containers.iter().map(move |one| (site, one)));
-        all.map(|(site, container)| Seen {
+            .flat_map(|(site, containers)| containers.iter().map(move |item| (site, item)));
+        all.map(|(site, container)| ObservedContainer {
             site: site.clone(),
-            container: container.clone(),
+            report: container.clone(),
             is_reported: !is_silent(site),
             role: Role::Silent("it has no address".to_owned()),
-            lasted: Duration::ZERO,
+            unchanged_for: Duration::ZERO,
             probe: None,
         })
         .collect()
     }
 
     /// Asks plain servers for their roles.
-    async fn probe(&mut self, record: &Record, containers: &mut [Seen], since: BootTime) {
+    async fn probe(&mut self, record: &Record, containers: &mut [ObservedContainer], since: BootTime) {
         let mut earlier = std::mem::take(&mut self.probes);
         for address in containers
             .iter()
-            .filter_map(|seen| seen.container.address.clone())
+            .filter_map(|container| container.report.address.clone())
         {
             let poller = earlier.remove(&address).unwrap_or_else(|| {
                 let (servers, address) = (self.servers.clone(), address.clone());
@@ -202,38 +214,38 @@ impl Observer {
             .as_ref()
             .and_then(|master| master.address.as_deref());
         let probes = &self.probes;
-        let asked = containers.iter_mut().map(|seen| async move {
-            let Some(poller) = seen
-                .container
+        let probing = containers.iter_mut().map(|container| async move {
+            let Some(poller) = container
+                .report
                 .address
                 .as_ref()
                 .and_then(|address| probes.get(address))
             else {
                 return;
             };
-            (seen.role, seen.probe) = match poller.latest(since).await {
+            (container.role, container.probe) = match poller.latest(since).await {
                 Ok(Ok(probe)) => (probe.role(master), Some(probe)),
                 Ok(Err(why)) | Err(Failure::Refused(why)) => (Role::Unready(why), None),
                 Err(Failure::Transient(why)) => (Role::Silent(why), None),
             };
         });
-        join_all(asked).await;
+        join_all(probing).await;
     }
 }
 
-fn site(sight: Sight, instance: &Instance) -> SeenSite {
-    let (state, load) = match sight {
-        Sight::Silent(why) => (SiteState::Silent(why), 0),
-        Sight::Seen(all) => {
-            let (own, others): (Vec<_>, Vec<_>) =
-                all.iter().partition(|one| one.workload.name == instance.name);
-            let state = match own
+fn site(site_report: PollResult, instance: &Instance) -> ObservedSite {
+    let (state, load) = match site_report {
+        PollResult::Silent(why) => (SiteState::Silent(why), 0),
+        PollResult::Seen(all) => {
+            let (matching, others): (Vec<_>, Vec<_>) =
+                all.iter().partition(|item| item.workload.name == instance.name);
+            let state = match matching
                 .first()
-                .map(|own| (*own, &own.workload.kind, instance.journal))
+                .map(|matching| (*matching, &matching.workload.kind, instance.journal))
             {
                 None => SiteState::Empty,
-                Some((own, Kind::Cell(_), true) | (own, Kind::Plain(_), false)) => {
-                    SiteState::Has(Box::new(own.clone()))
+                Some((matching, Kind::Cell(_), true) | (matching, Kind::Plain(_), false)) => {
+                    SiteState::Deployed(Box::new(matching.clone()))
                 }
                 Some(_) => SiteState::Silent("it runs another kind of workload under this name".to_owned()),
             };
@@ -243,24 +255,26 @@ fn site(sight: Sight, instance: &Instance) -> SeenSite {
             (state, instances.count())
         }
     };
-    SeenSite {
+    ObservedSite {
         state,
         load,
-        lasted: Duration::ZERO,
+        unchanged_for: Duration::ZERO,
     }
 }
 
-fn addresses_of_others(sights: &Sights, instance: &Instance) -> BTreeMap<IpAddr, String> {
-    let mut taken = BTreeMap::new();
-    for sight in sights.values() {
-        let Sight::Seen(all) = sight else { continue };
+fn addresses_of_others(site_reports: &PollResults, instance: &Instance) -> BTreeMap<IpAddr, String> {
+    let mut other_virtual_ips = BTreeMap::new();
+    for site_report in site_reports.values() {
+        let PollResult::Seen(all) = site_report else {
+            continue;
+        };
         for other in all
             .iter()
-            .map(|one| &one.workload)
-            .filter(|one| one.name != instance.name)
+            .map(|item| &item.workload)
+            .filter(|item| item.name != instance.name)
         {
             if let Kind::Cell(Cell { server, .. }) | Kind::Plain(server) = &other.kind {
-                taken.extend(
+                other_virtual_ips.extend(
                     server
                         .addresses
                         .iter()
@@ -269,5 +283,5 @@ fn addresses_of_others(sights: &Sights, instance: &Instance) -> BTreeMap<IpAddr,
             }
         }
     }
-    taken
+    other_virtual_ips
 }

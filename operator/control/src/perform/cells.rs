@@ -1,45 +1,48 @@
 //! Tasks that the journal executes.
 
-use super::{EXPORT_MAX, Job, Outcome, done};
-use crate::observe::serving;
+use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
+use crate::observe::serving_cell;
 use crate::record::JournalEnd;
 use crate::server::transient;
-use crate::task::{Effect, Target};
+use crate::task::{RecordChange, Target};
 use redoubt_client::{Client, WriterError};
 use redoubt_executor::{Command, Failure, Weight};
 use redoubt_types::{HolderId, Quota};
-use redoubt_workload::Sight;
+use redoubt_workload::PollResult;
 use std::ffi::OsString;
 use std::time::Duration;
 
-const ASK: Duration = Duration::from_secs(5);
-const AGAIN: Duration = Duration::from_millis(100);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time after which a handover has either finished or expired.
 const HANDOVER_MAX: Duration = Duration::from_secs(15);
 /// The length of the lease that the operator takes to exclude other writers while it deletes a journal.
 const DELETION_LEASE: Duration = Duration::from_secs(60);
 
-pub(super) async fn create_journal(job: &Job) -> Result<Outcome, Failure> {
+pub(super) async fn create_journal(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
     let create = || async move {
         job.check_lease()?;
         client
-            .create_journal(client.journal(), Quota::default(), ASK)
+            .create_journal(client.journal(), Quota::default(), REQUEST_TIMEOUT)
             .await
-            .map_err(failure)?;
-        client.describe(ASK).await.map_err(transient)
+            .map_err(to_failure)?;
+        client.describe(REQUEST_TIMEOUT).await.map_err(transient)
     };
     let created = job
         .context
         .executor
         .run(command(job, Weight::Normal, "create the journal"), create)
         .await?;
-    done(format!("its cluster id is {}", created.cluster), Effect::None)
+    done(
+        format!("its cluster id is {}", created.cluster),
+        RecordChange::None,
+    )
 }
 
 /// Waits until a cell has taken over. The failover itself does not wait for the operator: the journal demotes the old master by granting a
 /// higher epoch, and the successor's proxy promotes its server. The operator only raises an alarm if no cell takes over.
-pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcome, Failure> {
+pub(super) async fn await_takeover(job: &TaskContext, expected: Target) -> Result<TaskOutcome, Failure> {
     let client = &job.context.client(&job.instance.name)?;
     let command = command(job, Weight::Critical, "wait for a cell to take over");
     let (name, text) = job
@@ -48,16 +51,18 @@ pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcom
         .run(command, || await_writer(job, client))
         .await?;
     if name == expected.container {
-        return done(text, Effect::Promoted(expected));
+        return done(text, RecordChange::Promoted(expected));
     }
-    let sights = job.context.fleet.look(job.context.env.now()).await;
-    let winner = sights.into_iter().find_map(|(site, sight)| {
-        let Sight::Seen(all) = sight else { return None };
-        let own = all.iter().find(|one| one.workload.name == job.instance.name)?;
-        let address = own
+    let site_reports = job.context.fleet.latest_results(job.context.env.now()).await;
+    let winner = site_reports.into_iter().find_map(|(site, site_report)| {
+        let PollResult::Seen(all) = site_report else {
+            return None;
+        };
+        let deployed = all.iter().find(|item| item.workload.name == job.instance.name)?;
+        let address = deployed
             .containers
             .iter()
-            .find(|one| one.name == name)?
+            .find(|item| item.name == name)?
             .address
             .clone();
         Some(Target {
@@ -69,24 +74,28 @@ pub(super) async fn await_takeover(job: &Job, expected: Target) -> Result<Outcom
     });
     done(
         format!("{text}; it was ready first"),
-        winner.map_or(Effect::None, Effect::Promoted),
+        winner.map_or(RecordChange::None, RecordChange::Promoted),
     )
 }
 
-pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure> {
+pub(super) async fn hand_over(job: &TaskContext, to: Target) -> Result<TaskOutcome, Failure> {
     let (client, name) = (&job.context.client(&job.instance.name)?, to.container.as_str());
     let hand_over = || async move {
-        let mut described = client.describe(ASK).await.map_err(transient)?;
-        let (epoch, mut asked_leader) = (described.writer.epoch, None);
-        while described.writer.epoch == epoch && serving(&described.writer).as_deref() != Some(name) {
+        let mut description = client.describe(REQUEST_TIMEOUT).await.map_err(transient)?;
+        let (epoch, mut requested_leader) = (description.writer.epoch, None);
+        while description.writer.epoch == epoch && serving_cell(&description.writer).as_deref() != Some(name)
+        {
             // The leader keeps a handover request only in memory, so the request must be repeated to a new leader.
-            if described.leader != asked_leader && described.writer.serves() {
+            if description.leader != requested_leader && description.writer.serves() {
                 job.check_lease()?;
-                client.hand_over(Some(name), ASK).await.map_err(failure)?;
-                asked_leader = described.leader;
+                client
+                    .hand_over(Some(name), REQUEST_TIMEOUT)
+                    .await
+                    .map_err(to_failure)?;
+                requested_leader = description.leader;
             }
-            job.context.env.sleep(AGAIN).await;
-            described = client.describe(ASK).await.map_err(transient)?;
+            job.context.env.sleep(POLL_INTERVAL).await;
+            description = client.describe(REQUEST_TIMEOUT).await.map_err(transient)?;
         }
         await_writer(job, client).await
     };
@@ -94,35 +103,35 @@ pub(super) async fn hand_over(job: &Job, to: Target) -> Result<Outcome, Failure>
         .lasting(HANDOVER_MAX)
         .once();
     match job.context.executor.run(command, hand_over).await? {
-        (winner, text) if winner == name => done(text, Effect::Promoted(to)),
+        (winner, text) if winner == name => done(text, RecordChange::Promoted(to)),
         (_, text) => Err(Failure::Refused(format!("{name} did not take over; {text}"))),
     }
 }
 
 /// Waits until a cell serves. Returns its name and a text for the event.
-async fn await_writer(job: &Job, client: &Client) -> Result<(String, String), Failure> {
+async fn await_writer(job: &TaskContext, client: &Client) -> Result<(String, String), Failure> {
     loop {
-        let writer = client.describe(ASK).await.map_err(transient)?.writer;
-        if let (Some(name), Some(epoch)) = (serving(&writer), writer.epoch) {
+        let writer = client.describe(REQUEST_TIMEOUT).await.map_err(transient)?.writer;
+        if let (Some(name), Some(epoch)) = (serving_cell(&writer), writer.epoch) {
             let text = format!("{name} serves in epoch {epoch}, and earlier masters are fenced");
             return Ok((name, text));
         }
-        job.context.env.sleep(AGAIN).await;
+        job.context.env.sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Exports a last base with `redoubt export`, unless the file exists. An existing file is the complete result of an earlier try: the file
 /// appears only once it is complete and synced, and its name contains the cluster id and the offset.
-pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
+pub(super) async fn export(job: &TaskContext) -> Result<TaskOutcome, Failure> {
     let (context, flags) = (&job.context, &job.context.flags);
-    let described = context
+    let description = context
         .client(&job.instance.name)?
-        .describe(ASK)
+        .describe(REQUEST_TIMEOUT)
         .await
         .map_err(transient)?;
     let end = JournalEnd {
-        cluster: described.cluster.to_string(),
-        offset: described.position.tail.get(),
+        cluster: description.cluster.to_string(),
+        offset: description.position.tail.get(),
     };
     let path = job
         .base_path(&format!("{:.12}-{}", end.cluster, end.offset))
@@ -148,8 +157,8 @@ pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
                 .flat_map(|module| ["--redis-module".into(), module.into()]),
         );
         args.push(path.clone().into());
-        let beside = std::env::current_exe().map(|own| own.with_file_name("redoubt"));
-        let program = beside
+        let sibling_program = std::env::current_exe().map(|deployed| deployed.with_file_name("redoubt"));
+        let program = sibling_program
             .ok()
             .filter(|path| path.exists())
             .unwrap_or_else(|| "redoubt".into());
@@ -161,54 +170,64 @@ pub(super) async fn export(job: &Job) -> Result<Outcome, Failure> {
     context
         .on_disk(flags.bases_dir.clone(), |files, dir| files.sync_dir(dir))
         .await?;
-    job.exported(&path, Some(end))
+    job.export_outcome(&path, Some(end))
 }
 
 /// Deletes the journal if it still ends at `end`. The operator first becomes the journal's writer, so no write can arrive after the check.
-pub(super) async fn delete_journal(job: &Job, end: &JournalEnd) -> Result<(), Failure> {
+pub(super) async fn delete_journal(job: &TaskContext, end: &JournalEnd) -> Result<(), Failure> {
     let client = &job.context.client(&job.instance.name)?;
     // The holder id is the task's number. An operator that resumes the task gets the same id, so it need not wait for the lease to expire.
     let holder = HolderId::new(job.token.task).ok_or_else(|| transient("the task has no number"))?;
     let delete = || async move {
-        let list = client.journals(ASK).await.map_err(transient)?;
+        let list = client.journals(REQUEST_TIMEOUT).await.map_err(transient)?;
         let number = match list.get(client.journal()) {
             _ if !list.confirmed => return Err(transient("no quorum confirms the list of journals")),
             Some(listed) => listed.number,
             None => return Ok(()),
         };
-        let changed = || Failure::Refused("the journal has changed since its last base".to_owned());
-        if client.describe(ASK).await.map_err(transient)?.cluster.to_string() != end.cluster {
-            return Err(changed());
+        let changed_error = || Failure::Refused("the journal has changed since its last base".to_owned());
+        if client
+            .describe(REQUEST_TIMEOUT)
+            .await
+            .map_err(transient)?
+            .cluster
+            .to_string()
+            != end.cluster
+        {
+            return Err(changed_error());
         }
         job.check_lease()?;
         let grant = client
-            .acquire(holder, &job.context.flags.name, DELETION_LEASE, ASK)
+            .acquire(holder, &job.context.flags.name, DELETION_LEASE, REQUEST_TIMEOUT)
             .await
-            .map_err(failure)?;
+            .map_err(to_failure)?;
         if grant.position.tail.get() != end.offset {
-            client.release(grant.epoch, holder, ASK).await.map_err(failure)?;
-            return Err(changed());
+            client
+                .release(grant.epoch, holder, REQUEST_TIMEOUT)
+                .await
+                .map_err(to_failure)?;
+            return Err(changed_error());
         }
         job.check_lease()?;
         client
-            .delete_journal(client.journal(), number, ASK)
+            .delete_journal(client.journal(), number, REQUEST_TIMEOUT)
             .await
-            .map_err(failure)
+            .map_err(to_failure)
     };
     job.context
         .executor
         .run(
-            command(job, Weight::Normal, "delete the journal").lasting(ASK),
+            command(job, Weight::Normal, "delete the journal").lasting(REQUEST_TIMEOUT),
             delete,
         )
         .await
 }
 
-fn command(job: &Job, weight: Weight, what: &str) -> Command {
-    Command::new(weight, format!("journal {}", job.instance.name), what)
+fn command(job: &TaskContext, weight: Weight, action: &str) -> Command {
+    Command::new(weight, format!("journal {}", job.instance.name), action)
 }
 
-fn failure(error: WriterError) -> Failure {
+fn to_failure(error: WriterError) -> Failure {
     match error {
         WriterError::Refused { message, .. } => Failure::Refused(message),
         other => transient(other),

@@ -1,8 +1,8 @@
 //! Tasks that plain servers execute. A plain server is a stock server without a proxy or a journal.
 
-use super::{EXPORT_MAX, Job, Outcome, done};
+use super::{EXPORT_MAX, TaskContext, TaskOutcome, done};
 use crate::server::{Connection, Servers};
-use crate::task::{Effect, Target};
+use crate::task::{RecordChange, Target};
 use redoubt_env::files::Mode;
 use redoubt_env::net::host_of;
 use redoubt_executor::{Command, Failure, Weight};
@@ -14,19 +14,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a handover may pause writes while the replica catches up.
-const CATCH_UP: Duration = Duration::from_secs(3);
-const AGAIN: Duration = Duration::from_millis(20);
+const CATCH_UP_MAX: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DISCONNECT_CLIENTS: &[&str] = &["CLIENT", "KILL", "TYPE", "normal"];
 /// The settings that stop writes. They require more replicas than a master can have, so it refuses writes, but still serves a full sync.
-const FROZEN: [(&str, &str); 2] = [
+const WRITES_BLOCKED: [(&str, &str); 2] = [
     ("min-replicas-to-write", "1000000"),
     ("min-replicas-max-lag", "10"),
 ];
-const THAWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
+const WRITES_ALLOWED: [(&str, &str); 2] = [("min-replicas-to-write", "0"), ("min-replicas-max-lag", "10")];
 
 /// Promotes `to` after the master has failed. The failed master is unreachable or already a replica, so it is demoted only in the
 /// operator's record. Later tasks direct the clients to `to`, and make the failed master a replica as soon as it replies.
-pub(super) async fn promote(job: &Job, from: Option<Target>, to: Target) -> Result<Outcome, Failure> {
+pub(super) async fn promote(
+    job: &TaskContext,
+    from: Option<Target>,
+    to: Target,
+) -> Result<TaskOutcome, Failure> {
     // Try only once: if this server fails too, the planner must choose again.
     let command = command(Weight::Critical, &to, "promote the server").once();
     job.context
@@ -43,20 +47,24 @@ pub(super) async fn promote(job: &Job, from: Option<Target>, to: Target) -> Resu
         ),
         None => format!("{} serves", to.container),
     };
-    done(text, Effect::Promoted(to))
+    done(text, RecordChange::Promoted(to))
 }
 
-pub(super) async fn follow(job: &Job, replica: &Target, master: &Target) -> Result<Outcome, Failure> {
+pub(super) async fn follow(
+    job: &TaskContext,
+    replica: &Target,
+    master: &Target,
+) -> Result<TaskOutcome, Failure> {
     let address = host_and_port(master)?;
     let command = command(Weight::High, replica, "make the server a replica").once();
     job.context
         .executor
         .run(command, || replicate(job, replica, address))
         .await?;
-    done(format!("it follows {}", master.container), Effect::None)
+    done(format!("it follows {}", master.container), RecordChange::None)
 }
 
-async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Result<(), Failure> {
+async fn replicate(job: &TaskContext, target: &Target, (host, port): (&str, &str)) -> Result<(), Failure> {
     let (mut server, info) = connect(job, target).await?;
     let replicaof = ["REPLICAOF", host, port];
     let mut commands = vec![&replicaof[..]];
@@ -70,14 +78,14 @@ async fn replicate(job: &Job, target: &Target, (host, port): (&str, &str)) -> Re
     }
     server.send(&commands).await?;
     for command in commands {
-        server.answer(command[0]).await?;
+        server.read_reply(command[0]).await?;
     }
     Ok(())
 }
 
 /// Moves the master with `FAILOVER`. That command pauses writes until the replica has caught up, and demotes the master before it promotes
 /// the replica.
-pub(super) async fn hand_over(job: &Job, from: &Target, to: Target) -> Result<Outcome, Failure> {
+pub(super) async fn hand_over(job: &TaskContext, from: &Target, to: Target) -> Result<TaskOutcome, Failure> {
     let (host, port) = host_and_port(&to)?;
     let hand_over = || async {
         let (mut old, info) = connect(job, from).await?;
@@ -88,35 +96,37 @@ pub(super) async fn hand_over(job: &Job, from: &Target, to: Target) -> Result<Ou
                 host,
                 port,
                 "TIMEOUT",
-                &CATCH_UP.as_millis().to_string(),
+                &CATCH_UP_MAX.as_millis().to_string(),
             ])
             .await?;
         }
         while is_handing_over(&old.info().await?) {
-            job.context.env.sleep(AGAIN).await;
+            job.context.env.sleep(POLL_INTERVAL).await;
         }
         if is_master(&old.info().await?) || !is_master(&connect(job, &to).await?.1) {
             return Err(Failure::Refused(format!(
-                "{} did not catch up within {CATCH_UP:?}",
+                "{} did not catch up within {CATCH_UP_MAX:?}",
                 to.container
             )));
         }
         old.call(DISCONNECT_CLIENTS).await
     };
-    let command = command(Weight::High, from, "hand over").lasting(CATCH_UP).once();
+    let command = command(Weight::High, from, "hand over")
+        .lasting(CATCH_UP_MAX)
+        .once();
     job.context.executor.run(command, hand_over).await?;
     done(
         format!("{} serves, and has every write", to.container),
-        Effect::Promoted(to),
+        RecordChange::Promoted(to),
     )
 }
 
-pub(super) async fn export(job: &Job, master: &Target) -> Result<Outcome, Failure> {
+pub(super) async fn export(job: &TaskContext, master: &Target) -> Result<TaskOutcome, Failure> {
     let run_id = master.run_id.as_deref().unwrap_or_default();
     let path = job.base_path(&format!("{run_id:.12}")).await?;
     let export = || async {
         let (mut server, _) = connect(job, master).await?;
-        for (key, value) in FROZEN {
+        for (key, value) in WRITES_BLOCKED {
             server.call(&["CONFIG", "SET", key, value]).await?;
         }
         download(job, server, &path).await
@@ -125,11 +135,11 @@ pub(super) async fn export(job: &Job, master: &Target) -> Result<Outcome, Failur
         .lasting(EXPORT_MAX)
         .once();
     job.context.executor.run(command, export).await?;
-    job.exported(&path, None)
+    job.export_outcome(&path, None)
 }
 
 /// Downloads the server's dataset. The file appears at `path` only once it is complete and synced.
-async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), Failure> {
+async fn download(job: &TaskContext, mut server: Connection, path: &Path) -> Result<(), Failure> {
     let (context, partial) = (&job.context, path.with_extension("partial"));
     let file = context
         .on_disk(partial.clone(), |files, partial| {
@@ -142,11 +152,11 @@ async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), 
     let (mut transfer, mut written) = (Transfer::default(), 0);
     while !transfer.is_whole() {
         let chunk = server.next_chunk(&context.env, &mut transfer).await?;
-        let (file, at) = (Arc::clone(&file), written);
+        let (file, offset) = (Arc::clone(&file), written);
         written += chunk.len() as u64;
         context
             .on_disk(partial.clone(), move |_, _| {
-                file.write_at(&[IoSlice::new(&chunk)], at)
+                file.write_at(&[IoSlice::new(&chunk)], offset)
             })
             .await?;
     }
@@ -163,10 +173,10 @@ async fn download(job: &Job, mut server: Connection, path: &Path) -> Result<(), 
         .await
 }
 
-pub(super) async fn thaw(job: &Job, target: &Target) -> Result<Outcome, Failure> {
-    let thaw = || async {
+pub(super) async fn allow_writes(job: &TaskContext, target: &Target) -> Result<TaskOutcome, Failure> {
+    let allow_writes = || async {
         let (mut server, _) = connect(job, target).await?;
-        for (key, default) in THAWED {
+        for (key, default) in WRITES_ALLOWED {
             let declared = job
                 .instance
                 .server
@@ -182,13 +192,16 @@ pub(super) async fn thaw(job: &Job, target: &Target) -> Result<Outcome, Failure>
     };
     job.context
         .executor
-        .run(command(Weight::High, target, "allow writes").once(), thaw)
+        .run(command(Weight::High, target, "allow writes").once(), allow_writes)
         .await?;
-    done("it takes writes", Effect::Thawed(target.container.clone()))
+    done(
+        "it takes writes",
+        RecordChange::WritesAllowed(target.container.clone()),
+    )
 }
 
 /// Connects to the server, and checks that it is still the process that the planner saw. Also returns its `INFO`.
-async fn connect(job: &Job, target: &Target) -> Result<(Connection, Vec<u8>), Failure> {
+async fn connect(job: &TaskContext, target: &Target) -> Result<(Connection, Vec<u8>), Failure> {
     let servers = Servers::new(&job.context, &job.instance);
     let mut server = servers
         .connect(target.address.as_deref().unwrap_or_default())
@@ -222,6 +235,10 @@ fn host_and_port(target: &Target) -> Result<(&str, &str), Failure> {
     split.ok_or_else(|| Failure::Refused(format!("{} has no address", target.container)))
 }
 
-fn command(weight: Weight, target: &Target, what: &str) -> Command {
-    Command::new(weight, target.address.as_ref().unwrap_or(&target.container), what)
+fn command(weight: Weight, target: &Target, action: &str) -> Command {
+    Command::new(
+        weight,
+        target.address.as_ref().unwrap_or(&target.container),
+        action,
+    )
 }

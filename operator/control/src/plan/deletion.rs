@@ -6,61 +6,69 @@
 //! | cells | remove the containers, which ends all writes | export the journal | delete the journal |
 //! | plain servers | stop writes and export the master | remove the containers | forget the instance |
 
-use super::{JOURNAL_GONE, Plan, Situation, failover, repair};
-use crate::observe::{Journal, SeenSite, SiteState};
+use super::{JOURNAL_GONE, Plan, PlanInputs, failover, repair};
+use crate::observe::{JournalState, ObservedSite, SiteState};
 use crate::task::{Target, Task};
 
-const WHY: &str = "the declaration says delete = true";
+const DELETION_REASON: &str = "the declaration says delete = true";
 
-pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
-    let record = now.record;
+pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
+    let record = inputs.record;
     let is_only_copy = record.holds_data && !record.sites.is_empty();
-    match &now.observed.journal {
-        Journal::Unavailable(why) => return plan.wait(format!("its journal can't be asked: {why}")),
-        Journal::Missing if is_only_copy => return plan.wait(JOURNAL_GONE),
-        Journal::Unused if is_only_copy && record.base.is_none() => return export_server(now, plan),
+    match &inputs.observed.journal {
+        JournalState::Unavailable(why) => {
+            return plan.add_wait_reason(format!("its journal can't be asked: {why}"));
+        }
+        JournalState::Missing if is_only_copy => return plan.add_wait_reason(JOURNAL_GONE),
+        JournalState::Unused if is_only_copy && record.base.is_none() => return export_server(inputs, plan),
         _ => {}
     }
-    for (name, site) in &now.observed.sites {
-        remove_from(now, name, site, WHY, plan);
+    for (name, site) in &inputs.observed.sites {
+        remove_from_site(inputs, name, site, DELETION_REASON, plan);
     }
-    match &now.observed.journal {
+    match &inputs.observed.journal {
         _ if !plan.is_settled() => {}
-        Journal::Found {
+        JournalState::Found {
             writer: Some(cell), ..
-        } => plan.wait(format!("the cell {cell} still serves")),
-        Journal::Found { .. } if record.base.is_none() => plan.add(Task::ExportJournal, WHY),
+        } => plan.add_wait_reason(format!("the cell {cell} still serves")),
+        JournalState::Found { .. } if record.base.is_none() => plan.add(Task::ExportJournal, DELETION_REASON),
         _ => plan.add(
             Task::Delete {
                 base: record.base.clone(),
             },
-            WHY,
+            DELETION_REASON,
         ),
     }
 }
 
-fn export_server(now: &Situation<'_>, plan: &mut Plan) {
-    match now.master {
+fn export_server(inputs: &PlanInputs<'_>, plan: &mut Plan) {
+    match inputs.master {
         Some(master) => plan.add(
             Task::ExportServer {
-                master: Target::of(master),
+                master: Target::from_observed(master),
             },
-            WHY,
+            DELETION_REASON,
         ),
         None => {
-            failover::plan(now, plan);
-            repair::plan(now, plan);
+            failover::plan(inputs, plan);
+            repair::plan(inputs, plan);
         }
     }
 }
 
 /// Plans the removal of the instance's containers from one site.
-pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why: &str, plan: &mut Plan) {
-    match (&site.state, now.record.sites.contains(name)) {
-        (SiteState::Silent(error), true) => plan.wait(format!(
+pub(super) fn remove_from_site(
+    inputs: &PlanInputs<'_>,
+    name: &str,
+    site: &ObservedSite,
+    why: &str,
+    plan: &mut Plan,
+) {
+    match (&site.state, inputs.record.sites.contains(name)) {
+        (SiteState::Silent(error), true) => plan.add_wait_reason(format!(
             "{name} has containers to remove, and does not answer: {error}"
         )),
-        _ if now.record.strangers.contains(name) => plan.wait(format!(
+        _ if inputs.record.strangers.contains(name) => plan.add_wait_reason(format!(
             "{name} keeps its containers, since they have data of unknown origin"
         )),
         // Send the removal even if the site looks empty. The removal's newer token makes the site refuse a deployment that is still in
@@ -71,7 +79,7 @@ pub(super) fn remove_from(now: &Situation<'_>, name: &str, site: &SeenSite, why:
             },
             why,
         ),
-        (SiteState::Has(_), false) => plan.wait(format!("{name} is removing its containers")),
+        (SiteState::Deployed(_), false) => plan.add_wait_reason(format!("{name} is removing its containers")),
         (_, false) => {}
     }
 }

@@ -1,33 +1,37 @@
 //! Decides that a master has failed, and chooses its successor.
 
-use super::{Plan, Situation};
-use crate::observe::{Journal, Probe, Role, Seen, SeenSite};
+use super::{Plan, PlanInputs};
+use crate::observe::{JournalState, ObservedContainer, ObservedSite, Role, ServerState};
 use crate::task::{Target, Task};
 use std::cmp::Reverse;
 
 /// The successor and the reason for the failover, or else the reason to wait.
-type Choice<'a> = Result<(&'a Seen, String), String>;
+type SuccessorChoice<'a> = Result<(&'a ObservedContainer, String), String>;
 
-pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
-    let from = now.record.master.as_ref();
-    let choice = match (&now.observed.journal, from) {
-        _ if now.master.is_some() => return,
-        (Journal::Missing | Journal::Unavailable(_), _) => return,
+pub(super) fn plan(inputs: &PlanInputs<'_>, plan: &mut Plan) {
+    let from = inputs.record.master.as_ref();
+    let choice = match (&inputs.observed.journal, from) {
+        _ if inputs.master.is_some() => return,
+        (JournalState::Missing | JournalState::Unavailable(_), _) => return,
         (
-            Journal::Found {
+            JournalState::Found {
                 writer, released_by, ..
             },
             _,
-        ) => among_cells(now, writer.as_deref(), released_by.as_ref()),
-        (Journal::Unused, Some(from)) => among_servers(now, from),
-        (Journal::Unused, None) => {
-            fullest(now).map(|seen| (seen, "the instance has no master yet".to_owned()))
-        }
+        ) => choose_among_cells(inputs, writer.as_deref(), released_by.as_ref()),
+        (JournalState::Unused, Some(from)) => choose_among_servers(inputs, from),
+        (JournalState::Unused, None) => server_with_most_keys(inputs)
+            .map(|container| (container, "the instance has no master yet".to_owned())),
     };
     match choice {
-        Ok((to, why)) if !now.record.instance.journal && now.record.condemned.contains(&to.site) => {
+        Ok((to, why)) if !inputs.record.instance.journal && inputs.record.condemned.contains(&to.site) => {
             let why = format!("{why}; the removal of {} must be called off first", to.name());
-            match now.observed.sites.get(&to.site).and_then(SeenSite::deployed) {
+            match inputs
+                .observed
+                .sites
+                .get(&to.site)
+                .and_then(ObservedSite::deployed)
+            {
                 Some(deployed) => plan.add(
                     Task::Deploy {
                         site: to.site.clone(),
@@ -35,31 +39,41 @@ pub(super) fn plan(now: &Situation<'_>, plan: &mut Plan) {
                     },
                     why,
                 ),
-                None => plan.wait(why),
+                None => plan.add_wait_reason(why),
             }
         }
         Ok((to, why)) => plan.add(
             Task::Failover {
                 from: from.cloned(),
-                to: Target::of(to),
+                to: Target::from_observed(to),
             },
             why,
         ),
-        Err(why) => plan.wait(why),
+        Err(why) => plan.add_wait_reason(why),
     }
 }
 
 /// Chooses the successor among cells. Cells take over by themselves, usually before the operator notices. If a cell already serves, that
 /// cell is chosen, because another choice would interrupt the clients again.
-fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>, released_by: Option<&String>) -> Choice<'a> {
+fn choose_among_cells<'a>(
+    inputs: &PlanInputs<'a>,
+    writer: Option<&str>,
+    released_by: Option<&String>,
+) -> SuccessorChoice<'a> {
     let serving = writer
         .map(|name| {
-            now.observed
+            inputs
+                .observed
                 .container(name)
                 .ok_or(format!("the cell {name} serves, and no site reports it"))
         })
         .transpose()?;
-    let from = &now.record.master.as_ref().ok_or("no cell serves yet")?.container;
+    let from = &inputs
+        .record
+        .master
+        .as_ref()
+        .ok_or("no cell serves yet")?
+        .container;
     if writer == Some(from.as_str()) {
         return Err(format!(
             "the master {from} holds the lease, but its server does not answer"
@@ -72,91 +86,118 @@ fn among_cells<'a>(now: &Situation<'a>, writer: Option<&str>, released_by: Optio
         };
         return Ok((serving, why));
     }
-    if now
+    if inputs
         .observed
         .container(from)
         .is_some_and(|old| !old.has_ended() && !matches!(old.role, Role::Silent(_)))
     {
         return Err(format!("the master {from} has no lease"));
     }
-    let standbys = now.observed.containers.iter().filter_map(|seen| match seen.role {
-        Role::Replica { offset } if seen.name() != from => Some((seen, offset)),
-        _ => None,
-    });
-    let best = standbys.max_by_key(|(seen, offset)| (*offset, preference(now, seen)));
+    let standbys = inputs
+        .observed
+        .containers
+        .iter()
+        .filter_map(|container| match container.role {
+            Role::Replica { offset } if container.name() != from => Some((container, offset)),
+            _ => None,
+        });
+    let best = standbys.max_by_key(|(container, offset)| (*offset, preference(inputs, container)));
     let why = format!("the master {from} has failed");
-    best.map(|(seen, _)| (seen, why.clone()))
+    best.map(|(container, _)| (container, why.clone()))
         .ok_or(format!("{why}, and no standby is ready"))
 }
 
-fn among_servers<'a>(now: &Situation<'a>, from: &Target) -> Choice<'a> {
+fn choose_among_servers<'a>(inputs: &PlanInputs<'a>, from: &Target) -> SuccessorChoice<'a> {
     let name = &from.container;
-    let old = now.observed.container(name);
+    let old = inputs.observed.container(name);
     let why = match old.map(|old| (old, &old.role)) {
         None => format!("the master {name} is gone"),
         Some((old, _)) if old.probe.is_some() => format!("the master {name} was restarted or demoted"),
         Some((old, Role::Silent(_))) if old.has_ended() => format!("the master {name} has ended"),
-        Some((_, Role::Silent(_))) if now.observed.containers.iter().any(Seen::is_replica) => {
+        Some((_, Role::Silent(_)))
+            if inputs
+                .observed
+                .containers
+                .iter()
+                .any(ObservedContainer::is_replica) =>
+        {
             return Err(format!(
                 "the master {name} does not answer, but its replicas hear it"
             ));
         }
-        Some((old, Role::Silent(_))) if old.lasted >= now.patience.down => {
+        Some((old, Role::Silent(_))) if old.unchanged_for >= inputs.delays.down_after => {
             format!("the master {name} does not answer")
         }
         Some(_) => return Err(format!("the master {name} is not seen to serve")),
     };
     // A handover may have succeeded although its reply was lost. The old master then follows its successor.
     let followed = old
-        .and_then(Seen::loaded)
+        .and_then(ObservedContainer::loaded_state)
         .filter(|old| old.hears_master)
-        .and_then(|old| old.follows.as_ref());
-    let is_successor =
-        |seen: &&Seen| seen.role == Role::Master && seen.container.address.as_ref() == followed;
-    if let Some(seen) = now.observed.containers.iter().find(is_successor) {
-        return Ok((seen, format!("the master {name} has handed over")));
+        .and_then(|old| old.master_address.as_ref());
+    let is_successor = |container: &&ObservedContainer| {
+        container.role == Role::Master && container.report.address.as_ref() == followed
+    };
+    if let Some(container) = inputs.observed.containers.iter().find(is_successor) {
+        return Ok((container, format!("the master {name} has handed over")));
     }
     // Wait briefly for a replica that has only just stopped replying, because it may have the highest offset.
-    let is_late = |seen: &&Seen| seen.probe.is_none() && !seen.has_ended() && seen.lasted < now.patience.down;
-    if let Some(late) = now
+    let is_late = |container: &&ObservedContainer| {
+        container.probe.is_none()
+            && !container.has_ended()
+            && container.unchanged_for < inputs.delays.down_after
+    };
+    if let Some(late) = inputs
         .observed
         .containers
         .iter()
         .filter(is_late)
-        .find(|seen| now.record.in_sync.contains_key(seen.name()))
+        .find(|container| inputs.record.in_sync.contains_key(container.name()))
     {
         return Err(format!("{why}; waiting for {} to answer", late.name()));
     }
     // Offsets are comparable only among the processes that shared the master's history.
-    let in_sync = answering(now).filter(|(seen, _)| {
-        seen.run_id() == now.record.in_sync.get(seen.name()) || seen.run_id() == from.run_id.as_ref()
+    let in_sync = loaded_servers(inputs).filter(|(container, _)| {
+        container.run_id() == inputs.record.in_sync.get(container.name())
+            || container.run_id() == from.run_id.as_ref()
     });
-    let best =
-        in_sync.max_by_key(|(seen, probe)| (probe.offset, probe.follows.is_none(), preference(now, seen)));
-    if let Some((seen, _)) = best {
-        return Ok((seen, format!("{why}, and no replica is ahead of {}", seen.name())));
+    let best = in_sync.max_by_key(|(container, probe)| {
+        (
+            probe.offset,
+            probe.master_address.is_none(),
+            preference(inputs, container),
+        )
+    });
+    if let Some((container, _)) = best {
+        return Ok((
+            container,
+            format!("{why}, and no replica is ahead of {}", container.name()),
+        ));
     }
     match old
-        .filter(|old| now.observed.sites.contains_key(&old.site))
-        .map(|old| (old, old.loaded()))
+        .filter(|old| inputs.observed.sites.contains_key(&old.site))
+        .map(|old| (old, old.loaded_state()))
     {
         Some((old, Some(probe))) if probe.keys > 0 => Ok((old, format!("{why}, and no replica was in sync"))),
         Some((_, None)) => Err(format!(
             "{why}, and no replica was in sync: bring it back, or give up its data by removing its host from the declaration"
         )),
-        _ => fullest(now).map(|seen| {
+        _ => server_with_most_keys(inputs).map(|container| {
             (
-                seen,
-                format!("{why}, its data is lost, and {} has the most keys", seen.name()),
+                container,
+                format!(
+                    "{why}, its data is lost, and {} has the most keys",
+                    container.name()
+                ),
             )
         }),
     }
 }
 
 /// Returns the server with the most keys, once every server that may have data has replied.
-fn fullest<'a>(now: &Situation<'a>) -> Result<&'a Seen, String> {
-    let observed = now.observed;
-    let silent_sites = now
+fn server_with_most_keys<'a>(inputs: &PlanInputs<'a>) -> Result<&'a ObservedContainer, String> {
+    let observed = inputs.observed;
+    let silent_sites = inputs
         .record
         .sites
         .iter()
@@ -164,41 +205,47 @@ fn fullest<'a>(now: &Situation<'a>) -> Result<&'a Seen, String> {
     let silent_servers = observed
         .containers
         .iter()
-        .filter(|seen| seen.is_reported && seen.loaded().is_none());
+        .filter(|container| container.is_reported && container.loaded_state().is_none());
     let mut silent = silent_sites
         .map(String::as_str)
-        .chain(silent_servers.map(Seen::name));
-    if let Some(name) = silent.next().filter(|_| now.record.holds_data) {
+        .chain(silent_servers.map(ObservedContainer::name));
+    if let Some(name) = silent.next().filter(|_| inputs.record.holds_data) {
         return Err(format!(
             "there is no master, and {name} does not say what data it has"
         ));
     }
-    let best = answering(now).max_by_key(|(seen, probe)| {
+    let best = loaded_servers(inputs).max_by_key(|(container, probe)| {
         (
-            probe.keys > 0 && probe.follows.is_none(),
+            probe.keys > 0 && probe.master_address.is_none(),
             probe.keys,
-            preference(now, seen),
+            preference(inputs, container),
         )
     });
-    best.map(|(seen, _)| seen)
+    best.map(|(container, _)| container)
         .ok_or_else(|| "no server answers yet".to_owned())
 }
 
-fn answering<'a>(now: &Situation<'a>) -> impl Iterator<Item = (&'a Seen, &'a Probe)> + use<'a> {
-    now.observed
+fn loaded_servers<'a>(
+    inputs: &PlanInputs<'a>,
+) -> impl Iterator<Item = (&'a ObservedContainer, &'a ServerState)> + use<'a> {
+    inputs
+        .observed
         .containers
         .iter()
-        .filter_map(|seen| Some((seen, seen.loaded()?)))
+        .filter_map(|container| Some((container, container.loaded_state()?)))
 }
 
 /// Ranks containers that hold the same data. The container with the greatest value is the best master.
-pub(super) fn preference<'a>(now: &Situation<'_>, seen: &'a Seen) -> impl Ord + use<'a> {
+pub(super) fn preference<'a>(
+    inputs: &PlanInputs<'_>,
+    container: &'a ObservedContainer,
+) -> impl Ord + use<'a> {
     (
-        seen.is_running(),
-        seen.container.address_problem.is_none(),
-        now.is_wanted(seen),
-        !seen.container.outdated,
-        now.is_home(&seen.site),
-        Reverse(seen.name()),
+        container.is_running(),
+        container.report.address_problem.is_none(),
+        inputs.is_wanted(container),
+        !container.report.outdated,
+        inputs.is_home(&container.site),
+        Reverse(container.name()),
     )
 }

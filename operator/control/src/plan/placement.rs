@@ -1,7 +1,7 @@
 //! Chooses the sites of an instance's containers.
 
-use crate::declaration::{Access, Declaration};
-use crate::observe::Observed;
+use crate::declaration::{Declaration, SiteAccess};
+use crate::observe::ObservedInstance;
 use crate::record::Record;
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub(super) fn place<'a>(
     declaration: &'a Declaration,
     record: &Record,
-    observed: &Observed,
+    observed: &ObservedInstance,
 ) -> BTreeMap<&'a str, u32> {
     let instance = &record.instance;
     // Instances that are created together see the same loads. To spread them, each instance starts its search at a different host.
@@ -27,29 +27,36 @@ pub(super) fn place<'a>(
             .filter(|(_, site)| site.cluster == *cluster && !site.drained)
         {
             match site.access {
-                Access::Kubernetes(_) => drop(wanted.insert(name.as_str(), *count)),
-                Access::Agent(_) => hosts.extend(observed.sites.get(name).map(|seen| (name, seen))),
+                SiteAccess::Kubernetes(_) => drop(wanted.insert(name.as_str(), *count)),
+                SiteAccess::Agent(_) => hosts.extend(
+                    observed
+                        .sites
+                        .get(name)
+                        .map(|observed_site| (name, observed_site)),
+                ),
             }
         }
         let first = position % hosts.len().max(1);
         hosts.rotate_left(first);
-        hosts.sort_by_key(|(name, seen)| {
-            let is_lost = seen.is_silent() && seen.lasted >= declaration.patience.replace;
+        hosts.sort_by_key(|(name, observed_site)| {
+            let is_lost =
+                observed_site.is_silent() && observed_site.unchanged_for >= declaration.delays.replace_after;
             // A host that has a container counts as down only after a delay, so that a single late response does not move the container.
-            let is_down = seen.is_silent()
-                && (!record.sites.contains(*name) || seen.lasted >= declaration.patience.down);
+            let is_down = observed_site.is_silent()
+                && (!record.sites.contains(*name)
+                    || observed_site.unchanged_for >= declaration.delays.down_after);
             let has_master = record.master.as_ref().is_some_and(|master| master.site == **name);
             let has_replica = observed
                 .containers
                 .iter()
-                .any(|one| one.site == **name && one.is_replica());
+                .any(|container| container.site == **name && container.is_replica());
             (
                 is_lost,
                 !record.sites.contains(*name),
                 is_down,
                 !has_master,
                 !has_replica,
-                seen.load,
+                observed_site.load,
             )
         });
         wanted.extend(

@@ -3,9 +3,9 @@
 mod effects;
 mod world;
 
-use effects::Luck;
+use effects::Delivery;
 use proptest::prelude::*;
-use world::{Life, World};
+use world::{ProcessState, World};
 
 /// A test case: its name, a change to a settled instance, how many seconds the operator runs after the change, and all expected tasks.
 type Row = (&'static str, fn(&mut World), usize, &'static str);
@@ -13,21 +13,23 @@ type Row = (&'static str, fn(&mut World), usize, &'static str);
 const DELETE: &str = "rule = 'east', containers = 3, delete = true";
 
 /// Runs each row on a settled instance whose master is a1 and whose replicas are a2 and west-0.
-fn check(journal: bool, rows: &[Row]) {
-    let wrong = rows.iter().filter_map(|(situation, happen, seconds, expected)| {
-        let mut world = World::new(journal);
-        world.run(100);
-        assert_eq!(world.serving().as_deref(), Some("a1"));
-        happen(&mut world);
-        let tasks = world.run(*seconds);
-        (tasks != *expected).then(|| format!("{situation}: {tasks}"))
-    });
-    let wrong: Vec<_> = wrong.collect();
-    assert!(wrong.is_empty(), "{wrong:#?}");
+fn check_rows(journal: bool, rows: &[Row]) {
+    let mismatches = rows
+        .iter()
+        .filter_map(|(situation, apply_event, seconds, expected)| {
+            let mut world = World::new(journal);
+            world.run(100);
+            assert_eq!(world.serving().as_deref(), Some("a1"));
+            apply_event(&mut world);
+            let tasks = world.run(*seconds);
+            (tasks != *expected).then(|| format!("{situation}: {tasks}"))
+        });
+    let mismatches: Vec<_> = mismatches.collect();
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
-fn cut(world: &mut World, sites: &[&str]) {
-    world.cut = sites.iter().map(|site| (*site).to_owned()).collect();
+fn cut_off_sites(world: &mut World, sites: &[&str]) {
+    world.cut_off = sites.iter().map(|site| (*site).to_owned()).collect();
 }
 
 fn wipe(world: &mut World, name: &str) {
@@ -38,7 +40,7 @@ fn wipe(world: &mut World, name: &str) {
 }
 
 #[test]
-fn design_1_a_declaration_becomes_a_journal_and_containers() {
+fn a_declaration_becomes_a_journal_and_containers() {
     assert_eq!(
         World::new(true).run(100),
         "create the journal; deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west"
@@ -47,21 +49,21 @@ fn design_1_a_declaration_becomes_a_journal_and_containers() {
 
 #[test]
 #[rustfmt::skip]
-fn design_1_rows_for_cells() {
-    check(true, &[
-        ("a replica ends", |w| w.unit("a2").life = Life::Ended, 99,
+fn each_situation_of_cells_gets_the_expected_tasks() {
+    check_rows(true, &[
+        ("a replica ends", |w| w.unit("a2").state = ProcessState::Ended, 99,
             "start the ended processes on a2"),
-        ("a replica stalls", |w| w.unit("a2").life = Life::Hung, 29, ""),
-        ("a replica hangs", |w| w.unit("a2").life = Life::Hung, 99, "restart a2"),
-        ("the master ends", |w| w.unit("a1").life = Life::Ended, 99,
+        ("a replica stalls", |w| w.unit("a2").state = ProcessState::Hung, 29, ""),
+        ("a replica hangs", |w| w.unit("a2").state = ProcessState::Hung, 99, "restart a2"),
+        ("the master ends", |w| w.unit("a1").state = ProcessState::Ended, 99,
             "demote a1, promote a2; start the ended processes on a1"),
-        ("the master's cluster fails", |w| cut(w, &["a1", "a2", "a3"]), 999,
+        ("the master's cluster fails", |w| cut_off_sites(w, &["a1", "a2", "a3"]), 999,
             "demote a1, promote west-0"),
-        ("it has just returned", |w| { cut(w, &["a1", "a2"]); w.run(9); cut(w, &[]) }, 29, ""),
-        ("it has returned", |w| { cut(w, &["a1", "a2"]); w.run(9); cut(w, &[]) }, 99,
+        ("it has just returned", |w| { cut_off_sites(w, &["a1", "a2"]); w.run(9); cut_off_sites(w, &[]) }, 29, ""),
+        ("it has returned", |w| { cut_off_sites(w, &["a1", "a2"]); w.run(9); cut_off_sites(w, &[]) }, 99,
             "demote west-0, promote a1"),
-        ("a host is silent", |w| cut(w, &["a2"]), 99, ""),
-        ("a host is lost", |w| cut(w, &["a2"]), 999, "deploy 1 container to a3"),
+        ("a host is silent", |w| cut_off_sites(w, &["a2"]), 99, ""),
+        ("a host is lost", |w| cut_off_sites(w, &["a2"]), 999, "deploy 1 container to a3"),
         ("the journal has no quorum", |w| w.has_quorum = false, 999, ""),
         ("the journal is gone", |w| w.journal = None, 999, ""),
         ("it is gone before a deletion", |w| { w.journal = None; w.declare("", DELETE) }, 999, ""),
@@ -71,7 +73,7 @@ fn design_1_rows_for_cells() {
             "deploy 2 containers to west"),
         ("fewer containers", |w| w.declare("", "rule = 'east', containers = 2"), 99,
             "remove the containers from a2"),
-        ("fewer, while one is cut off", |w| { cut(w, &["west"]); w.declare("", "rule = 'east', containers = 2") }, 99, ""),
+        ("fewer, while one is cut off", |w| { cut_off_sites(w, &["west"]); w.declare("", "rule = 'east', containers = 2") }, 99, ""),
         ("the master's host is drained", |w| w.declare("'a1'", "rule = 'east', containers = 3"), 99,
             "deploy 1 container to a3; demote a1, promote a2; remove the containers from a1"),
         ("a setting changes", |w| w.declare("", "rule = 'east', containers = 3, config = ['hz 5']"), 99,
@@ -80,7 +82,7 @@ fn design_1_rows_for_cells() {
         ("a deletion", |w| w.declare("", DELETE), 99,
             "remove the containers from a1; remove the containers from a2; remove the containers from west; \
              export a last base; delete the instance"),
-        ("a deletion, while a cluster is cut off", |w| { cut(w, &["west"]); w.declare("", DELETE) }, 999,
+        ("a deletion, while a cluster is cut off", |w| { cut_off_sites(w, &["west"]); w.declare("", DELETE) }, 999,
             "remove the containers from a1; remove the containers from a2"),
     ]);
 }
@@ -97,13 +99,13 @@ fn a_roll_out_waits_until_the_restarted_standby_is_ready() {
     }
     world.unready.insert("west-0".to_owned());
     assert_eq!(world.run(999), "");
-    assert!(world.step().waits[0].contains("readiness probe"));
+    assert!(world.step().wait_reasons[0].contains("readiness probe"));
     world.unready.clear();
     assert_eq!(world.run(99), "demote a1, promote a2; restart a1");
 }
 
 #[test]
-fn standbys_that_never_get_ready_get_new_settings_first_and_one_at_a_time() {
+fn unready_standbys_get_new_settings_first_and_in_sequence() {
     let mut world = World::new(true);
     world.run(100);
     world.unready.extend(["a2", "west-0"].map(str::to_owned));
@@ -119,7 +121,7 @@ fn standbys_that_never_get_ready_get_new_settings_first_and_one_at_a_time() {
 }
 
 #[test]
-fn design_1_a_manual_failover_is_not_recorded_as_a_lost_lease() {
+fn a_manual_failover_is_not_recorded_as_a_lost_lease() {
     for (released_by, reason) in [(Some("a1"), "has handed over"), (None, "has lost its lease")] {
         let mut world = World::new(true);
         world.run(100);
@@ -144,7 +146,7 @@ fn recover_with_record_of(cluster: Option<String>) {
     world.record.cluster = cluster;
     world.cluster += 1;
     assert_eq!(world.run(999), "");
-    assert!(world.step().waits[0].contains("save their data"));
+    assert!(world.step().wait_reasons[0].contains("save their data"));
     // Change the cells' settings, as a change of the journal's members would.
     world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
     assert_eq!(
@@ -152,8 +154,8 @@ fn recover_with_record_of(cluster: Option<String>) {
         "deploy 1 container to a1; deploy 1 container to a2; deploy 1 container to west"
     );
     // The standbys restart and join the recovered journal. The former master still has the last copy of the data.
-    world.unit("a2").life = Life::Ended;
-    world.unit("west-0").life = Life::Ended;
+    world.unit("a2").state = ProcessState::Ended;
+    world.unit("west-0").state = ProcessState::Ended;
     assert_eq!(
         world.run(999),
         "start the ended processes on a2; start the ended processes on west; demote a1, promote a2"
@@ -162,43 +164,43 @@ fn recover_with_record_of(cluster: Option<String>) {
     assert!(!world.run(999).contains("remove"));
     world.declare("", "rule = 'east', containers = 3, config = ['hz 5']");
     world.run(99);
-    world.unit("a1").life = Life::Ended;
+    world.unit("a1").state = ProcessState::Ended;
     assert_eq!(world.run(99), "start the ended processes on a1");
-    world.unit("a1").life = Life::Hung;
+    world.unit("a1").state = ProcessState::Hung;
     assert_eq!(world.run(99), "restart a1");
 }
 
 #[test]
 #[rustfmt::skip]
-fn design_1_rows_for_plain_servers() {
-    check(false, &[
-        ("a replica ends", |w| w.unit("a2").life = Life::Ended, 99,
+fn each_situation_of_plain_servers_gets_the_expected_tasks() {
+    check_rows(false, &[
+        ("a replica ends", |w| w.unit("a2").state = ProcessState::Ended, 99,
             "start the ended processes on a2; make a2 a replica of a1"),
-        ("the master stalls", |w| w.unit("a1").life = Life::Hung, 4, ""),
-        ("the master hangs", |w| w.unit("a1").life = Life::Hung, 29,
+        ("the master stalls", |w| w.unit("a1").state = ProcessState::Hung, 4, ""),
+        ("the master hangs", |w| w.unit("a1").state = ProcessState::Hung, 29,
             "demote a1, promote a2; direct the clients in west to a2; make west-0 a replica of a2"),
-        ("the other cluster is ahead", |w| { cut(w, &["a2"]); w.run(2); cut(w, &["a1"]) }, 6,
+        ("the other cluster is ahead", |w| { cut_off_sites(w, &["a2"]); w.run(2); cut_off_sites(w, &["a1"]) }, 6,
             "demote a1, promote west-0"),
-        ("the old master returns", |w| { cut(w, &["a1"]); w.run(9); cut(w, &[]) }, 99,
+        ("the old master returns", |w| { cut_off_sites(w, &["a1"]); w.run(9); cut_off_sites(w, &[]) }, 99,
             "make a1 a replica of a2"),
         ("the master restarts empty", |w| wipe(w, "a1"), 1, "demote a1, promote a2"),
-        ("it does, and the replicas are cut off", |w| { cut(w, &["a2", "west"]); wipe(w, "a1") }, 99, ""),
-        ("only stale replicas are left", |w| { cut(w, &["a2", "west"]); w.run(9); cut(w, &["a1"]) }, 99, ""),
+        ("it does, and the replicas are cut off", |w| { cut_off_sites(w, &["a2", "west"]); wipe(w, "a1") }, 99, ""),
+        ("only stale replicas are left", |w| { cut_off_sites(w, &["a2", "west"]); w.run(9); cut_off_sites(w, &["a1"]) }, 99, ""),
         ("all restart", |w| { w.start("a1", "a1"); w.start("a2", "a2"); w.start("west-0", "west") }, 1,
             "promote a1"),
-        ("the master's agent dies", |w| w.mute = ["a1".to_owned()].into(), 99, ""),
-        ("only the operator loses the master", |w| w.hidden = ["a1".to_owned()].into(), 99, ""),
+        ("the master's agent dies", |w| w.dead_agents = ["a1".to_owned()].into(), 99, ""),
+        ("only the operator loses the master", |w| w.hidden_from_operator = ["a1".to_owned()].into(), 99, ""),
         ("a deletion", |w| w.declare("", DELETE), 99,
             "stop writes on a1 and export a last base; remove the containers from a1; \
              remove the containers from a2; remove the containers from west; delete the instance"),
-        ("the operator reaches no server", |w| w.units.values_mut().for_each(|unit| unit.life = Life::Hung), 999, ""),
+        ("the operator reaches no server", |w| w.units.values_mut().for_each(|unit| unit.state = ProcessState::Hung), 999, ""),
         ("the successor's removal may still arrive",
             |w| { w.record.condemned.insert("a2".to_owned()); wipe(w, "a1") }, 2,
             "deploy 1 container to a2; demote a1, promote a2"),
         ("a master with unknown data turns up",
             |w| { w.record.sites.remove("a2"); w.unit("a2").follows = None }, 999, ""),
         ("a deletion fails, and is called off",
-            |w| { w.declare("", DELETE); w.reconcile(Luck::AnswerLost); w.declare("", "rule = 'east', containers = 3") }, 99,
+            |w| { w.declare("", DELETE); w.reconcile(Delivery::ResponseLost); w.declare("", "rule = 'east', containers = 3") }, 99,
             "allow writes on a1 again"),
     ]);
 }
@@ -218,18 +220,18 @@ fn add_address(world: &mut World) {
 fn unplug(world: &mut World, sites: &[&str]) {
     add_address(world);
     world.unplugged = sites.iter().map(|site| (*site).to_owned()).collect();
-    assert!(world.step().waits[0].contains("can't hold the virtual IP 10.0.0.1: no link"));
+    assert!(world.step().wait_reasons[0].contains("can't hold the virtual IP 10.0.0.1: no link"));
 }
 
 fn stop_masters_agent(world: &mut World, leaves_addresses: bool) {
     add_address(world);
-    (world.mute, world.leaves_addresses) = (["a2".to_owned()].into(), leaves_addresses);
+    (world.dead_agents, world.leaves_addresses) = (["a2".to_owned()].into(), leaves_addresses);
 }
 
 #[test]
 #[rustfmt::skip]
-fn design_2_rows_for_virtual_ips() {
-    check(true, &[
+fn the_master_moves_when_it_cannot_hold_the_virtual_ip() {
+    check_rows(true, &[
         ("the master's link has just failed", |w| unplug(w, &["a2"]), 3, ""),
         ("it stays down", |w| unplug(w, &["a2"]), 99, "demote a2, promote a1"),
         ("so does the best standby's", |w| unplug(w, &["a1", "a2"]), 999, "demote a2, promote west-0"),
@@ -243,9 +245,9 @@ fn design_2_rows_for_virtual_ips() {
 }
 
 #[derive(Clone, Debug)]
-enum Happening {
-    Operate(Luck, usize),
-    Fail(usize, Life),
+enum WorldEvent {
+    Operate(Delivery, usize),
+    Fail(usize, ProcessState),
     Wipe(usize),
     Cut(&'static str),
     Mute(&'static str),
@@ -255,7 +257,7 @@ enum Happening {
     Declare(&'static str, String),
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn event() -> impl Strategy<Value = WorldEvent> {
     use prop::sample::select;
     let site = || select(&["a1", "a2", "a3", "west"]);
     let keys = (select(&["east", "west"]), 1..=4, 1..3, prop::bool::weighted(0.2)).prop_map(
@@ -264,54 +266,54 @@ fn happening() -> impl Strategy<Value = Happening> {
         },
     );
     prop_oneof![
-        8 => select(&[1, 1, 2, 7, 35, 110]).prop_map(|seconds| Happening::Operate(Luck::Done, seconds)),
-        3 => select(&[Luck::RequestLost, Luck::AnswerLost]).prop_map(|luck| Happening::Operate(luck, 1)),
-        3 => (0..4_usize, select(&[Life::Ended, Life::Hung])).prop_map(|(at, life)| Happening::Fail(at, life)),
-        1 => (0..4_usize).prop_map(Happening::Wipe),
-        1 => site().prop_map(Happening::Cut),
-        1 => site().prop_map(Happening::Mute),
-        1 => site().prop_map(Happening::Hide),
-        1 => Just(Happening::LoseQuorum),
-        3 => Just(Happening::Heal),
-        3 => (select(&["", "'a1'", "'a2'"]), keys).prop_map(|(drain, keys)| Happening::Declare(drain, keys)),
+        8 => select(&[1, 1, 2, 7, 35, 110]).prop_map(|seconds| WorldEvent::Operate(Delivery::Delivered, seconds)),
+        3 => select(&[Delivery::RequestLost, Delivery::ResponseLost]).prop_map(|delivery| WorldEvent::Operate(delivery, 1)),
+        3 => (0..4_usize, select(&[ProcessState::Ended, ProcessState::Hung])).prop_map(|(index, state)| WorldEvent::Fail(index, state)),
+        1 => (0..4_usize).prop_map(WorldEvent::Wipe),
+        1 => site().prop_map(WorldEvent::Cut),
+        1 => site().prop_map(WorldEvent::Mute),
+        1 => site().prop_map(WorldEvent::Hide),
+        1 => Just(WorldEvent::LoseQuorum),
+        3 => Just(WorldEvent::Heal),
+        3 => (select(&["", "'a1'", "'a2'"]), keys).prop_map(|(drain, keys)| WorldEvent::Declare(drain, keys)),
     ]
 }
 
-fn happen(world: &mut World, happening: Happening) {
-    let nth = |at| world.units.keys().cycle().nth(at).cloned();
-    match happening {
-        Happening::Operate(luck, seconds) => (0..seconds).for_each(|_| drop(world.reconcile(luck))),
-        Happening::Fail(at, life) => nth(at).iter().for_each(|name| world.unit(name).life = life),
-        Happening::Wipe(at) => nth(at).iter().for_each(|name| wipe(world, name)),
-        Happening::Cut(site) => world.cut.extend([site.to_owned()]),
-        Happening::Mute(site) => world.mute.extend([site.to_owned()]),
-        Happening::Hide(site) => world.hidden.extend([site.to_owned()]),
-        Happening::LoseQuorum => world.has_quorum = false,
-        Happening::Heal => {
-            (world.cut, world.mute, world.hidden) = Default::default();
+fn apply_event(world: &mut World, event: WorldEvent) {
+    let nth = |index| world.units.keys().cycle().nth(index).cloned();
+    match event {
+        WorldEvent::Operate(delivery, seconds) => (0..seconds).for_each(|_| drop(world.reconcile(delivery))),
+        WorldEvent::Fail(index, state) => nth(index).iter().for_each(|name| world.unit(name).state = state),
+        WorldEvent::Wipe(index) => nth(index).iter().for_each(|name| wipe(world, name)),
+        WorldEvent::Cut(site) => world.cut_off.extend([site.to_owned()]),
+        WorldEvent::Mute(site) => world.dead_agents.extend([site.to_owned()]),
+        WorldEvent::Hide(site) => world.hidden_from_operator.extend([site.to_owned()]),
+        WorldEvent::LoseQuorum => world.has_quorum = false,
+        WorldEvent::Heal => {
+            (world.cut_off, world.dead_agents, world.hidden_from_operator) = Default::default();
             world.has_quorum = true;
         }
-        Happening::Declare(drain, keys) => world.declare(drain, &keys),
+        WorldEvent::Declare(drain, keys) => world.declare(drain, &keys),
     }
 }
 
 proptest! {
     /// `effects.rs` checks each task as it runs.
     #[test]
-    fn design_1_any_history_ends_as_declared_and_no_task_loses_data(
+    fn any_history_ends_as_declared_and_no_task_loses_data(
         journal: bool,
-        history in prop::collection::vec(happening(), 0..40),
+        history in prop::collection::vec(event(), 0..40),
     ) {
         let mut world = World::new(journal);
-        for happening in history.into_iter().chain([Happening::Heal]) {
-            happen(&mut world, happening);
+        for event in history.into_iter().chain([WorldEvent::Heal]) {
+            apply_event(&mut world, event);
         }
         // If all plain servers hang, a person must step in, because to the operator this looks the same as a firewall that blocks it.
-        if !journal && world.units.values().all(|unit| unit.life == Life::Hung) {
-            happen(&mut world, Happening::Fail(0, Life::Ended));
+        if !journal && world.units.values().all(|unit| unit.state == ProcessState::Hung) {
+            apply_event(&mut world, WorldEvent::Fail(0, ProcessState::Ended));
         }
         let tasks = world.run(300);
-        assert!(world.reconcile(Luck::Done).is_none(), "{:?} after {tasks}", world.step());
+        assert!(world.reconcile(Delivery::Delivered).is_none(), "{:?} after {tasks}", world.step());
         assert_as_declared(&world);
     }
 }
@@ -337,7 +339,7 @@ fn assert_as_declared(world: &World) {
     }
     for (name, unit) in &world.units {
         assert!(
-            unit.life == Life::Up && !unit.frozen && !site(name).drained,
+            unit.state == ProcessState::Up && !unit.frozen && !site(name).drained,
             "{name}: {unit:?}"
         );
         assert_eq!(unit.kind, instance.workload(1, &[]).kind);

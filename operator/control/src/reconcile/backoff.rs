@@ -1,6 +1,6 @@
 //! Adds growing pauses between the runs of a task that is needed again and again, such as the start of a process that always crashes.
 
-use crate::task::{Cause, Task};
+use crate::task::{RestartCause, Task};
 use redoubt_types::BootTime;
 use std::time::Duration;
 
@@ -8,46 +8,48 @@ const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const FAILOVER_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A task's backoff is reset after the task has not been needed for this long.
-const MEMORY: Duration = Duration::from_secs(3600);
+const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Default)]
-pub(super) struct Backoff(Vec<Repeated>);
+pub(super) struct Backoff(Vec<RepeatedTask>);
 
-struct Repeated {
+struct RepeatedTask {
     task: Task,
-    times: u32,
-    ended: BootTime,
+    count: u32,
+    ended_at: BootTime,
 }
 
 impl Backoff {
-    pub(super) fn note(&mut self, task: &Task, now: BootTime) {
-        self.0.retain(|earlier| now.since(earlier.ended) < MEMORY);
+    pub(super) fn record_end(&mut self, task: &Task, now: BootTime) {
+        self.0
+            .retain(|earlier| now.since(earlier.ended_at) < FORGET_AFTER);
         let earlier = self
             .0
             .extract_if(.., |earlier| is_repetition(&earlier.task, task))
             .next();
-        self.0.push(Repeated {
+        self.0.push(RepeatedTask {
             task: task.clone(),
-            times: earlier.map_or(1, |earlier| earlier.times + 1),
-            ended: now,
+            count: earlier.map_or(1, |earlier| earlier.count + 1),
+            ended_at: now,
         });
     }
 
     pub(super) fn allows(&self, task: &Task, hung_after: Duration, now: BootTime) -> bool {
-        let (first, most) = match task {
+        let (first_pause, pause_max) = match task {
             // A container that seems to hang may only be slow to start. So the pause before the next restart doubles each time.
             Task::Restart {
-                cause: Cause::Hung, ..
-            } => (hung_after, MEMORY),
+                cause: RestartCause::Hung,
+                ..
+            } => (hung_after, FORGET_AFTER),
             Task::Failover { .. } => (FIRST_PAUSE, FAILOVER_PAUSE_MAX),
             _ => (FIRST_PAUSE, PAUSE_MAX),
         };
         let earlier = self.0.iter().find(|earlier| is_repetition(&earlier.task, task));
         earlier.is_none_or(|earlier| {
-            now.since(earlier.ended)
-                >= first
-                    .saturating_mul(2_u32.saturating_pow(earlier.times))
-                    .min(most)
+            now.since(earlier.ended_at)
+                >= first_pause
+                    .saturating_mul(2_u32.saturating_pow(earlier.count))
+                    .min(pause_max)
         })
     }
 }

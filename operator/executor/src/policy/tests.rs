@@ -11,8 +11,8 @@ fn ms(n: u64) -> Duration {
 }
 
 #[test]
-fn design_4_rows_of_timeouts() {
-    let policy = Policy::new(&ExecutorFlags::default());
+fn timeouts_match_the_formula() {
+    let policy = RetryPolicy::new(&ExecutorFlags::default());
     // Each row holds a command, its earlier failures, the load, and the expected timeout.
     let rows = [
         (command(Low), 0, 0, 2000),
@@ -34,8 +34,8 @@ fn design_4_rows_of_timeouts() {
 }
 
 #[test]
-fn design_4_rows_of_giving_up() {
-    let policy = Policy::new(&ExecutorFlags::default());
+fn each_weight_has_its_time_limit_and_pauses() {
+    let policy = RetryPolicy::new(&ExecutorFlags::default());
     // Each row holds a command, its time limit, and the pauses between its tries.
     let rows: [(_, _, &[u128]); 6] = [
         (command(Low).once(), 5500, &[]),
@@ -56,14 +56,14 @@ fn design_4_rows_of_giving_up() {
 }
 
 prop_compose! {
-    fn policies()(timeout in 1..10_000_u64, limit in 1..3_600_000_u64, tries in 1..=100_u32) -> Policy {
-        Policy { timeout: ms(timeout), time_limit: ms(limit), tries }
+    fn policies()(timeout in 1..10_000_u64, limit in 1..3_600_000_u64, tries in 1..=100_u32) -> RetryPolicy {
+        RetryPolicy { timeout: ms(timeout), time_limit: ms(limit), tries }
     }
 }
 
 proptest! {
     #[test]
-    fn design_4_timeouts_grow_with_weight_try_and_load_up_to_the_limit(
+    fn timeouts_grow_with_weight_try_and_load_up_to_the_limit(
         policy in policies(), rank in 0..3_usize, failures in 0..20_u32, load in 0..100_u8, is_poll: bool,
     ) {
         let [light, heavy] = [rank, rank + 1].map(|rank| Command { is_poll, ..command(Weight::ALL[rank]) });
@@ -77,7 +77,7 @@ proptest! {
     }
 
     #[test]
-    fn design_4_no_try_follows_the_limit_of_time_or_tries(
+    fn retries_stop_at_the_time_limit_or_the_try_limit(
         policy in policies(), tries in 1..120_u32, left in 0..10_000_u64,
     ) {
         match policy.pause(&command(Low), tries, ms(left)) {

@@ -7,33 +7,33 @@ use proptest::prelude::*;
 type Job = (u64, Weight, u32, u64);
 
 const STEP: u64 = 50;
-const HANGS: u64 = 2000;
+const HANG_TIME: u64 = 2000;
 
 /// Runs the jobs on a simulated clock, checks the limits at each step, and returns when each job started.
-fn starts(slots: usize, connections: usize, jobs: &[Job]) -> Vec<u64> {
+fn start_times(slots: usize, connections: usize, jobs: &[Job]) -> Vec<u64> {
     let mut scheduler = Scheduler::new(slots, connections);
-    let (mut indexes, mut starts) = (BTreeMap::new(), BTreeMap::new());
+    let (mut indexes, mut start_times) = (BTreeMap::new(), BTreeMap::new());
     let mut ends = BTreeMap::<u64, Vec<Ticket>>::new();
     for ms in (0..1_000_000).step_by(STEP as usize) {
         let now = BootTime::new(Duration::from_millis(ms));
         for (index, (_, weight, target, _)) in jobs.iter().enumerate().filter(|(_, job)| job.0 == ms) {
-            indexes.insert(scheduler.enter(now, *weight, &target.to_string()), index);
+            indexes.insert(scheduler.enqueue(now, *weight, &target.to_string()), index);
         }
         // A job that takes no time ends within its step.
         ends.entry(ms).or_default();
         while let Some(ended) = ends.remove(&ms) {
-            ended.into_iter().for_each(|ticket| scheduler.leave(now, ticket));
+            ended.into_iter().for_each(|ticket| scheduler.remove(now, ticket));
             for ticket in scheduler.admit(now) {
                 let index = indexes[&ticket];
-                assert_eq!(starts.insert(index, ms), None, "job {index} started twice");
+                assert_eq!(start_times.insert(index, ms), None, "job {index} started twice");
                 ends.entry(ms + jobs[index].3).or_default().push(ticket);
             }
             check_limits(&scheduler);
         }
-        if starts.len() == jobs.len() && ends.is_empty() {
+        if start_times.len() == jobs.len() && ends.is_empty() {
             assert!(scheduler.waiting.is_empty() && scheduler.running.is_empty());
-            assert_eq!(scheduler.suspects(now.plus(SUSPICION)), 0);
-            return starts.into_values().collect();
+            assert_eq!(scheduler.suspects(now.plus(SUSPECT_TIME)), 0);
+            return start_times.into_values().collect();
         }
     }
     panic!("a job starved");
@@ -51,7 +51,7 @@ fn check_limits(scheduler: &Scheduler) {
 }
 
 #[test]
-fn design_4_rows_of_scheduling() {
+fn each_job_starts_at_the_expected_time() {
     // Each row holds a situation, the number of slots, the jobs, and their expected start times. A lane has two connections.
     let rows: &[(&str, usize, &[Job], &[u64])] = &[
         (
@@ -81,23 +81,27 @@ fn design_4_rows_of_scheduling() {
             "a full lane stops only its own weight",
             8,
             &[
-                (0, Low, 1, HANGS),
-                (0, Low, 1, HANGS),
+                (0, Low, 1, HANG_TIME),
+                (0, Low, 1, HANG_TIME),
                 (0, Low, 1, 50),
                 (50, High, 1, 50),
             ],
-            &[0, 0, HANGS, 50],
+            &[0, 0, HANG_TIME, 50],
         ),
         (
             "a slow try loses its slot",
             1,
-            &[(0, Low, 1, HANGS), (0, Low, 2, 50)],
+            &[(0, Low, 1, HANG_TIME), (0, Low, 2, 50)],
             &[0, 250],
         ),
         (
             "a suspect takes no slot",
             1,
-            &[(0, Low, 1, HANGS), (3000, Critical, 1, HANGS), (3000, Low, 2, 50)],
+            &[
+                (0, Low, 1, HANG_TIME),
+                (3000, Critical, 1, HANG_TIME),
+                (3000, Low, 2, 50),
+            ],
             &[0, 3000, 3000],
         ),
         (
@@ -115,24 +119,24 @@ fn design_4_rows_of_scheduling() {
             "more targets hang than there are slots",
             1,
             &[
-                (0, Low, 1, HANGS),
-                (0, Low, 2, HANGS),
-                (0, Low, 3, HANGS),
+                (0, Low, 1, HANG_TIME),
+                (0, Low, 2, HANG_TIME),
+                (0, Low, 3, HANG_TIME),
                 (0, Low, 4, 50),
             ],
             &[0, 250, 500, 500],
         ),
     ];
     for (situation, slots, jobs, expected) in rows {
-        assert_eq!(starts(*slots, 2, jobs), *expected, "{situation}");
+        assert_eq!(start_times(*slots, 2, jobs), *expected, "{situation}");
     }
 }
 
 #[test]
-fn design_4_a_hundred_polls_of_one_target_pass_two_hundred_hung_targets() {
-    let hung = (0..400).map(|n| (0, Low, 1 + n / 2, HANGS));
+fn polls_of_a_healthy_target_overtake_two_hundred_hung_targets() {
+    let hung = (0..400).map(|n| (0, Low, 1 + n / 2, HANG_TIME));
     let jobs: Vec<Job> = hung.chain([(0, Low, 0, 0); 100]).collect();
-    assert_eq!(starts(32, 8, &jobs)[400..], [500; 100]);
+    assert_eq!(start_times(32, 8, &jobs)[400..], [500; 100]);
 }
 
 fn weights() -> impl Strategy<Value = Weight> {
@@ -145,27 +149,27 @@ fn times(end: u64) -> impl Strategy<Value = u64> {
 
 proptest! {
     #[test]
-    fn design_4_a_healthy_target_waits_half_a_second_at_most_whatever_the_others_do(
+    fn a_healthy_target_waits_at_most_half_a_second(
         slots in 1..6_usize,
         connections in 1..4_usize,
-        others in vec((times(500), weights(), 1..20_u32, prop_oneof![times(400), Just(HANGS)]), 0..60),
+        others in vec((times(500), weights(), 1..20_u32, prop_oneof![times(400), Just(HANG_TIME)]), 0..60),
         healthy in vec((times(1000), weights(), Just(0), Just(0)), 1..10),
     ) {
-        let starts = starts(slots, connections, &[&others[..], &healthy[..]].concat());
-        for (job, start) in healthy.iter().zip(&starts[others.len()..]) {
+        let start_times = start_times(slots, connections, &[&others[..], &healthy[..]].concat());
+        for (job, start) in healthy.iter().zip(&start_times[others.len()..]) {
             prop_assert!(start - job.0 <= 500, "{job:?} started at {start}");
         }
     }
 
     #[test]
-    fn design_4_more_weight_goes_first_and_none_starves(arrivals in vec((times(600), weights()), 2..10)) {
-        let jobs: Vec<Job> = arrivals.iter().zip(0..).map(|((at, weight), n)| (*at, *weight, n, STEP)).collect();
-        let starts = starts(1, 1, &jobs);
-        for (one, start) in jobs.iter().zip(&starts) {
-            for (other, other_start) in jobs.iter().zip(&starts) {
-                let is_heavier = one.1 > other.1 && one.0 <= other.0;
-                let is_much_older = one.0 + 300 < other.0;
-                prop_assert!(start < other_start || !(is_heavier || is_much_older), "{other:?} overtook {one:?}");
+    fn a_higher_weight_goes_first_and_no_job_starves(arrivals in vec((times(600), weights()), 2..10)) {
+        let jobs: Vec<Job> = arrivals.iter().zip(0..).map(|((arrival, weight), n)| (*arrival, *weight, n, STEP)).collect();
+        let start_times = start_times(1, 1, &jobs);
+        for (job, start) in jobs.iter().zip(&start_times) {
+            for (other, other_start) in jobs.iter().zip(&start_times) {
+                let is_heavier = job.1 > other.1 && job.0 <= other.0;
+                let is_much_older = job.0 + 300 < other.0;
+                prop_assert!(start < other_start || !(is_heavier || is_much_older), "{other:?} overtook {job:?}");
             }
         }
     }

@@ -89,8 +89,8 @@ impl Gateway {
         let [ca, cert, key] = paths.map(|path| path.map(read).transpose());
         let pems = [ca?, cert?, key?];
         if self.client.as_ref().is_none_or(|(old, _)| *old != pems) {
-            let client =
-                client(&pems).map_err(|error| format!("can't use the files of [tls]: {}", cause(&*error)))?;
+            let client = client(&pems)
+                .map_err(|error| format!("can't use the files of [tls]: {}", root_cause(&*error)))?;
             self.client = Some((pems, client));
         }
         Ok(())
@@ -102,11 +102,11 @@ impl Gateway {
         method: &str,
         body: Value,
     ) -> Result<T, Failure> {
-        let answer = self
+        let json = self
             .call(Weight::Low, url, method, body)
             .await?
             .map_err(Failure::Transient)?;
-        serde_json::from_value(answer).map_err(|error| {
+        serde_json::from_value(json).map_err(|error| {
             Failure::Transient(format!("{url} does not answer like etcd 3.4 or later: {error}"))
         })
     }
@@ -114,8 +114,8 @@ impl Gateway {
     /// Sends a change, and returns etcd's message. A rejection by etcd is not an error here, because etcd rejects changes for five seconds
     /// after a member has connected.
     pub(super) async fn write(&self, url: &str, method: &str, body: Value) -> Result<String, Failure> {
-        let objection = self.call(Weight::High, url, method, body).await?.err();
-        Ok(objection.unwrap_or_else(|| format!("etcd has accepted {method}")))
+        let rejection = self.call(Weight::High, url, method, body).await?.err();
+        Ok(rejection.unwrap_or_else(|| format!("etcd has accepted {method}")))
     }
 
     /// Calls a method of the gateway. The outer error means that the call failed. The inner error is a rejection by etcd.
@@ -126,24 +126,24 @@ impl Gateway {
         method: &str,
         body: Value,
     ) -> Result<Result<Value, String>, Failure> {
-        let broken = |error: reqwest::Error| Failure::Transient(cause(&error));
+        let to_transient = |error: reqwest::Error| Failure::Transient(root_cause(&error));
         let (_, client) = self
             .client
             .as_ref()
             .ok_or_else(|| Failure::Refused("the client is not configured".to_owned()))?;
         let attempt = || async {
             let request = client.post(format!("{url}/v3/{method}")).body(body.to_string());
-            let (mut response, mut bytes) = (request.send().await.map_err(broken)?, Vec::new());
-            while let Some(chunk) = response.chunk().await.map_err(broken)? {
+            let (mut response, mut bytes) = (request.send().await.map_err(to_transient)?, Vec::new());
+            while let Some(chunk) = response.chunk().await.map_err(to_transient)? {
                 bytes.extend_from_slice(&chunk);
                 if bytes.len() > BYTES_MAX {
                     return Err(Failure::Transient("the answer is too long".to_owned()));
                 }
             }
-            let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+            let json: Value = serde_json::from_slice(&bytes).unwrap_or_default();
             Ok(match response.status() {
-                status if status.is_success() => Ok(answer),
-                status => Err(answer["message"]
+                status if status.is_success() => Ok(json),
+                status => Err(json["message"]
                     .as_str()
                     .map_or_else(|| status.to_string(), str::to_owned)),
             })
@@ -176,8 +176,8 @@ fn client([ca, cert, key]: &Pems) -> Result<Client, Box<dyn Error>> {
 }
 
 /// Returns the message of the innermost error. reqwest's outer error says only that a request failed.
-fn cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string(), cause)
+fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 fn number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {

@@ -18,7 +18,7 @@ fn parse(text: &str) -> Result<MembersFile, String> {
 }
 
 #[test]
-fn design_3_a_file_reads_the_same_with_a_bom_and_any_line_end() {
+fn a_bom_and_any_line_ending_are_accepted() {
     let file = parse(FILE).unwrap();
     assert_eq!(
         (file.hung_after, file.replace_after.as_secs()),
@@ -34,7 +34,7 @@ fn design_3_a_file_reads_the_same_with_a_bom_and_any_line_end() {
 }
 
 #[test]
-fn design_3_a_file_with_a_count_is_refused_wherever_it_is_cut() {
+fn a_truncated_file_with_a_count_is_always_refused() {
     for end in 0..FILE.len() {
         assert!(parse(&FILE[..end]).is_err(), "{}", &FILE[..end]);
     }
@@ -45,7 +45,7 @@ fn design_3_a_file_with_a_count_is_refused_wherever_it_is_cut() {
 }
 
 #[test]
-fn design_3_a_bad_file_is_refused_with_the_reason() {
+fn a_bad_file_is_refused_with_the_reason() {
     let ten: String = (1..=10)
         .map(|n| format!("members.m{n}.address = 'h:{n}'\n"))
         .collect();

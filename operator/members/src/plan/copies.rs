@@ -1,13 +1,13 @@
 //! The rules for a journal node whose copy of a named journal has failed. Only a restart opens such a copy again.
 
 use super::processes::restart;
-use super::{Planner, take};
+use super::{Planner, plan_step};
 use crate::outage::Outage;
 use crate::step::{Change, Plan, Request};
 use crate::world::{Member, Roster};
 
 /// A node with a failed copy.
-struct Ailing<'a> {
+struct FailedCopy<'a> {
     node: &'a Member,
     outage: &'a Outage,
     why: String,
@@ -20,30 +20,36 @@ impl Planner<'_> {
         }
         // Consider only nodes that no journal needs. A journal does not need a node if the journal has applied the last membership change,
         // or if its copy on that node is already closed.
-        let spare = roster.voters().filter(|node| {
+        let unneeded_nodes = roster.voters().filter(|node| {
             roster
-                .unfinished
+                .lagging_journals
                 .keys()
-                .all(|name| node.closed.contains_key(name))
+                .all(|name| node.failed_copies.contains_key(name))
         });
-        let ailing = spare.filter_map(|node| {
-            let (journal, trouble) = node.closed.first_key_value()?;
-            let outage = self.memory.closed.get(&node.peer.address)?;
-            let why = format!("its copy of the journal {journal} has failed: {trouble}");
-            Some(Ailing { node, outage, why })
+        let failed_copies = unneeded_nodes.filter_map(|node| {
+            let (journal, problem) = node.failed_copies.first_key_value()?;
+            let outage = self.memory.closed_copy_outages.get(&node.peer.address)?;
+            let why = format!("its copy of the journal {journal} has failed: {problem}");
+            Some(FailedCopy { node, outage, why })
         });
-        let ailing: Vec<_> = ailing.collect();
-        self.restart_in_turn(roster, &ailing)
-            .or_else(|| self.first_due(ailing.iter().filter_map(|one| self.update_or_remove(roster, one))))
+        let failed_copies: Vec<_> = failed_copies.collect();
+        self.restart_least_recent(roster, &failed_copies).or_else(|| {
+            self.first_not_postponed(
+                failed_copies
+                    .iter()
+                    .filter_map(|failed| self.update_or_remove(roster, failed)),
+            )
+        })
     }
 
     /// Restarts the node that was restarted least recently. Operators that have seen the same restarts choose the same node, and the node's
     /// host ignores a second request to restart the same process.
-    fn restart_in_turn(&self, roster: &Roster, ailing: &[Ailing<'_>]) -> Option<Plan> {
-        let hosted = ailing
+    fn restart_least_recent(&self, roster: &Roster, failed_copies: &[FailedCopy<'_>]) -> Option<Plan> {
+        let hosted = failed_copies
             .iter()
-            .filter_map(|one| Some((one, self.world.process_of(one.node)?)));
-        let (Ailing { outage, why, .. }, process) = hosted.min_by_key(|(one, _)| one.outage.restarted_at)?;
+            .filter_map(|failed| Some((failed, self.observed.process_of(failed.node)?)));
+        let (FailedCopy { outage, why, .. }, process) =
+            hosted.min_by_key(|(failed, _)| failed.outage.restarted_at)?;
         // With fewer than three voters, each restart interrupts all journals.
         let may_repeat = roster.voters().count() >= 3 || outage.is_restart_due(self.file.replace_after);
         if !outage.is_restart_due(self.file.hung_after) || (outage.restarted_at.is_some() && !may_repeat) {
@@ -61,16 +67,21 @@ impl Planner<'_> {
 
     /// Updates the node's settings, or removes the node if the file no longer lists it. This is the last resort when a restart has not
     /// helped, or no host can restart the node.
-    fn update_or_remove(&self, roster: &Roster, Ailing { node, outage, why }: &Ailing<'_>) -> Option<Plan> {
-        if !outage.has_outlasted_restart(self.file.hung_after) && outage.with_quorum < self.file.replace_after
+    fn update_or_remove(
+        &self,
+        roster: &Roster,
+        FailedCopy { node, outage, why }: &FailedCopy<'_>,
+    ) -> Option<Plan> {
+        if !outage.has_outlasted_restart(self.file.hung_after)
+            && outage.duration_with_quorum < self.file.replace_after
         {
             return None;
         }
-        let whole = roster.voters().filter(|voter| voter.closed.is_empty());
+        let intact_voters = roster.voters().filter(|voter| voter.failed_copies.is_empty());
         match self.file.entry(node) {
-            Some(listed) => self.update(listed, self.world.process(listed)?),
-            None => (2 * whole.count() > roster.voters().count())
-                .then(|| take(Request::Change(Change::Remove(node.peer.clone())), why)),
+            Some(listed) => self.update(listed, self.observed.process(listed)?),
+            None => (2 * intact_voters.count() > roster.voters().count())
+                .then(|| plan_step(Request::Change(Change::Remove(node.peer.clone())), why)),
         }
     }
 }

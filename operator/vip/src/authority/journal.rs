@@ -34,19 +34,19 @@ impl WriterWatch {
 
     pub(super) fn votes(&mut self, now: BootTime) -> Vec<Vote> {
         let order = |writer: &Writer| (writer.epoch, writer.released);
-        for answer in self
+        for response in self
             .polls
-            .ballots
+            .responses
             .borrow()
             .iter()
-            .flat_map(|ballot| &ballot.answer)
+            .flat_map(|ballot| &ballot.response)
         {
-            if order(&answer.writer) > self.newest.get(&answer.cluster).map_or((None, false), order) {
-                self.newest.insert(answer.cluster, answer.writer.clone());
+            if order(&response.writer) > self.newest.get(&response.cluster).map_or((None, false), order) {
+                self.newest.insert(response.cluster, response.writer.clone());
             }
         }
         let lease = self.newest.values().map(|writer| writer.lease).min();
-        let interpret = |answer: &Description| match self.newest.get(&answer.cluster) {
+        let interpret = |response: &Description| match self.newest.get(&response.cluster) {
             Some(writer) if writer.holder_name != self.host => Vote::Elsewhere,
             Some(writer) if !writer.released => Vote::Here,
             // No writer is known, or this host has released its lease. No other host has taken over, and this cell may be the next writer.
@@ -73,13 +73,13 @@ impl NodeProbe {
 
 impl Probe for NodeProbe {
     type Connection = Client;
-    type Answer = Description;
+    type Response = Description;
 
     async fn connect(&self, env: &Env, node: &str) -> io::Result<Client> {
         Ok(self.client(env, vec![node.to_owned()]))
     }
 
-    async fn ask(&mut self, client: &mut Client, node: &str) -> io::Result<Option<Description>> {
+    async fn query(&mut self, client: &mut Client, node: &str) -> io::Result<Option<Description>> {
         match client.describe_node(node, false).await {
             Ok(description) => Ok(Some(description)),
             Err(ClientError::Refused {

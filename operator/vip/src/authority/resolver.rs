@@ -54,7 +54,7 @@ mod tests {
     use std::future::{pending, ready};
 
     #[test]
-    fn design_2_rows_of_name_lookups() {
+    fn a_failed_or_hung_lookup_keeps_the_last_addresses() {
         let at = |last: u8| Some(Ok(vec![IpAddr::from([10, 0, 0, last])]));
         let (fails, hangs) = (|| Some(Err("no DNS".to_owned())), || None);
         let rows = [
@@ -67,8 +67,9 @@ mod tests {
             ("it hangs", "b", hangs(), hangs()),
         ];
         let mut resolver = Resolver::default();
-        for (situation, name, answer, expected) in rows {
-            let lookup = answer.map_or(pending().boxed(), |answer| ready(answer).boxed());
+        for (situation, name, lookup_result, expected) in rows {
+            let lookup =
+                lookup_result.map_or(pending().boxed(), |lookup_result| ready(lookup_result).boxed());
             assert_eq!(
                 resolver.resolve(name, lookup).now_or_never(),
                 expected,

@@ -29,7 +29,7 @@ impl SentinelWatch {
 
     pub(super) fn votes(&self, network: &Network, now: BootTime) -> Vec<Vote> {
         // Every host has the loopback address, so that address does not identify this host.
-        let is_here = |ip: &IpAddr| !ip.is_loopback() && network.is_own(*ip);
+        let is_here = |ip: &IpAddr| !ip.is_loopback() && network.has_unmarked(*ip);
         self.0
             .votes(now, LEASE, |master| match master.iter().any(is_here) {
                 true => Vote::Here,
@@ -47,7 +47,7 @@ struct SentinelProbe {
 
 impl Probe for SentinelProbe {
     type Connection = Box<dyn Conn>;
-    type Answer = Vec<IpAddr>;
+    type Response = Vec<IpAddr>;
 
     async fn connect(&self, env: &Env, sentinel: &str) -> io::Result<Box<dyn Conn>> {
         let mut connection = env.net().connect(sentinel).await?;
@@ -57,7 +57,7 @@ impl Probe for SentinelProbe {
         Ok(connection)
     }
 
-    async fn ask(&mut self, connection: &mut Box<dyn Conn>, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
+    async fn query(&mut self, connection: &mut Box<dyn Conn>, _: &str) -> io::Result<Option<Vec<IpAddr>>> {
         let reply = call(connection, &["SENTINEL", "get-master-addr-by-name", &self.master]).await?;
         if reply == Value::Null {
             return Ok(None);
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn design_2_rows_of_sentinel_replies() {
+    async fn a_sentinel_reply_gives_an_address_an_abstention_or_an_error() {
         let mut probe = SentinelProbe {
             master: "orders".to_owned(),
             password: None,
@@ -105,7 +105,7 @@ mod tests {
         for (reply, expected) in rows {
             let replies = io::Cursor::new(reply.to_owned());
             let mut connection: Box<dyn Conn> = Box::new(tokio::io::join(replies, tokio::io::sink()));
-            let found = format!("{:?}", probe.ask(&mut connection, "").await);
+            let found = format!("{:?}", probe.query(&mut connection, "").await);
             assert!(found.contains(expected), "{reply:?}: {found}");
         }
     }

@@ -3,7 +3,7 @@
 
 use super::Voters;
 use super::journal::NodeProbe;
-use super::polls::{Ballot, Polls};
+use super::polls::{Polls, VoterResponse};
 use crate::decide::{Vote, is_recent};
 use crate::limits::UNREAD_MAX;
 use redoubt_client::Description;
@@ -40,7 +40,13 @@ impl StoreWatch {
         let probe = NodeProbe(JournalName::parse(JOURNAL).expect("a valid name"));
         let polls = Polls::start(env, nodes, &probe);
         let (sender, snapshot) = watch::channel(Snapshot::default());
-        let reading = follow(env.clone(), probe, host.to_owned(), polls.ballots.clone(), sender);
+        let reading = follow(
+            env.clone(),
+            probe,
+            host.to_owned(),
+            polls.responses.clone(),
+            sender,
+        );
         StoreWatch {
             polls,
             snapshot,
@@ -50,8 +56,9 @@ impl StoreWatch {
 
     pub(super) fn votes(&self, key: &str, now: BootTime) -> Vec<Vote> {
         let snapshot = self.snapshot.borrow();
-        self.polls
-            .votes(now, LEASE, |answer| snapshot.vote(key, tail(answer), now))
+        self.polls.votes(now, LEASE, |description| {
+            snapshot.vote(key, tail(description), now)
+        })
     }
 }
 
@@ -78,30 +85,30 @@ impl Snapshot {
     }
 
     fn update(&mut self, entries: &Entries, host: &str, tails: BTreeSet<Tail>) {
-        let own = entries.iter().filter(|(_, value)| *value == host);
-        self.keys = Some(own.map(|(key, _)| key.clone()).collect());
+        let local_entries = entries.iter().filter(|(_, value)| *value == host);
+        self.keys = Some(local_entries.map(|(key, _)| key.clone()).collect());
         self.covered.extend(tails);
         self.behind_since = None;
     }
 }
 
-fn tail(answer: &Description) -> Tail {
-    (answer.cluster, answer.position.tail)
+fn tail(description: &Description) -> Tail {
+    (description.cluster, description.position.tail)
 }
 
 async fn follow(
     env: Env,
     probe: NodeProbe,
     host: String,
-    mut ballots: watch::Receiver<Vec<Ballot<Description>>>,
+    mut responses: watch::Receiver<Vec<VoterResponse<Description>>>,
     snapshot: watch::Sender<Snapshot>,
 ) {
     let mut reader: Option<(Vec<String>, Reader)> = None;
-    while ballots.changed().await.is_ok() {
-        let unread: BTreeSet<Tail> = ballots
+    while responses.changed().await.is_ok() {
+        let unread: BTreeSet<Tail> = responses
             .borrow_and_update()
             .iter()
-            .filter_map(|ballot| ballot.answer.as_ref().map(tail))
+            .filter_map(|response| response.response.as_ref().map(tail))
             .filter(|tail| !snapshot.borrow().covers(*tail))
             .collect();
         if unread.is_empty() {
@@ -113,17 +120,17 @@ async fn follow(
         }
         // Read only from nodes that have responded recently. The reader would lose seconds on a hung node, such as the node on a failed
         // master's host.
-        let answering: Vec<String> = ballots
+        let responsive_nodes: Vec<String> = responses
             .borrow()
             .iter()
-            .filter(|ballot| is_recent(ballot.asked, env.now(), LEASE))
-            .map(|ballot| ballot.voter.clone())
+            .filter(|response| is_recent(response.requested_at, env.now(), LEASE))
+            .map(|response| response.voter.clone())
             .collect();
-        reader.take_if(|(nodes, _)| *nodes != answering);
+        reader.take_if(|(nodes, _)| *nodes != responsive_nodes);
         let (_, reader) = reader.get_or_insert_with(|| {
             (
-                answering.clone(),
-                Reader::new(&env, &probe.client(&env, answering)),
+                responsive_nodes.clone(),
+                Reader::new(&env, &probe.client(&env, responsive_nodes)),
             )
         });
         match reader.read(UNREAD_MAX).await {
@@ -139,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn design_2_rows_of_the_store() {
+    fn a_vote_depends_on_the_key_and_on_unread_changes() {
         let tail = |offset| (ClusterId::new([1; 16]), Offset::new(offset));
         let (soon, late) = (BootTime::default(), BootTime::new(UNREAD_MAX));
         let mut snapshot = Snapshot::default();

@@ -9,18 +9,18 @@ fn at(ms: u64) -> BootTime {
     BootTime::new(Duration::from_millis(ms))
 }
 
-fn situation(votes: &[Vote], is_present: bool) -> Situation {
-    Situation {
-        verdict: tally(votes),
+fn situation(votes: &[Vote], is_present: bool) -> AddressState {
+    AddressState {
+        master_location: count_votes(votes),
         has_link: true,
         is_present,
-        announced: Some(at(0)),
+        announced_at: Some(at(0)),
         overlap_end: None,
     }
 }
 
 #[test]
-fn design_2_rows_of_votes() {
+fn the_votes_decide_whether_a_host_keeps_or_adds_the_address() {
     // Each row has a name, the votes, the decision of a host that has the address, and the decision of a host that lacks it.
     let rows: &[(&str, &[Vote], Decision, Decision)] = &[
         ("this host serves", &[H, H, H], Keep, Announce),
@@ -50,7 +50,7 @@ fn design_2_rows_of_votes() {
 }
 
 #[test]
-fn design_2_rows_of_links_and_announcements() {
+fn the_link_and_the_last_announcement_affect_the_decision() {
     // Each row has a name, the vote, `has_link`, `is_present`, the milliseconds since the last announcement, and the expected decision.
     let rows = [
         ("just announced", H, true, true, Some(999), Keep),
@@ -63,9 +63,9 @@ fn design_2_rows_of_links_and_announcements() {
         ("found and confirmed", H, true, true, None, Announce),
     ];
     for (name, vote, has_link, is_present, ago, expected) in rows {
-        let situation = Situation {
+        let situation = AddressState {
             has_link,
-            announced: ago.map(|_| at(0)),
+            announced_at: ago.map(|_| at(0)),
             ..situation(&[vote], is_present)
         };
         assert_eq!(decide(situation, at(ago.unwrap_or(0))), expected, "{name}");
@@ -89,37 +89,37 @@ fn after_a_handover_the_address_stays_unannounced_until_the_overlap_ends() {
         ),
     ];
     for plain in [
-        Question::Sentinel("cache".into()),
-        Question::Store("cache".into()),
+        MasterQuery::Sentinel("cache".into()),
+        MasterQuery::Store("cache".into()),
     ] {
         assert_eq!(
-            overlap_end(&plain, None, Verdict::Elsewhere, at(0)),
+            overlap_end(&plain, None, MasterLocation::Elsewhere, at(0)),
             None,
             "{plain:?}"
         );
     }
-    let cell = Question::Writer(JournalName::parse("orders").unwrap());
+    let cell = MasterQuery::Writer(JournalName::parse("orders").unwrap());
     for &(name, rounds) in rows {
         let mut end = None;
         for &(ms, vote, expected) in rounds {
-            end = overlap_end(&cell, end, tally(&[vote]), at(ms));
-            let holder = Situation {
-                announced: None,
+            end = overlap_end(&cell, end, count_votes(&[vote]), at(ms));
+            let holder = AddressState {
+                announced_at: None,
                 overlap_end: end,
                 ..situation(&[vote], true)
             };
             assert_eq!(decide(holder, at(ms)), expected, "{name}, at {ms} ms");
             let is_present = false;
-            assert!(vote == H || decide(Situation { is_present, ..holder }, at(ms)) == Drop);
+            assert!(vote == H || decide(AddressState { is_present, ..holder }, at(ms)) == Drop);
         }
     }
 }
 
 #[test]
-fn design_2_silence_is_noticed_within_a_lease() {
+fn silence_is_noticed_within_a_lease() {
     for lease in [LEASE, LEASE * 10] {
         assert!(is_recent(at(0), at(0).plus(lease * 3 / 4), lease));
-        assert!(!is_recent(at(0), at(0).plus(lease - TALLY_EVERY), lease));
+        assert!(!is_recent(at(0), at(0).plus(lease - COUNT_VOTES_EVERY), lease));
     }
     let is_between_polls = is_recent(at(0), at(900), Duration::from_millis(100));
     assert!(is_between_polls, "a short lease must not make the address flap");
@@ -133,7 +133,7 @@ fn voters() -> impl Strategy<Value = Vec<Voter>> {
     prop::collection::vec((prop::option::weighted(0.8, 0..2usize), reaches), 1..8)
 }
 
-fn holds(host: usize, voters: &[Voter], is_present: bool) -> bool {
+fn holds_address(host: usize, voters: &[Voter], is_present: bool) -> bool {
     let vote = |(named, reaches): &Voter| match named {
         _ if !reaches[host] => S,
         None => A,
@@ -146,19 +146,19 @@ fn holds(host: usize, voters: &[Voter], is_present: bool) -> bool {
 
 proptest! {
     #[test]
-    fn design_2_no_partition_makes_a_second_holder(voters in voters(), was_present: bool) {
-        prop_assert!(!(holds(0, &voters, was_present) && holds(1, &voters, false)));
+    fn no_partition_makes_a_second_holder(voters in voters(), was_present: bool) {
+        prop_assert!(!(holds_address(0, &voters, was_present) && holds_address(1, &voters, false)));
     }
 
     #[test]
-    fn design_2_the_address_goes_when_a_majority_names_another_even_unseen(voters in voters()) {
+    fn the_address_goes_even_if_an_unreachable_majority_names_another_host(voters in voters()) {
         let against = voters.iter().filter(|(named, _)| *named == Some(1)).count();
-        prop_assert!(against * 2 <= voters.len() || !holds(0, &voters, true));
+        prop_assert!(against * 2 <= voters.len() || !holds_address(0, &voters, true));
     }
 
     #[test]
-    fn design_2_stopping_voters_never_moves_the_address(running in prop::collection::vec(any::<bool>(), 1..8)) {
+    fn stopping_voters_never_moves_the_address(running in prop::collection::vec(any::<bool>(), 1..8)) {
         let voters: Vec<Voter> = running.iter().map(|runs| (runs.then_some(0), [true; 2])).collect();
-        prop_assert!(holds(0, &voters, true) && !holds(1, &voters, false));
+        prop_assert!(holds_address(0, &voters, true) && !holds_address(1, &voters, false));
     }
 }

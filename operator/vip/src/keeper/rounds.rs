@@ -3,9 +3,9 @@
 
 use super::{Settings, VirtualIp};
 use crate::authority::Watches;
-use crate::decide::{Decision, Situation, Verdict, decide, overlap_end};
+use crate::decide::{AddressState, Decision, MasterLocation, decide, overlap_end};
 use crate::kernel::Kernel;
-use crate::limits::{FAILURE_MEMORY, RENEW_EVERY, TALLY_EVERY};
+use crate::limits::{COUNT_VOTES_EVERY, FAILURE_MEMORY, RENEW_EVERY};
 use crate::network::Network;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
@@ -16,18 +16,18 @@ use tokio::sync::watch;
 
 /// What a round did with an address.
 #[derive(Clone)]
-pub(super) struct Report {
+pub(super) struct AddressReport {
     pub(super) instance: String,
-    pub(super) verdict: Verdict,
+    pub(super) master_location: MasterLocation,
     pub(super) is_held: bool,
     pub(super) problem: Option<String>,
-    announced: Option<BootTime>,
+    announced_at: Option<BootTime>,
     overlap_end: Option<BootTime>,
     /// When and why the last try to add the address failed.
     failure: Option<(BootTime, String)>,
 }
 
-pub(super) struct Rounds {
+pub(super) struct KeeperLoop {
     env: Env,
     settings: Settings,
     kernel: Kernel,
@@ -35,16 +35,16 @@ pub(super) struct Rounds {
     network: Network,
     watches: Watches,
     wanted: Vec<VirtualIp>,
-    reports: watch::Sender<BTreeMap<IpAddr, Report>>,
+    reports: watch::Sender<BTreeMap<IpAddr, AddressReport>>,
 }
 
-impl Rounds {
+impl KeeperLoop {
     pub(super) fn new(
         env: &Env,
         settings: Settings,
-        reports: watch::Sender<BTreeMap<IpAddr, Report>>,
-    ) -> io::Result<Rounds> {
-        Ok(Rounds {
+        reports: watch::Sender<BTreeMap<IpAddr, AddressReport>>,
+    ) -> io::Result<KeeperLoop> {
+        Ok(KeeperLoop {
             env: env.clone(),
             kernel: Kernel::open(env, settings.mark)?,
             settings,
@@ -62,7 +62,7 @@ impl Rounds {
             tokio::select! {
                 biased;
                 changed = changes.changed() => match changed {
-                    Ok(()) => self.want(&changes.borrow_and_update()),
+                    Ok(()) => self.set_wanted(&changes.borrow_and_update()),
                     Err(_) => break,
                 },
                 () = self.next_round(), if is_failing || !self.wanted.is_empty() => {}
@@ -78,7 +78,7 @@ impl Rounds {
         }
     }
 
-    fn want(&mut self, wanted: &[VirtualIp]) {
+    fn set_wanted(&mut self, wanted: &[VirtualIp]) {
         self.wanted.clear();
         for vip in wanted {
             match self.wanted.iter().find(|first| first.ip == vip.ip) {
@@ -89,19 +89,20 @@ impl Rounds {
             }
         }
         let authorities = self.wanted.iter().map(|vip| &vip.authority);
-        self.watches.set(&self.env, &self.settings, authorities);
+        self.watches
+            .set_authorities(&self.env, &self.settings, authorities);
     }
 
     /// Waits until the votes give a new result, the overlap after a handover ends, or the renewals are due.
     async fn next_round(&mut self) {
         let due = self.env.now().plus(RENEW_EVERY);
         loop {
-            self.env.sleep(TALLY_EVERY).await;
+            self.env.sleep(COUNT_VOTES_EVERY).await;
             let (now, reports) = (self.env.now(), self.reports.borrow());
             let has_changed = |vip: &VirtualIp| {
-                let verdict = self.watches.verdict(&vip.authority, &self.network, now);
+                let master_location = self.watches.master_location(&vip.authority, &self.network, now);
                 reports.get(&vip.ip).is_some_and(|last| {
-                    last.verdict != verdict
+                    last.master_location != master_location
                         || (last.is_held && last.overlap_end.is_some_and(|end| now >= end))
                 })
             };
@@ -116,7 +117,7 @@ impl Rounds {
         let (mut reports, mut kept) = (BTreeMap::new(), Vec::new());
         for vip in self.wanted.clone() {
             let last = self.reports.borrow().get(&vip.ip).cloned();
-            let (report, link) = self.keep(&vip, last.as_ref()).await;
+            let (report, link) = self.maintain_address(&vip, last.as_ref()).await;
             report.log_changes(vip.ip, last.as_ref());
             reports.insert(vip.ip, report);
             kept.extend(link.map(|link| (link, vip.ip)));
@@ -124,7 +125,7 @@ impl Rounds {
         self.reports.send_replace(reports);
         for address in &self.network.marked {
             if !kept.iter().any(|(_, ip)| *ip == address.ip) {
-                self.kernel.give_up(address, &self.network).await?;
+                self.kernel.reset_and_remove(address, &self.network).await?;
             } else if !kept.contains(&(address.link, address.ip)) {
                 // The address has moved to another interface. Its connections continue there, so don't reset them.
                 self.kernel.remove(address.link, address.ip).await?;
@@ -135,38 +136,42 @@ impl Rounds {
 
     /// Decides on an address, and adds, renews or announces it. Returns the report, and the interface on which the address must stay, if
     /// any.
-    async fn keep(&mut self, vip: &VirtualIp, last: Option<&Report>) -> (Report, Option<u32>) {
+    async fn maintain_address(
+        &mut self,
+        vip: &VirtualIp,
+        last: Option<&AddressReport>,
+    ) -> (AddressReport, Option<u32>) {
         let (ip, now, network) = (vip.ip, self.env.now(), &self.network);
         let link = network.link_for(ip, vip.prefix, self.settings.interface.as_deref());
         let is_present = network
             .marked
             .iter()
             .any(|found| found.ip == ip && link == Ok(found.link));
-        let verdict = self.watches.verdict(&vip.authority, network, now);
+        let master_location = self.watches.master_location(&vip.authority, network, now);
         // While the master is elsewhere, forget the last announcement: another host may have announced the address since.
-        let announced = last
-            .and_then(|last| last.announced)
-            .filter(|_| verdict != Verdict::Elsewhere);
+        let announced_at = last
+            .and_then(|last| last.announced_at)
+            .filter(|_| master_location != MasterLocation::Elsewhere);
         let overlap_end = overlap_end(
             &vip.authority.question,
             last.and_then(|last| last.overlap_end),
-            verdict,
+            master_location,
             now,
         );
-        let situation = Situation {
-            verdict,
+        let state = AddressState {
+            master_location,
             has_link: link.is_ok(),
             is_present,
-            announced,
+            announced_at,
             overlap_end,
         };
-        let decision = decide(situation, now);
-        let mut report = Report {
+        let decision = decide(state, now);
+        let mut report = AddressReport {
             instance: vip.instance.clone(),
-            verdict,
+            master_location,
             is_held: false,
             problem: link.clone().err(),
-            announced,
+            announced_at,
             overlap_end,
             failure: last
                 .and_then(|last| last.failure.clone())
@@ -186,7 +191,7 @@ impl Rounds {
         report.failure = report.problem.clone().map(|why| (now, why));
         if report.is_held && decision == Decision::Announce {
             match self.kernel.announce(link, ip) {
-                Ok(()) => report.announced = Some(now),
+                Ok(()) => report.announced_at = Some(now),
                 Err(error) => report.problem = Some(problem("announce", "CAP_NET_RAW", &error)),
             }
         }
@@ -207,18 +212,18 @@ impl Rounds {
                 self.kernel.make_permanent(address.link, address.ip).await?;
                 tracing::info!(ip = %address.ip, "left the virtual IP in place");
             } else {
-                self.kernel.give_up(address, &network).await?;
+                self.kernel.reset_and_remove(address, &network).await?;
             }
         }
         Ok(())
     }
 }
 
-impl Report {
-    fn log_changes(&self, ip: IpAddr, last: Option<&Report>) {
+impl AddressReport {
+    fn log_changes(&self, ip: IpAddr, last: Option<&AddressReport>) {
         let (instance, held) = (&self.instance, self.is_held);
-        if last.is_none_or(|last| (last.verdict, last.is_held) != (self.verdict, held)) {
-            tracing::info!(%ip, instance, verdict = self.verdict.name(), held, "the virtual IP has a new state");
+        if last.is_none_or(|last| (last.master_location, last.is_held) != (self.master_location, held)) {
+            tracing::info!(%ip, instance, verdict = self.master_location.name(), held, "the virtual IP has a new state");
         }
         if let Some(why) = &self.problem
             && last.is_none_or(|last| last.problem != self.problem)

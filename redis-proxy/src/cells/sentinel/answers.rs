@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redoubt_types::BootTime;
 
 /// The version of Sentinel that these replies follow.
-pub(super) const AS_OF: &str = "7.0.0";
+pub(super) const SENTINEL_VERSION: &str = "7.0.0";
 
 type Fields = Vec<(&'static str, Reply)>;
 
@@ -26,9 +26,9 @@ pub(super) struct Context<'a> {
 
 impl Context<'_> {
     /// Answers a subcommand that the session knows. `name` is the master that the client asks for.
-    pub(super) fn sentinel(&self, subcommand: &str, name: &[u8]) -> Result<Reply, String> {
+    pub(super) fn sentinel_reply(&self, subcommand: &str, name: &[u8]) -> Result<Reply, String> {
         let (view, is_ours) = (self.view, name == self.name.as_bytes());
-        let master = || view.master.as_ref().map(|master| self.master(master));
+        let master = || view.master.as_ref().map(|master| self.master_entry(master));
         Ok(match subcommand {
             "get-master-addr-by-name" => match view.master.as_ref().filter(|_| is_ours) {
                 Some(Instance { address, .. }) => Reply::Array(vec![bulk(&address.host), bulk(address.port)]),
@@ -42,7 +42,7 @@ impl Context<'_> {
             "sentinels" => Reply::Array(
                 view.sentinels
                     .iter()
-                    .map(|other| self.other_sentinel(other))
+                    .map(|other| self.sentinel_entry(other))
                     .collect(),
             ),
             "ckquorum" => {
@@ -57,7 +57,7 @@ impl Context<'_> {
             _ => Reply::Array(
                 view.replicas
                     .iter()
-                    .map(|replica| self.replica(replica))
+                    .map(|replica| self.replica_entry(replica))
                     .collect(),
             ),
         })
@@ -68,7 +68,7 @@ impl Context<'_> {
     }
 
     /// The fields that every entry begins with.
-    fn instance(
+    fn common_fields(
         &self,
         name: String,
         instance: &Instance,
@@ -111,8 +111,8 @@ impl Context<'_> {
         fields
     }
 
-    fn master(&self, master: &Instance) -> Reply {
-        let mut fields = self.instance(self.name.to_owned(), master, "master", self.view.odown_since);
+    fn master_entry(&self, master: &Instance) -> Reply {
+        let mut fields = self.common_fields(self.name.to_owned(), master, "master", self.view.odown_since);
         fields.extend([
             ("config-epoch", bulk(self.view.epoch)),
             ("num-slaves", bulk(self.view.replicas.len())),
@@ -124,10 +124,10 @@ impl Context<'_> {
         Reply::Map(fields)
     }
 
-    fn replica(&self, replica: &Instance) -> Reply {
+    fn replica_entry(&self, replica: &Instance) -> Reply {
         let master = self.view.master.as_ref().map(|master| &master.address);
         let down_time = self.milliseconds_since(replica.down_since.unwrap_or(self.now));
-        let mut fields = self.instance(replica.address.to_string(), replica, "slave", None);
+        let mut fields = self.common_fields(replica.address.to_string(), replica, "slave", None);
         fields.extend([
             ("master-link-down-time", down_time),
             (
@@ -143,8 +143,8 @@ impl Context<'_> {
         Reply::Map(fields)
     }
 
-    fn other_sentinel(&self, other: &Instance) -> Reply {
-        let mut fields = self.instance(other.run_id.clone(), other, "sentinel", None);
+    fn sentinel_entry(&self, other: &Instance) -> Reply {
+        let mut fields = self.common_fields(other.run_id.clone(), other, "sentinel", None);
         fields.extend([("voted-leader", bulk("?")), ("voted-leader-epoch", bulk(0))]);
         Reply::Map(fields)
     }
@@ -165,7 +165,7 @@ impl Context<'_> {
             (
                 "Server",
                 format!(
-                    "redis_version:{AS_OF}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\nuptime_in_seconds:{uptime}"
+                    "redis_version:{SENTINEL_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\nuptime_in_seconds:{uptime}"
                 ),
             ),
             ("Clients", format!("connected_clients:{}", self.clients)),

@@ -17,7 +17,7 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
         return Vec::new();
     };
     let mut events = Events(Vec::new());
-    let describe = |master: &Instance| format!("master {name} {}", master.address.words());
+    let describe = |master: &Instance| format!("master {name} {}", master.address.host_and_port());
     let flags = |view: &View| {
         let is_down = view.master.as_ref().is_some_and(Instance::is_down);
         (is_down, view.odown_since.is_some())
@@ -30,29 +30,29 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
             // node-redis does not subscribe to `+switch-master`. It relies on the `+slave` events. Without replicas there are none, so
             // announce that the former master is down.
             if new.replicas.is_empty() {
-                events.master(describe(former), old_flags, (true, true));
+                events.add_master_events(describe(former), old_flags, (true, true));
             }
-            let (from, to) = (former.address.words(), master.address.words());
+            let (from, to) = (former.address.host_and_port(), master.address.host_and_port());
             events.add("+switch-master", format!("{name} {from} {to}"));
             // A Sentinel announces all replicas again after a switch.
             (old_flags, old_replicas) = ((false, false), &[]);
         }
         Some(_) => {}
     }
-    events.master(describe(master), old_flags, flags(new));
-    let of_master = format!("@ {name} {}", master.address.words());
-    events.peers("+slave", old_replicas, &new.replicas, |replica| {
+    events.add_master_events(describe(master), old_flags, flags(new));
+    let master_suffix = format!("@ {name} {}", master.address.host_and_port());
+    events.add_peer_events("+slave", old_replicas, &new.replicas, |replica| {
         format!(
-            "slave {} {} {of_master}",
+            "slave {} {} {master_suffix}",
             replica.address,
-            replica.address.words()
+            replica.address.host_and_port()
         )
     });
-    events.peers("+sentinel", old_sentinels, &new.sentinels, |sentinel| {
+    events.add_peer_events("+sentinel", old_sentinels, &new.sentinels, |sentinel| {
         format!(
-            "sentinel {} {} {of_master}",
+            "sentinel {} {} {master_suffix}",
             sentinel.run_id,
-            sentinel.address.words()
+            sentinel.address.host_and_port()
         )
     });
     events.0
@@ -65,15 +65,15 @@ impl Events {
         self.0.push(Event { channel, message });
     }
 
-    fn sdown(&mut self, instance: String, was_down: bool, is_down: bool) {
+    fn add_sdown(&mut self, instance: String, was_down: bool, is_down: bool) {
         if was_down != is_down {
             self.add(if is_down { "+sdown" } else { "-sdown" }, instance);
         }
     }
 
     /// Each pair says whether the master is `s_down`, and whether it is `o_down`.
-    fn master(&mut self, master: String, old: (bool, bool), new: (bool, bool)) {
-        self.sdown(master.clone(), old.0, new.0);
+    fn add_master_events(&mut self, master: String, old: (bool, bool), new: (bool, bool)) {
+        self.add_sdown(master.clone(), old.0, new.0);
         match (old.1, new.1) {
             (false, true) => self.add("+odown", format!("{master} #quorum 1/1")),
             (true, false) => self.add("-odown", master),
@@ -81,7 +81,7 @@ impl Events {
         }
     }
 
-    fn peers(
+    fn add_peer_events(
         &mut self,
         added: &'static str,
         old: &[Instance],
@@ -93,7 +93,7 @@ impl Events {
             if before.is_none() {
                 self.add(added, describe(peer));
             }
-            self.sdown(
+            self.add_sdown(
                 describe(peer),
                 before.is_some_and(Instance::is_down),
                 peer.is_down(),

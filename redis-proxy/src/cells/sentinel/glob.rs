@@ -12,7 +12,7 @@ pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
         let [byte, after @ ..] = text else {
             return pattern.is_empty();
         };
-        if let Some(rest) = take_one(pattern, *byte) {
+        if let Some(rest) = match_element(pattern, *byte) {
             (pattern, text) = (rest, after);
         } else if let Some((rest, [_, after @ ..])) = retry {
             (pattern, text, retry) = (rest, after, Some((rest, after)));
@@ -23,18 +23,18 @@ pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {
 }
 
 /// Returns the rest of the pattern if its first element matches `byte`.
-fn take_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn match_element(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     match pattern {
         [] => None,
         [b'?', rest @ ..] => Some(rest),
-        [b'[', b'^', class @ ..] => take_class(class, byte, false),
-        [b'[', class @ ..] => take_class(class, byte, true),
+        [b'[', b'^', class @ ..] => match_class(class, byte, false),
+        [b'[', class @ ..] => match_class(class, byte, true),
         [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte).then_some(rest),
     }
 }
 
 /// Matches `byte` against a class such as `[a-z]`. A class without a closing `]` extends to the end of the pattern.
-fn take_class(mut class: &[u8], byte: u8, must_contain: bool) -> Option<&[u8]> {
+fn match_class(mut class: &[u8], byte: u8, must_contain: bool) -> Option<&[u8]> {
     let mut contains = false;
     loop {
         let (from, to, rest) = match class {

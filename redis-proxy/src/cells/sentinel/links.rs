@@ -3,7 +3,7 @@
 //! The journal shows a dead cell only after seconds. A stock Sentinel sets `disconnected` as soon as its link closes, and node-redis
 //! depends on that: it would connect to the dead address for ever, and block all commands meanwhile.
 
-use super::Common;
+use super::SharedState;
 use super::view::Address;
 use redoubt_env::Task;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -22,12 +22,12 @@ pub(super) struct Links(BTreeMap<(Address, bool), Task<()>>);
 
 impl Links {
     /// Starts and ends links, so that they match the topology.
-    pub(super) fn update(&mut self, common: &Arc<Common>) {
+    pub(super) fn update(&mut self, common: &Arc<SharedState>) {
         let wanted = common.topology.borrow().sentinel_ports();
         self.0.retain(|port, _| wanted.contains(port));
         for port in wanted {
             let address = port.0.clone();
-            let start = || common.env.spawn(keep(Arc::clone(common), address));
+            let start = || common.env.spawn(keep_link_open(Arc::clone(common), address));
             self.0.entry(port).or_insert_with(start);
         }
     }
@@ -35,7 +35,7 @@ impl Links {
 
 /// Keeps a link to `address` open. The link counts as lost only if it has worked before and can't be opened again. Other failures prove
 /// nothing: a firewall may block the port, and a TLS port closes a silent client.
-async fn keep(common: Arc<Common>, address: Address) {
+async fn keep_link_open(common: Arc<SharedState>, address: Address) {
     let (env, name) = (&common.env, address.to_string());
     let (mut has_worked, mut was_brief) = (false, false);
     loop {

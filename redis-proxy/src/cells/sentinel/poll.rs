@@ -3,9 +3,9 @@
 //! A poll is one call to one node, however many requests the Sentinel answers. The poll has its own connection, because
 //! [`Client::status`] waits for every node that its client knows, and a frozen follower must not delay it.
 
-use super::Common;
+use super::SharedState;
 use super::links::Links;
-use super::topology::{Census, DOWN_AFTER};
+use super::topology::{DOWN_AFTER, LeaderReport};
 use redoubt_client::{Client, ClientConfig, NodeStatus};
 use redoubt_env::Env;
 use redoubt_types::ClusterId;
@@ -21,7 +21,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(2);
 const NO_LEADER: &str = "no journal node answers as the leader of a quorum";
 
 /// Polls for ever.
-pub(super) async fn run(common: Arc<Common>, client: Client, config: ClientConfig) {
+pub(super) async fn run(common: Arc<SharedState>, client: Client, config: ClientConfig) {
     let env = &common.env;
     let mut poller = Poller {
         env: env.clone(),
@@ -29,30 +29,32 @@ pub(super) async fn run(common: Arc<Common>, client: Client, config: ClientConfi
         config,
         cluster: None,
         leader: None,
-        turn: 0,
+        endpoint_index: 0,
     };
     let mut links = Links::default();
     // When the first of the failed polls began, and why the last one failed.
     let mut failure = None;
     loop {
-        let asked = env.now();
-        let (since, why) = failure.take().unwrap_or_else(|| (asked, NO_LEADER.to_owned()));
+        let started_at = env.now();
+        let (since, why) = failure
+            .take()
+            .unwrap_or_else(|| (started_at, NO_LEADER.to_owned()));
         // A poll waits for each silent node in turn, so its end may come long after `DOWN_AFTER`.
-        let patience = DOWN_AFTER.saturating_sub(asked.since(since)).max(PAUSE);
+        let timeout = DOWN_AFTER.saturating_sub(started_at.since(since)).max(PAUSE);
         let mut poll = pin!(poller.poll());
-        let in_time = env.timeout(patience, &mut poll).await;
+        let in_time = env.timeout(timeout, &mut poll).await;
         let outcome = match in_time {
             Ok(outcome) => outcome,
             Err(_) => {
-                common.update(|topology, now| topology.miss_census(why, asked, now));
+                common.update(|topology, now| topology.record_failed_poll(why, started_at, now));
                 poll.await
             }
         };
         match outcome {
-            Ok(census) => common.update(|topology, now| topology.hear_census(&census, now)),
+            Ok(census) => common.update(|topology, now| topology.apply_report(&census, now)),
             Err(why) => {
                 failure = Some((since, why.clone()));
-                common.update(|topology, now| topology.miss_census(why, asked, now));
+                common.update(|topology, now| topology.record_failed_poll(why, started_at, now));
             }
         }
         links.update(&common);
@@ -73,12 +75,12 @@ struct Poller {
     /// The last leader's address, and a client that knows only that node.
     leader: Option<(String, Client)>,
     /// The configured node that was last asked for the leader.
-    turn: usize,
+    endpoint_index: usize,
 }
 
 impl Poller {
     /// Asks the last leader, and then each other configured node. If a node is a follower, the leader that it names is asked too.
-    async fn poll(&mut self) -> Result<Census, String> {
+    async fn poll(&mut self) -> Result<LeaderReport, String> {
         let cluster = match self.cluster {
             Some(cluster) => cluster,
             None => {
@@ -89,20 +91,20 @@ impl Poller {
         let last = self.leader.take();
         let tried = last.as_ref().map(|(endpoint, _)| endpoint.clone());
         if let Some(last) = last
-            && let Some(census) = self.ask(last, cluster).await
+            && let Some(census) = self.poll_node(last, cluster).await
         {
             return Ok(census);
         }
         for _ in 0..self.config.endpoints.len() {
-            self.turn = (self.turn + 1) % self.config.endpoints.len();
-            let endpoint = self.config.endpoints[self.turn].clone();
+            self.endpoint_index = (self.endpoint_index + 1) % self.config.endpoints.len();
+            let endpoint = self.config.endpoints[self.endpoint_index].clone();
             // Skip the node that has just failed. Waiting twice for a frozen leader would exceed `DOWN_AFTER`, even though a new leader
             // responds.
             if tried.as_ref() == Some(&endpoint) {
                 continue;
             }
-            let node = self.client_of(endpoint);
-            if let Some(census) = self.ask(node, cluster).await {
+            let node = self.single_node_client(endpoint);
+            if let Some(census) = self.poll_node(node, cluster).await {
                 return Ok(census);
             }
         }
@@ -110,21 +112,25 @@ impl Poller {
     }
 
     /// Asks one node, and remembers the leader that has answered.
-    async fn ask(&mut self, (endpoint, client): (String, Client), cluster: ClusterId) -> Option<Census> {
-        let mut answers = client.status().await.into_iter();
-        let (answered, status) = answers.find_map(|(answered, status)| {
-            Some((answered, status.ok().filter(|status| status.role == "leader")?))
+    async fn poll_node(
+        &mut self,
+        (endpoint, client): (String, Client),
+        cluster: ClusterId,
+    ) -> Option<LeaderReport> {
+        let mut responses = client.status().await.into_iter();
+        let (responder, status) = responses.find_map(|(responder, status)| {
+            Some((responder, status.ok().filter(|status| status.role == "leader")?))
         })?;
-        let leader = match answered == endpoint {
+        let leader = match responder == endpoint {
             true => (endpoint, client),
-            false => self.client_of(answered),
+            false => self.single_node_client(responder),
         };
-        let census = census_of(&leader.1, status, cluster).await?;
+        let census = confirmed_report(&leader.1, status, cluster).await?;
         self.leader = Some(leader);
         Some(census)
     }
 
-    fn client_of(&self, endpoint: String) -> (String, Client) {
+    fn single_node_client(&self, endpoint: String) -> (String, Client) {
         let config = ClientConfig {
             endpoints: vec![endpoint.clone()],
             journal: self.config.journal.clone(),
@@ -135,7 +141,7 @@ impl Poller {
 }
 
 /// Accepts a status only from our cluster's leader, confirmed by a quorum. A node of another cluster would respond to `Status` too.
-async fn census_of(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<Census> {
+async fn confirmed_report(leader: &Client, status: NodeStatus, cluster: ClusterId) -> Option<LeaderReport> {
     let mut journal = status.description.filter(|journal| journal.cluster == cluster)?;
     let node = journal.node;
     if !journal.confirmed {
@@ -143,7 +149,7 @@ async fn census_of(leader: &Client, status: NodeStatus, cluster: ClusterId) -> O
         journal = leader.describe(RPC_DEADLINE).await.ok()?;
     }
     // The reports count only if the same node still leads.
-    (journal.node == node).then_some(Census {
+    (journal.node == node).then_some(LeaderReport {
         leader: node,
         writer: journal.writer,
         cells: status.cells,

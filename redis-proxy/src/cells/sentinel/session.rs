@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::answers::{AS_OF, Context};
+use super::answers::{Context, SENTINEL_VERSION};
 use super::events::Event;
 use super::subscriptions::Subscriptions;
 use super::wire::{Reply, Resp, bulk};
@@ -47,7 +47,7 @@ fn ok() -> Reply {
 }
 
 /// Returns the command's name in lower case, such as `ping` or `client|id`, or the error for a command that is unknown or malformed.
-fn look_up(first: &[u8], args: &[Bytes]) -> Result<String, String> {
+fn resolve_command_name(first: &[u8], args: &[Bytes]) -> Result<String, String> {
     let mut name = text(first).to_ascii_lowercase();
     if name.contains('|') || arity(&name).is_none() {
         let args: String = args.iter().map(|arg| format!("'{}' ", quoted(arg))).collect();
@@ -128,21 +128,21 @@ impl Session {
         let Some((first, args)) = command.split_first() else {
             return Ok(());
         };
-        let replies = match look_up(first, args) {
+        let replies = match resolve_command_name(first, args) {
             Ok(name) if name.ends_with("subscribe") => self.subscriptions.change(&name, args),
-            Ok(name) => vec![self.answer(&name, args, context).unwrap_or_else(Reply::Error)],
+            Ok(name) => vec![self.reply_to(&name, args, context).unwrap_or_else(Reply::Error)],
             Err(error) => vec![Reply::Error(error)],
         };
         replies.iter().for_each(|reply| self.write(reply, out));
         Ok(())
     }
 
-    fn answer(&mut self, name: &str, args: &[Bytes], context: &Context<'_>) -> Result<Reply, String> {
+    fn reply_to(&mut self, name: &str, args: &[Bytes], context: &Context<'_>) -> Result<Reply, String> {
         // In RESP2 a subscriber can't tell a reply from a message.
-        let only_listens = self.resp == Resp::Two && self.subscriptions.count() > 0;
+        let is_resp2_subscriber = self.resp == Resp::Two && self.subscriptions.count() > 0;
         let word = |i: usize| args.get(i).cloned().unwrap_or_default();
         Ok(match name {
-            "ping" if only_listens => Reply::Array(vec![bulk("pong"), Reply::Bulk(word(0))]),
+            "ping" if is_resp2_subscriber => Reply::Array(vec![bulk("pong"), Reply::Bulk(word(0))]),
             "ping" if args.is_empty() => Reply::Simple("PONG".to_owned()),
             "ping" => Reply::Bulk(word(0)),
             "quit" => {
@@ -153,7 +153,7 @@ impl Session {
                 *self = Session::new(self.id);
                 Reply::Simple("RESET".to_owned())
             }
-            _ if only_listens => {
+            _ if is_resp2_subscriber => {
                 return Err(format!(
                     "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
                 ));
@@ -169,7 +169,7 @@ impl Session {
             "role" => Reply::Array(vec![bulk("sentinel"), Reply::Array(vec![bulk(context.name)])]),
             "info" => bulk(context.info(args)),
             _ => match name.strip_prefix("sentinel|") {
-                Some(subcommand) => context.sentinel(subcommand, &word(1))?,
+                Some(subcommand) => context.sentinel_reply(subcommand, &word(1))?,
                 // Clients send the master's login and options here too. This port has no data that a password would guard.
                 None => ok(),
             },
@@ -195,7 +195,7 @@ impl Session {
         self.resp = resp;
         Ok(Reply::Map(vec![
             ("server", bulk("redis")),
-            ("version", bulk(AS_OF)),
+            ("version", bulk(SENTINEL_VERSION)),
             ("proto", Reply::Int(resp as i64)),
             ("id", Reply::Int(self.id)),
             ("mode", bulk("sentinel")),

@@ -11,8 +11,8 @@ mod peers;
 #[cfg(test)]
 pub(super) mod tests;
 
-use super::view::{Address, Instance, Ports, View};
-use crate::cells::report::REPORT_LIFE;
+use super::view::{Address, Instance, PortKind, View};
+use crate::cells::report::REPORT_AGE_MAX;
 use peers::{Peer, Peers};
 use redoubt_client::{Cell, Writer};
 use redoubt_types::{BootTime, HolderId, NodeId};
@@ -22,11 +22,11 @@ use std::time::Duration;
 /// How long no cell may serve before the master counts as down. A handover or an election is shorter.
 pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// How long a lost link marks its cell as down. After that time, the journal shows whether the cell is dead.
-const LOST_LINK_LIFE: Duration = DOWN_AFTER.saturating_mul(2);
+const LOST_LINK_AGE_MAX: Duration = DOWN_AFTER.saturating_mul(2);
 
 /// One response of the journal's leader, confirmed by a quorum.
 #[derive(Clone, Debug)]
-pub(super) struct Census {
+pub(super) struct LeaderReport {
     pub(super) leader: NodeId,
     pub(super) writer: Writer,
     /// Each cell's last report, and its age.
@@ -43,7 +43,7 @@ struct Master {
     tls: Option<Address>,
     epoch: u64,
     /// Since when no poll has shown a cell that serves.
-    doubted_since: Option<BootTime>,
+    not_serving_since: Option<BootTime>,
     odown_since: Option<BootTime>,
 }
 
@@ -57,9 +57,9 @@ impl Master {
         }
     }
 
-    fn shown(&self, ports: Ports) -> Option<Instance> {
+    fn instance_for(&self, ports: PortKind) -> Option<Instance> {
         let mut instance = self.instance.clone();
-        if ports == Ports::Tls {
+        if ports == PortKind::Tls {
             instance.address = self.tls.clone()?;
         }
         Some(instance)
@@ -67,7 +67,7 @@ impl Master {
 }
 
 /// The address that identifies a cell's Sentinel: the plain one, or else the TLS one.
-fn sentinel_of(cell: &Cell) -> &str {
+fn sentinel_address(cell: &Cell) -> &str {
     match cell.sentinel.is_empty() {
         true => &cell.tls_sentinel,
         false => &cell.sentinel,
@@ -78,11 +78,11 @@ fn sentinel_of(cell: &Cell) -> &str {
 #[derive(Debug)]
 pub(super) struct Topology {
     /// This Sentinel's address in the reports.
-    own: String,
+    own_address: String,
     master: Option<Master>,
     /// The reports of the last poll.
     cells: Vec<(Cell, Duration)>,
-    /// The plain ports and the TLS ports, indexed by [`Ports`]. `sentinels` has the same layout.
+    /// The plain ports and the TLS ports, indexed by [`PortKind`]. `sentinels` has the same layout.
     replicas: [Peers; 2],
     sentinels: [Peers; 2],
     /// The cells whose link was lost, and when.
@@ -95,9 +95,9 @@ pub(super) struct Topology {
 }
 
 impl Topology {
-    pub(super) fn new(own: String) -> Self {
+    pub(super) fn new(own_address: String) -> Self {
         Topology {
-            own,
+            own_address,
             master: None,
             cells: Vec::new(),
             replicas: Default::default(),
@@ -111,7 +111,7 @@ impl Topology {
 
     /// Records the newest writer. `None` means that the journal was deleted. All addresses are then forgotten, since another journal's
     /// cells may reuse them.
-    pub(super) fn hear_writer(&mut self, writer: Option<&Writer>, now: BootTime) {
+    pub(super) fn set_writer(&mut self, writer: Option<&Writer>, now: BootTime) {
         let Some(writer) = writer else {
             if self.master.take().is_some() {
                 (self.replicas, self.sentinels) = Default::default();
@@ -138,7 +138,7 @@ impl Topology {
                 holder: writer.holder,
                 tls: None,
                 epoch: session.epoch.get(),
-                doubted_since: None,
+                not_serving_since: None,
                 odown_since: None,
             });
             // The view hides the new master's stale-reads port. After the next switch the port reappears, and must be down until its cell
@@ -154,26 +154,26 @@ impl Topology {
     }
 
     /// Applies the result of a successful poll.
-    pub(super) fn hear_census(&mut self, census: &Census, now: BootTime) {
+    pub(super) fn apply_report(&mut self, report: &LeaderReport, now: BootTime) {
         (self.failing_since, self.no_quorum) = (None, None);
-        self.cells.clone_from(&census.cells);
-        self.hear_writer(Some(&census.writer), now);
-        self.judge_master(&census.writer, now);
+        self.cells.clone_from(&report.cells);
+        self.set_writer(Some(&report.writer), now);
+        self.update_master(&report.writer, now);
         self.lost_links
-            .retain(|_, lost| now.since(*lost) < LOST_LINK_LIFE);
+            .retain(|_, lost| now.since(*lost) < LOST_LINK_AGE_MAX);
 
-        let same_leader = self.leader.filter(|(leader, _)| *leader == census.leader);
-        let (_, since) = *self.leader.insert(same_leader.unwrap_or((census.leader, now)));
+        let same_leader = self.leader.filter(|(leader, _)| *leader == report.leader);
+        let (_, since) = *self.leader.insert(same_leader.unwrap_or((report.leader, now)));
         // A new leader needs some time to receive a report from every cell.
-        let is_complete = now.since(since) >= REPORT_LIFE;
-        let fresh = census.cells.iter().filter(|(_, age)| *age < REPORT_LIFE);
+        let is_complete = now.since(since) >= REPORT_AGE_MAX;
+        let fresh = report.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
         let fresh: Vec<&Cell> = fresh.map(|(cell, _)| cell).collect();
-        for ports in Ports::ALL {
+        for ports in PortKind::ALL {
             let kind = ports as usize;
             for cell in &fresh {
-                self.judge_replica(ports, cell, &census.writer, now);
-                let id = sentinel_of(cell);
-                if id != self.own
+                self.update_replica(ports, cell, &report.writer, now);
+                let id = sentinel_address(cell);
+                if id != self.own_address
                     && let Some(peer) = self.sentinels[kind].record(ports.sentinel(cell), id, cell, now)
                 {
                     (peer.instance.last_up, peer.instance.down_since) = (now, None);
@@ -184,7 +184,7 @@ impl Topology {
         }
     }
 
-    fn judge_master(&mut self, writer: &Writer, now: BootTime) {
+    fn update_master(&mut self, writer: &Writer, now: BootTime) {
         let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
         // Ignore a poll that is older than the last writer that the nodes pushed.
         let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
@@ -192,14 +192,14 @@ impl Topology {
         };
         if master.epoch == epoch && writer.serves() && writer.lease_remaining != Some(Duration::ZERO) {
             (master.instance.last_up, master.instance.down_since) = (now, None);
-            (master.doubted_since, master.odown_since) = (None, None);
-        } else if now.since(*master.doubted_since.get_or_insert(now)) >= DOWN_AFTER {
+            (master.not_serving_since, master.odown_since) = (None, None);
+        } else if now.since(*master.not_serving_since.get_or_insert(now)) >= DOWN_AFTER {
             master.instance.down_since.get_or_insert(now);
             master.odown_since.get_or_insert(now);
         }
     }
 
-    fn judge_replica(&mut self, ports: Ports, cell: &Cell, writer: &Writer, now: BootTime) {
+    fn update_replica(&mut self, ports: PortKind, cell: &Cell, writer: &Writer, now: BootTime) {
         let is_master = self
             .master
             .as_ref()
@@ -223,10 +223,10 @@ impl Topology {
         }
     }
 
-    /// Records that the poll that began at `asked` has failed, or is overdue.
-    pub(super) fn miss_census(&mut self, why: String, asked: BootTime, now: BootTime) {
+    /// Records that the poll that began at `started_at` has failed, or is overdue.
+    pub(super) fn record_failed_poll(&mut self, why: String, started_at: BootTime, now: BootTime) {
         self.leader = None;
-        let has_lasted = now.since(*self.failing_since.get_or_insert(asked)) >= DOWN_AFTER;
+        let has_lasted = now.since(*self.failing_since.get_or_insert(started_at)) >= DOWN_AFTER;
         if has_lasted || self.no_quorum.is_some() {
             self.no_quorum = Some(why);
         }
@@ -272,7 +272,7 @@ impl Topology {
     }
 
     /// Returns the topology as it is shown to a client that uses this kind of ports.
-    pub(super) fn view(&self, ports: Ports) -> View {
+    pub(super) fn view(&self, ports: PortKind) -> View {
         let master = self.master.as_ref();
         let show = |peer: &Peer| {
             let mut instance = peer.instance.clone();
@@ -283,7 +283,7 @@ impl Topology {
         let replicas = self.replicas[ports as usize].0.values().filter(is_standby);
         let sentinels = self.sentinels[ports as usize].0.values();
         View {
-            master: master.and_then(|master| master.shown(ports)),
+            master: master.and_then(|master| master.instance_for(ports)),
             epoch: master.map_or(0, |master| master.epoch),
             odown_since: master.and_then(|master| master.odown_since),
             is_master_disconnected: master.is_some_and(|master| self.lost_links.contains_key(&master.cell)),

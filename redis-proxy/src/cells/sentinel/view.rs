@@ -24,7 +24,7 @@ impl Address {
     }
 
     /// Returns `host port`, the format that events use.
-    pub(super) fn words(&self) -> String {
+    pub(super) fn host_and_port(&self) -> String {
         format!("{} {}", self.host, self.port)
     }
 }
@@ -41,27 +41,27 @@ impl fmt::Display for Address {
 
 /// The kind of ports that one listener announces to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ports {
+pub(crate) enum PortKind {
     Plain,
     Tls,
 }
 
-impl Ports {
-    pub(super) const ALL: [Ports; 2] = [Ports::Plain, Ports::Tls];
+impl PortKind {
+    pub(super) const ALL: [PortKind; 2] = [PortKind::Plain, PortKind::Tls];
 
     /// The cell's stale-reads port of this kind, or an empty string.
     pub(super) fn stale_reads(self, cell: &Cell) -> &str {
         match self {
-            Ports::Plain => &cell.stale_reads,
-            Ports::Tls => &cell.tls_stale_reads,
+            PortKind::Plain => &cell.stale_reads,
+            PortKind::Tls => &cell.tls_stale_reads,
         }
     }
 
     /// The cell's Sentinel port of this kind, or an empty string.
     pub(super) fn sentinel(self, cell: &Cell) -> &str {
         match self {
-            Ports::Plain => &cell.sentinel,
-            Ports::Tls => &cell.tls_sentinel,
+            PortKind::Plain => &cell.sentinel,
+            PortKind::Tls => &cell.tls_sentinel,
         }
     }
 }

@@ -61,28 +61,28 @@ pub(super) fn bulk(text: impl ToString) -> Reply {
 
 impl Reply {
     pub(super) fn write(&self, resp: Resp, out: &mut BytesMut) {
-        let is_three = resp == Resp::Three;
+        let is_resp3 = resp == Resp::Three;
         match self {
-            Reply::Simple(text) => line(out, b'+', text),
-            Reply::Error(text) => line(out, b'-', text),
-            Reply::Int(n) => line(out, b':', n),
+            Reply::Simple(text) => write_line(out, b'+', text),
+            Reply::Error(text) => write_line(out, b'-', text),
+            Reply::Int(n) => write_line(out, b':', n),
             Reply::Bulk(bytes) => {
-                line(out, b'$', &bytes.len());
+                write_line(out, b'$', &bytes.len());
                 out.put_slice(bytes);
                 out.put_slice(b"\r\n");
             }
-            Reply::NullBulk | Reply::NullArray if is_three => line(out, b'_', &""),
-            Reply::NullBulk => line(out, b'$', &-1),
-            Reply::NullArray => line(out, b'*', &-1),
+            Reply::NullBulk | Reply::NullArray if is_resp3 => write_line(out, b'_', &""),
+            Reply::NullBulk => write_line(out, b'$', &-1),
+            Reply::NullArray => write_line(out, b'*', &-1),
             Reply::Array(items) | Reply::Push(items) => {
-                let is_push = is_three && matches!(self, Reply::Push(_));
-                line(out, if is_push { b'>' } else { b'*' }, &items.len());
+                let is_push = is_resp3 && matches!(self, Reply::Push(_));
+                write_line(out, if is_push { b'>' } else { b'*' }, &items.len());
                 items.iter().for_each(|item| item.write(resp, out));
             }
             Reply::Map(pairs) => {
-                match is_three {
-                    true => line(out, b'%', &pairs.len()),
-                    false => line(out, b'*', &(2 * pairs.len())),
+                match is_resp3 {
+                    true => write_line(out, b'%', &pairs.len()),
+                    false => write_line(out, b'*', &(2 * pairs.len())),
                 }
                 for (name, value) in pairs {
                     bulk(name).write(resp, out);
@@ -95,7 +95,7 @@ impl Reply {
 
 /// Writes one line, with line breaks replaced by spaces. Errors quote the client's input, and a line break there would start a second
 /// reply.
-fn line(out: &mut BytesMut, kind: u8, text: &impl ToString) {
+fn write_line(out: &mut BytesMut, kind: u8, text: &impl ToString) {
     out.put_u8(kind);
     out.put_slice(text.to_string().replace(['\r', '\n'], " ").as_bytes());
     out.put_slice(b"\r\n");
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_come_whole_inline_or_not() {
+    fn inline_and_multibulk_commands_are_parsed_once_complete() {
         let mut input = BytesMut::from(&b"*2\r\n$8\r\nSENTINEL\r\n$7\r\nmas"[..]);
         assert_eq!(take_command(&mut input).unwrap(), None);
         input.extend_from_slice(b"ters\r\nPING\r\n");

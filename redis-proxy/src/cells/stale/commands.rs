@@ -11,11 +11,11 @@ use tokio::sync::watch;
 /// The server flags these scripts as read-only, but a long script would keep it from taking over.
 const SCRIPTS: [&str; 3] = ["eval_ro", "evalsha_ro", "fcall_ro"];
 /// These commands show the server's role, offsets, key counts or channels, so they count as reads.
-const OF_REPLICAS: [&str; 3] = ["info", "role", "pubsub"];
+const STATUS_COMMANDS: [&str; 3] = ["info", "role", "pubsub"];
 const SUBSCRIBE: [&str; 3] = ["subscribe", "psubscribe", "ssubscribe"];
 const UNSUBSCRIBE: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
 /// Commands that concern only the client's connection.
-const OF_CONNECTIONS: [&str; 13] = [
+const CONNECTION_COMMANDS: [&str; 13] = [
     "ping",
     "echo",
     "hello",
@@ -35,7 +35,7 @@ const OF_CONNECTIONS: [&str; 13] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Read,
-    OfConnection,
+    Connection,
     /// `READONLY` or `READWRITE`. Clients of replicas send them, and Redis knows them only in cluster mode.
     Mode,
     Subscribe,
@@ -45,31 +45,35 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Classifies a command. `reads` are the commands that the server flags as read-only.
-    pub(super) fn of(head: &RequestHead, reads: &BTreeSet<String>) -> Kind {
-        let of_name = |name: &str| match name {
-            name if OF_CONNECTIONS.contains(&name) => Some(Kind::OfConnection),
+    pub(super) fn classify(head: &RequestHead, reads: &BTreeSet<String>) -> Kind {
+        let classify_name = |name: &str| match name {
+            name if CONNECTION_COMMANDS.contains(&name) => Some(Kind::Connection),
             "readonly" | "readwrite" => Some(Kind::Mode),
             name if SUBSCRIBE.contains(&name) => Some(Kind::Subscribe),
             name if UNSUBSCRIBE.contains(&name) => Some(Kind::Unsubscribe),
-            name if reads.contains(name) || OF_REPLICAS.contains(&name) => Some(Kind::Read),
+            name if reads.contains(name) || STATUS_COMMANDS.contains(&name) => Some(Kind::Read),
             _ => None,
         };
         let [name, word] = [0, 1].map(|i| String::from_utf8_lossy(head.arg(i)).to_ascii_lowercase());
-        of_name(&name)
-            .or_else(|| of_name(&format!("{name}|{word}")))
+        classify_name(&name)
+            .or_else(|| classify_name(&format!("{name}|{word}")))
             .unwrap_or(Kind::Refused)
     }
 }
 
 /// Asks the server which commands are reads, and retries until it replies.
-pub(super) async fn learn(env: Env, upstream: Upstream, learned: watch::Sender<BTreeSet<String>>) {
+pub(super) async fn fetch_read_commands(
+    env: Env,
+    upstream: Upstream,
+    sender: watch::Sender<BTreeSet<String>>,
+) {
     loop {
         if let Ok(mut control) = Control::connect(&env, &upstream, PROVE_DEADLINE).await
             && let Ok(Value::Array(commands)) = control.call(&[b"COMMAND"], PROVE_DEADLINE).await
         {
             let mut reads = BTreeSet::new();
             commands.iter().for_each(|command| add_reads(command, &mut reads));
-            learned.send_replace(reads);
+            sender.send_replace(reads);
             return;
         }
         env.sleep(ACCEPT_PAUSE).await;
@@ -97,7 +101,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn what_the_server_calls_a_read_is_one_but_for_scripts() {
+    fn readonly_commands_count_as_reads_except_scripts() {
         let text = |text: &str| Value::Bulk(Bytes::copy_from_slice(text.as_bytes()));
         let command = |name: &str, flag: &str, more: Vec<Value>| {
             let mut parts = vec![text(name), Value::Int(2), Value::Array(vec![text(flag)])];

@@ -1,8 +1,8 @@
 //! Serves one client of the stale-reads port, one command at a time.
 
-use super::Common;
+use super::SharedState;
 use super::commands::Kind;
-use super::freshness::{IS_MASTER, Verdict};
+use super::freshness::{IS_MASTER, SubscriberStatus};
 use super::replies::{Awaited, Replies};
 use crate::upstream::Control;
 use bytes::BytesMut;
@@ -26,7 +26,7 @@ use tokio::sync::watch;
 const UNWANTED_MAX: Duration = Duration::from_secs(1);
 
 /// Serves a client until it leaves, or until this cell starts or stops serving. A client that stayed longer could see an uncommitted write.
-pub(super) async fn serve(common: Arc<Common>, client: Box<dyn Conn>) -> io::Result<()> {
+pub(super) async fn serve(common: Arc<SharedState>, client: Box<dyn Conn>) -> io::Result<()> {
     let mut serving = common.serving.clone();
     serving.mark_unchanged();
     let connection = Connection {
@@ -48,15 +48,15 @@ pub(super) async fn serve(common: Arc<Common>, client: Box<dyn Conn>) -> io::Res
 }
 
 /// Connects to the cell's server as the proxy's user, and returns the server's run_id too.
-pub(super) async fn open(common: &Common) -> io::Result<(Control, RunId)> {
+pub(super) async fn connect_as_proxy(common: &SharedState) -> io::Result<(Control, RunId)> {
     let mut control = Control::connect(&common.env, &common.upstream, PROVE_DEADLINE).await?;
-    let said = control.call(&[b"INFO", b"server"], PROVE_DEADLINE).await?;
-    let server = parse_server(said.as_bytes().unwrap_or_default()).map_err(io::Error::other)?;
+    let reply = control.call(&[b"INFO", b"server"], PROVE_DEADLINE).await?;
+    let server = parse_server(reply.as_bytes().unwrap_or_default()).map_err(io::Error::other)?;
     Ok((control, server.run_id))
 }
 
 struct Connection<'a> {
-    common: &'a Common,
+    common: &'a SharedState,
     client: Box<dyn Conn>,
     input: BytesMut,
     /// False once the client has closed its side.
@@ -66,14 +66,14 @@ struct Connection<'a> {
     server: Option<Server>,
     replies: Replies,
     /// The status for subscribers, and its `closings` count at the time when the client subscribed. `None` until the client subscribes.
-    subscription: Option<(watch::Receiver<Verdict>, u64)>,
+    subscription: Option<(watch::Receiver<SubscriberStatus>, u64)>,
     unwanted_since: Option<BootTime>,
 }
 
 enum Command {
     Dropped,
     /// The command is forwarded, after these bytes.
-    Passed(BytesMut),
+    Forwarded(BytesMut),
 }
 
 /// The client's connection to the server.
@@ -85,8 +85,8 @@ struct Server {
 
 impl Server {
     /// Opens a connection on which no user is logged in.
-    async fn connect(common: &Common) -> io::Result<Server> {
-        let (mut control, run_id) = open(common).await?;
+    async fn connect(common: &SharedState) -> io::Result<Server> {
+        let (mut control, run_id) = connect_as_proxy(common).await?;
         if common.upstream.login().is_some() {
             control.reset(PROVE_DEADLINE).await?;
         }
@@ -101,8 +101,10 @@ impl Connection<'_> {
         loop {
             while self.command.is_some() || self.replies.is_idle() {
                 match scanner.next(&mut self.input) {
-                    Ok(Some(RequestEvent::Head(head))) => self.command = Some(self.begin(&head).await?),
-                    Ok(Some(RequestEvent::Body { bytes, last })) => self.pass(&bytes, last).await,
+                    Ok(Some(RequestEvent::Head(head))) => {
+                        self.command = Some(self.begin_command(&head).await?)
+                    }
+                    Ok(Some(RequestEvent::Body { bytes, last })) => self.forward_body(&bytes, last).await,
                     Ok(None) if self.is_sending => break,
                     Ok(None) => return Ok(()),
                     Err(error) => return self.close_with(&format!("-ERR {error}\r\n")).await,
@@ -120,8 +122,8 @@ impl Connection<'_> {
     }
 
     /// Answers a command here, or prepares the server's connection for it.
-    async fn begin(&mut self, head: &RequestHead) -> io::Result<Command> {
-        let kind = Kind::of(head, &self.common.reads.borrow());
+    async fn begin_command(&mut self, head: &RequestHead) -> io::Result<Command> {
+        let kind = Kind::classify(head, &self.common.read_commands.borrow());
         let own_reply = match kind {
             Kind::Refused => {
                 // A line break in the name would turn the rest into a second reply.
@@ -132,7 +134,7 @@ impl Connection<'_> {
             }
             Kind::Mode => Some("+OK".to_owned()),
             Kind::Subscribe => self.wait_until_fresh().await.map(|why| format!("-{why}")),
-            Kind::Read | Kind::OfConnection | Kind::Unsubscribe => None,
+            Kind::Read | Kind::Connection | Kind::Unsubscribe => None,
         };
         if let Some(line) = own_reply {
             self.client.write_all(format!("{line}\r\n").as_bytes()).await?;
@@ -141,16 +143,16 @@ impl Connection<'_> {
         if self.server.is_none() {
             self.server = Some(Server::connect(self.common).await?);
         }
-        let mut before = BytesMut::new();
+        let mut prefix = BytesMut::new();
         self.replies.awaited = match kind {
             Kind::Read => {
-                encode_command(&[b"INFO", b"replication"], &mut before);
+                encode_command(&[b"INFO", b"replication"], &mut prefix);
                 Awaited::Info
             }
-            Kind::OfConnection if self.subscription.is_none() => Awaited::Reply,
+            Kind::Connection if self.subscription.is_none() => Awaited::Reply,
             _ => Awaited::Marker,
         };
-        Ok(Command::Passed(before))
+        Ok(Command::Forwarded(prefix))
     }
 
     /// Waits until the server has caught up, or returns why it has not. Waiting is better than an error, because few client libraries
@@ -159,15 +161,15 @@ impl Connection<'_> {
         if self.subscription.is_some() {
             return None;
         }
-        let mut verdicts = self.common.verdicts.subscribe();
+        let mut statuses = self.common.subscriber_status.subscribe();
         let until = self.common.env.now().plus(RELEASE_DEADLINE);
-        while verdicts.changed().await.is_ok() {
-            let Verdict { refusal, closings } = verdicts.borrow_and_update().clone();
+        while statuses.changed().await.is_ok() {
+            let SubscriberStatus { refusal, closings } = statuses.borrow_and_update().clone();
             match refusal {
                 Some(why) if why == IS_MASTER || self.common.env.now() >= until => return Some(why),
                 Some(_) => {}
                 None => {
-                    self.subscription = Some((verdicts, closings));
+                    self.subscription = Some((statuses, closings));
                     break;
                 }
             }
@@ -176,10 +178,10 @@ impl Connection<'_> {
     }
 
     /// Forwards the next bytes of the command.
-    async fn pass(&mut self, bytes: &[u8], is_last: bool) {
-        if let (Some(Command::Passed(before)), Some(server)) = (&mut self.command, &mut self.server) {
+    async fn forward_body(&mut self, bytes: &[u8], is_last: bool) {
+        if let (Some(Command::Forwarded(prefix)), Some(server)) = (&mut self.command, &mut self.server) {
             // Use one write, so that no other command comes between `INFO` and a read.
-            let mut all = before.split();
+            let mut all = prefix.split();
             all.extend_from_slice(bytes);
             if is_last && self.replies.awaited == Awaited::Marker {
                 encode_command(&[self.common.marker.as_bytes()], &mut all);
@@ -199,9 +201,9 @@ impl Connection<'_> {
         let unwanted_since = is_unwanted.then(|| self.unwanted_since.unwrap_or_else(|| env.now()));
         self.unwanted_since = unwanted_since.filter(|_| self.command.is_none());
         // The scanner limits a request's size. While a reply is pending, the client is read only to detect that it has left.
-        let has_room =
+        let has_space =
             self.command.is_some() || self.replies.is_idle() || self.input.len() < REQUEST_HOLD_BYTES_MAX;
-        let may_read = self.is_sending && has_room;
+        let may_read = self.is_sending && has_space;
         self.input.reserve(CLIENT_READ_BYTES_MIN);
         let from_server = async {
             let Some(server) = &mut self.server else {
@@ -212,10 +214,10 @@ impl Connection<'_> {
             read.is_ok_and(|n| n > 0).then_some(server)
         };
         let closing = async {
-            let Some((verdicts, closings)) = &mut self.subscription else {
+            let Some((statuses, closings)) = &mut self.subscription else {
                 return pending().await;
             };
-            drop(verdicts.wait_for(|verdict| verdict.closings != *closings).await);
+            drop(statuses.wait_for(|status| status.closings != *closings).await);
         };
         let unwanted = async {
             let Some(since) = self.unwanted_since else {
@@ -229,7 +231,7 @@ impl Connection<'_> {
             server = from_server => {
                 let Some(Server { input, run_id, .. }) = server else { return Ok(false) };
                 let mut output = BytesMut::new();
-                self.replies.take(input, &mut output, |said| self.common.freshness.refuses(*run_id, said))?;
+                self.replies.filter(input, &mut output, |reply| self.common.freshness.refusal_reason(*run_id, reply))?;
                 self.client.write_all(&output).await?;
             }
             read = self.client.read_buf(&mut self.input), if may_read => self.is_sending = read? > 0,

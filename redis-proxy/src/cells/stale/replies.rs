@@ -39,7 +39,7 @@ pub(super) struct Replies {
     marker: String,
     scanner: ReplyScanner,
     /// While a frame has only partly arrived: whether that frame is the awaited reply.
-    within: Option<bool>,
+    partial_frame_is_awaited: Option<bool>,
     /// Whether the command before the awaited marker has got an error or a simple reply.
     is_answered: bool,
 }
@@ -50,25 +50,25 @@ impl Replies {
             awaited: Awaited::Nothing,
             marker,
             scanner: ReplyScanner::new(),
-            within: None,
+            partial_frame_is_awaited: None,
             is_answered: false,
         }
     }
 
     /// Whether the next command may begin.
     pub(super) fn is_idle(&self) -> bool {
-        self.awaited == Awaited::Nothing && self.within.is_none()
+        self.awaited == Awaited::Nothing && self.partial_frame_is_awaited.is_none()
     }
 
-    /// Moves the client's part of `input` to `output`. `refuses` gets the reply to `INFO`, and returns an error if the server is stale.
-    pub(super) fn take(
+    /// Moves the client's part of `input` to `output`. `refusal_reason` gets the reply to `INFO`, and returns an error if the server is stale.
+    pub(super) fn filter(
         &mut self,
         input: &mut BytesMut,
         output: &mut BytesMut,
-        refuses: impl Fn(&Value) -> Option<String>,
+        refusal_reason: impl Fn(&Value) -> Option<String>,
     ) -> io::Result<()> {
         while let Some(&first) = input.first() {
-            let is_awaited = self.within.unwrap_or(match self.awaited {
+            let is_awaited = self.partial_frame_is_awaited.unwrap_or(match self.awaited {
                 Awaited::Nothing => false,
                 Awaited::Info | Awaited::Error => !matches!(first, b'>' | b'*'),
                 Awaited::Reply | Awaited::Discarded => first != b'>',
@@ -78,16 +78,17 @@ impl Replies {
                 let Some((value, end)) = parse_frame(input).map_err(io::Error::other)? else {
                     break;
                 };
-                self.take_own(&value, &input.split_to(end), output, &refuses);
+                self.handle_proxy_reply(&value, &input.split_to(end), output, &refusal_reason);
                 continue;
             }
-            self.is_answered |= self.awaited == Awaited::Marker && self.within.is_none() && first == b'+';
+            self.is_answered |=
+                self.awaited == Awaited::Marker && self.partial_frame_is_awaited.is_none() && first == b'+';
             let end = self.scanner.next_frame(input).map_err(io::Error::other)?;
             let piece = input.split_to(end.map_or(input.len(), |frame| frame.end));
             if !(is_awaited && self.awaited == Awaited::Discarded) {
                 output.extend_from_slice(&piece);
             }
-            self.within = end.is_none().then_some(is_awaited);
+            self.partial_frame_is_awaited = end.is_none().then_some(is_awaited);
             if is_awaited && end.is_some() {
                 self.awaited = Awaited::Nothing;
             }
@@ -96,12 +97,12 @@ impl Replies {
     }
 
     /// Handles the reply to `INFO`, or an error that may be the marker's.
-    fn take_own(
+    fn handle_proxy_reply(
         &mut self,
         value: &Value,
         frame: &[u8],
         output: &mut BytesMut,
-        refuses: impl Fn(&Value) -> Option<String>,
+        refusal_reason: impl Fn(&Value) -> Option<String>,
     ) {
         let error = value.as_error().unwrap_or_default();
         // Valkey also replies `NOAUTH` to an unknown command such as the marker, and that error does not name the command.
@@ -111,7 +112,7 @@ impl Replies {
             Awaited::Marker if is_marker => Awaited::Nothing,
             Awaited::Marker => return output.extend_from_slice(frame),
             _ if error.starts_with(IS_SUBSCRIBED) => Awaited::Error,
-            _ => refuses(value).map_or(Awaited::Reply, |why| {
+            _ => refusal_reason(value).map_or(Awaited::Reply, |why| {
                 output.extend_from_slice(format!("-{why}\r\n").as_bytes());
                 Awaited::Discarded
             }),
@@ -164,8 +165,9 @@ mod tests {
                 let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
                 for piece in sent.as_bytes().chunks(size) {
                     input.extend_from_slice(piece);
-                    let refuses = |said: &Value| (said.as_str() != Some("new")).then(|| "STALE".to_owned());
-                    replies.take(&mut input, &mut output, refuses).unwrap();
+                    let refusal_reason =
+                        |reply: &Value| (reply.as_str() != Some("new")).then(|| "STALE".to_owned());
+                    replies.filter(&mut input, &mut output, refusal_reason).unwrap();
                 }
                 assert_eq!(output, shown.as_bytes(), "in pieces of {size}");
                 assert!(replies.is_idle());

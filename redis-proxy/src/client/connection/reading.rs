@@ -3,13 +3,13 @@
 //! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE covers the request. A waiting client is still
 //! read, so that the proxy notices when it leaves.
 
-use super::{ClientRead, Connection, Ended, Step, UpstreamWrite, poll_read};
-use crate::client::requests::{Doubt, Offence};
-use crate::hold::{Busy, ServerIs};
-use crate::pause::Kind;
+use super::{ClientRead, Connection, ConnectionEnd, Step, UpstreamWrite, poll_read};
+use crate::client::requests::{NotForwarded, ProtocolError};
+use crate::hold::{Busy, BusyState};
+use crate::pause::PauseKind;
 use redoubt_types::limits::{
     CLIENT_OUTBOUND_BYTES_MAX, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, DRAIN_WAITING_MAX,
-    PAUSE_ANSWER_MAX,
+    PAUSE_REPLY_WAIT_MAX,
 };
 use std::io;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 impl Connection {
     /// Takes no more of the client's requests.
     pub(super) fn stop_requests(&mut self, write: UpstreamWrite) {
-        self.client_read_side = ClientRead::Ended;
+        self.client_read_side = ClientRead::ConnectionEnd;
         self.input.clear();
         if write == UpstreamWrite::Closed {
             self.outbound.clear();
@@ -31,62 +31,66 @@ impl Connection {
     /// Reads the client and queues its requests for the server.
     pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
-        if self.client_read_side == ClientRead::Ended || full || self.pause_spreads.is_some() {
+        if self.client_read_side == ClientRead::ConnectionEnd || full || self.pause_propagation.is_some() {
             return Step::Idle;
         }
         if let Some(pause) = &mut self.pause {
             if pause.as_mut().poll(cx).is_pending() {
                 // The requests after a CLIENT PAUSE must still be forwarded.
-                let rest = !self.requests.is_paused() && !self.input.is_empty();
-                return if rest { Step::Idle } else { self.end_drain(cx) };
+                let has_more_input = !self.requests.is_paused() && !self.input.is_empty();
+                return if has_more_input {
+                    Step::Idle
+                } else {
+                    self.end_drain(cx)
+                };
             }
             self.pause = None;
         }
         // A request that CLIENT PAUSE holds has no deadline.
         let paused = self.paused.poll(cx);
-        if paused == Some(Kind::All) {
-            self.waits_since = None;
-            let rest = !self.input.is_empty() || self.requests.has_pending();
-            return if rest || self.drain.is_none() {
+        if paused == Some(PauseKind::All) {
+            self.waiting_since = None;
+            let has_more_input = !self.input.is_empty() || self.requests.has_pending();
+            return if has_more_input || self.drain.is_none() {
                 self.read_ahead(cx)
             } else {
                 self.end_drain(cx)
             };
         }
-        if self.turn.poll(cx).is_pending() {
+        if self.send_permit.poll(cx).is_pending() {
             let step = self.read_ahead(cx);
             if !self.input.is_empty() || self.requests.has_pending() {
-                self.waits_since.get_or_insert_with(|| self.env.now());
+                self.waiting_since.get_or_insert_with(|| self.env.now());
             }
             return step;
         }
-        let waited_since = self.waits_since.take();
+        let waited_since = self.waiting_since.take();
         self.requests.hold_writes(self.paused.held_writes(paused));
-        let has_asked = std::mem::take(&mut self.has_asked);
-        let server_is = self.session.hold.server_is(self.env.now());
-        self.requests.server_is(match server_is {
+        let has_barrier_reply = std::mem::take(&mut self.has_barrier_reply);
+        let busy_state = self.session.hold.busy_state(self.env.now());
+        self.requests.server_is(match busy_state {
             // This client has waited for a barrier. That barrier's reply counts, however old it is by now.
-            ServerIs::Unasked if has_asked => ServerIs::Free,
+            BusyState::Unasked if has_barrier_reply => BusyState::Free,
             known => known,
         });
-        if self.pass_requests() {
+        if self.forward_requests() {
             return Step::Progress;
         }
-        if let Some(doubt) = self.requests.doubt() {
+        if let Some(reason) = self.requests.not_forwarded() {
             let busy = self.session.hold.busy().borrow().clone();
-            match busy.filter(|busy| busy.asked_at >= self.heard_at) {
-                Some(busy) if doubt == Doubt::Refusable => return self.refuse_next(&busy, cx),
+            match busy.filter(|busy| busy.asked_at >= self.last_read_at) {
+                Some(busy) if reason == NotForwarded::Refusable => return self.refuse_next(&busy, cx),
                 _ => {}
             }
             let session = Arc::clone(&self.session);
-            let asking = self
-                .asking
-                .get_or_insert_with(|| Box::pin(async move { session.next_fence().await }));
-            if asking.as_mut().poll(cx).is_ready() {
-                (self.asking, self.has_asked) = (None, doubt == Doubt::Unasked);
+            let next_barrier = self
+                .next_barrier
+                .get_or_insert_with(|| Box::pin(async move { session.next_barrier().await }));
+            if next_barrier.as_mut().poll(cx).is_ready() {
+                (self.next_barrier, self.has_barrier_reply) = (None, reason == NotForwarded::Unasked);
                 return Step::Progress;
             }
-            self.waits_since = waited_since.or_else(|| Some(self.env.now()));
+            self.waiting_since = waited_since.or_else(|| Some(self.env.now()));
             return self.read_ahead(cx);
         }
         if self.requests.is_stalled() {
@@ -96,36 +100,36 @@ impl Connection {
             return self.end_drain(cx);
         }
         self.input.reserve(self.client_read.0);
-        match self.hear(cx) {
+        match self.read_input(cx) {
             Poll::Ready(Ok(n)) if n > 0 => {
-                self.client_read.learn(n);
-                self.pass_requests();
+                self.client_read.adapt(n);
+                self.forward_requests();
                 Step::Progress
             }
             Poll::Ready(Ok(_)) => {
                 self.stop_requests(UpstreamWrite::Closing);
                 Step::Progress
             }
-            Poll::Ready(Err(_)) => Step::Close(Ended::Dropped("the client is gone")),
+            Poll::Ready(Err(_)) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
             Poll::Pending => Step::Idle,
         }
     }
 
     /// Reads as many of the client's bytes as fit into `input`.
-    fn hear(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let heard = poll_read(&mut self.client, &mut self.input, cx);
-        if matches!(heard, Poll::Ready(Ok(1..))) {
-            self.heard_at = self.env.now();
+    fn read_input(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let read = poll_read(&mut self.client, &mut self.input, cx);
+        if matches!(read, Poll::Ready(Ok(1..))) {
+            self.last_read_at = self.env.now();
         }
-        heard
+        read
     }
 
     /// Refuses the next command with the busy server's error, once the client has the replies to all earlier commands.
     fn refuse_next(&mut self, busy: &Busy, cx: &mut Context<'_>) -> Step {
-        let answers = self.replies.answers();
+        let reply_count = self.replies.reply_count();
         let all_answered = self.replies.is_empty()
-            && self.replies.is_between_answers()
-            && self.requests.owes(answers) == Some(answers);
+            && self.replies.is_between_replies()
+            && self.requests.replies_owed(reply_count) == Some(reply_count);
         if !all_answered {
             return self.read_ahead(cx);
         }
@@ -140,7 +144,7 @@ impl Connection {
         self.drain = Some(self.env.timer(DRAIN_WAITING_MAX));
         while self.client_read_side == ClientRead::Requests && self.input.len() < CLIENT_READ_BYTES_MAX {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
-            match self.hear(cx) {
+            match self.read_input(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => {}
                 // The next write detects a client that has closed or is gone.
                 Poll::Ready(_) | Poll::Pending => break,
@@ -152,13 +156,13 @@ impl Connection {
     /// forwarded. A blocked command may never get a reply, so it ends with its connection, as when a client leaves. All replies that the
     /// server sends until then are delivered.
     pub(super) fn end_drain(&mut self, cx: &mut Context<'_>) -> Step {
-        let Some(waited) = &mut self.drain else {
+        let Some(drain_timer) = &mut self.drain else {
             return Step::Idle;
         };
-        let done = match self.requests.owes(self.replies.answers()) {
+        let done = match self.requests.replies_owed(self.replies.reply_count()) {
             _ if !self.outbound.is_empty() => false,
-            Some(owed) => self.replies.is_empty() && self.replies.answers() >= owed,
-            None => waited.as_mut().poll(cx).is_ready(),
+            Some(owed) => self.replies.is_empty() && self.replies.reply_count() >= owed,
+            None => drain_timer.as_mut().poll(cx).is_ready(),
         };
         if !done {
             return Step::Idle;
@@ -172,18 +176,18 @@ impl Connection {
     pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
         if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
             self.input.reserve(CLIENT_READ_BYTES_MIN);
-            match self.hear(cx) {
+            match self.read_input(cx) {
                 Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
                 // Ignore a close for now. A later read sees it again, after the earlier bytes were forwarded.
                 Poll::Ready(Ok(_)) | Poll::Pending => {}
-                Poll::Ready(Err(_)) => return Step::Close(Ended::Dropped("the client is gone")),
+                Poll::Ready(Err(_)) => return Step::Close(ConnectionEnd::Dropped("the client is gone")),
             }
         }
         Step::Idle
     }
 
     /// Moves the requests that can be decided from `input` to `outbound`. Returns whether it made progress.
-    pub(super) fn pass_requests(&mut self) -> bool {
+    pub(super) fn forward_requests(&mut self) -> bool {
         if self.client_read_side == ClientRead::EndOnly {
             self.input.clear();
         }
@@ -214,17 +218,17 @@ impl Connection {
         self.replies
             .expect_redacted(passed.redacted, passed.redacts_any, &self.session.peers);
         if passed.asked {
-            self.pause = Some(self.env.timer(PAUSE_ANSWER_MAX));
+            self.pause = Some(self.env.timer(PAUSE_REPLY_WAIT_MAX));
             return true;
         }
-        if let Some(asked) = passed.pause {
-            self.pause = Some(self.env.timer(asked.min(self.release_deadline)));
+        if let Some(requested_pause) = passed.pause {
+            self.pause = Some(self.env.timer(requested_pause.min(self.release_deadline)));
             return true;
         }
         match passed.error {
             None => {}
-            Some(Offence::LeftToServer) => self.client_read_side = ClientRead::EndOnly,
-            Some(Offence::Midway(line)) => {
+            Some(ProtocolError::LeftToServer) => self.client_read_side = ClientRead::EndOnly,
+            Some(ProtocolError::Midway(line)) => {
                 self.stop_requests(UpstreamWrite::Closing);
                 self.last_line = Some(line);
             }

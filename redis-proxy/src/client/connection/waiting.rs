@@ -1,31 +1,33 @@
 //! Closes a client that waits for messages, once another cell may have taken over (H30).
 
-use super::{ClientRead, Connection, Ended, UpstreamWrite};
+use super::{ClientRead, Connection, ConnectionEnd, UpstreamWrite};
 use std::task::Context;
 
 impl Connection {
     /// Whether the client has asked for invalidations or messages.
-    pub(super) fn listens(&self) -> bool {
+    pub(super) fn is_listening(&self) -> bool {
         self.cache.is_some() || self.requests.has_subscribed()
     }
 
     /// Closes the client if the lease has lapsed (expired) while it was listening or blocked. A client that connected during the lapse has
     /// no reply yet, so it waits like other clients.
-    pub(super) fn poll_lapse(&mut self, cx: &mut Context<'_>) -> Option<Ended> {
-        let is_blocked = self.requests.is_blocked(self.replies.answers());
+    pub(super) fn poll_lapse(&mut self, cx: &mut Context<'_>) -> Option<ConnectionEnd> {
+        let is_blocked = self.requests.is_blocked(self.replies.reply_count());
         if self.listening_since.is_none() && !is_blocked {
             return None;
         }
         let lapse = self.lapse.follow(cx);
-        let unsure_at = if self.cache.is_some() {
+        let lapsed_at = if self.cache.is_some() {
             lapse.at
         } else {
             lapse.cut_off_at
         };
-        if self.listening_since.is_some() && self.listening_since <= unsure_at {
-            return Some(Ended::Dropped("the lease has lapsed"));
+        if self.listening_since.is_some() && self.listening_since <= lapsed_at {
+            return Some(ConnectionEnd::Dropped("the lease has lapsed"));
         }
-        if is_blocked && Some(self.heard_at) <= lapse.cut_off_at && self.client_read_side != ClientRead::Ended
+        if is_blocked
+            && Some(self.last_read_at) <= lapse.cut_off_at
+            && self.client_read_side != ClientRead::ConnectionEnd
         {
             // Close only the write side, because the server may have popped an element for this client. The server sends that reply and
             // then closes. The reply is held as usual.

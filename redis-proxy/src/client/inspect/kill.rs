@@ -13,33 +13,33 @@ struct Filter<'a> {
     /// The name in lower case, without the prefix `not-`.
     name: Vec<u8>,
     /// Whether the filter is negated.
-    is_not: bool,
+    is_negated: bool,
     values: &'a [Bytes],
 }
 
 impl Filter<'_> {
-    fn is_like(&self, other: &Filter<'_>) -> bool {
-        (&self.name, self.is_not) == (&other.name, other.is_not)
+    fn is_same_kind(&self, other: &Filter<'_>) -> bool {
+        (&self.name, self.is_negated) == (&other.name, other.is_negated)
     }
 }
 
 /// Whether `arg` is the id of one of the proxy's own connections.
 pub(super) fn is_own_id(arg: &[u8], peers: &Peers) -> bool {
-    number(arg).is_some_and(|id| peers.own().iter().any(|own| own.id == id))
+    parse_positive(arg).is_some_and(|id| peers.own().iter().any(|own| own.id == id))
 }
 
 /// Whether a `CLIENT KILL` with these arguments may close one of the proxy's own connections.
-pub(super) fn may_end_own(args: &[Bytes], peers: &Peers) -> bool {
+pub(super) fn may_kill_own_connection(args: &[Bytes], peers: &Peers) -> bool {
     match args {
         [] => false,
         // This is the old form, `CLIENT KILL addr`. All connections of a unix socket have the same address, including the proxy's own.
         [addr] => peers.own().iter().any(|own| own.addr.as_bytes() == addr),
-        _ => read(args).is_some_and(|filters| {
+        _ => parse_filters(args).is_some_and(|filters| {
             let may_end = |own: &OwnConnection| {
                 filters.iter().all(|filter| {
                     // If a filter appears twice, a server may apply the last one or both.
-                    let mut same = filters.iter().filter(|other| other.is_like(filter));
-                    same.any(|other| may_hold(other, own, peers))
+                    let mut same = filters.iter().filter(|other| other.is_same_kind(filter));
+                    same.any(|other| may_match(other, own, peers))
                 })
             };
             peers.own().iter().any(may_end)
@@ -48,36 +48,45 @@ pub(super) fn may_end_own(args: &[Bytes], peers: &Peers) -> bool {
 }
 
 /// Parses the filters. Returns `None` if a server would refuse them.
-fn read(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
+fn parse_filters(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
     let mut filters = Vec::new();
     while let [name, rest @ ..] = args {
         let name = name.to_ascii_lowercase();
-        let (name, is_not) = match name.strip_prefix(b"not-") {
+        let (name, is_negated) = match name.strip_prefix(b"not-") {
             Some(name) => (name.to_vec(), true),
             None => (name, false),
         };
         let count = match &*name {
             // Some servers accept several ids.
-            b"id" => rest.iter().take_while(|value| number(value).is_some()).count(),
+            b"id" => rest
+                .iter()
+                .take_while(|value| parse_positive(value).is_some())
+                .count(),
             b"addr" | b"laddr" | b"user" | b"name" | b"lib-name" | b"lib-ver" | b"capa" | b"ip"
             | b"flags" => 1,
             b"type" => usize::from(rest.first().is_some_and(|value| is_type(value))),
             b"skipme" => usize::from(rest.first().is_some_and(|value| {
                 value.eq_ignore_ascii_case(b"yes") || value.eq_ignore_ascii_case(b"no")
             })),
-            b"maxage" | b"idle" => usize::from(rest.first().is_some_and(|value| number(value).is_some())),
+            b"maxage" | b"idle" => {
+                usize::from(rest.first().is_some_and(|value| parse_positive(value).is_some()))
+            }
             b"db" => usize::from(
                 rest.first()
-                    .is_some_and(|value| value == "0" || number(value).is_some()),
+                    .is_some_and(|value| value == "0" || parse_positive(value).is_some()),
             ),
             _ => 0,
         };
         if count == 0 || count > rest.len() {
             return None;
         }
-        let (values, behind) = rest.split_at(count);
-        filters.push(Filter { name, is_not, values });
-        args = behind;
+        let (values, remaining) = rest.split_at(count);
+        filters.push(Filter {
+            name,
+            is_negated,
+            values,
+        });
+        args = remaining;
     }
     Some(filters)
 }
@@ -85,27 +94,27 @@ fn read(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
 const TYPES: [&[u8]; 6] = [b"normal", b"master", b"primary", b"replica", b"slave", b"pubsub"];
 
 fn is_type(value: &[u8]) -> bool {
-    TYPES.iter().any(|of| value.eq_ignore_ascii_case(of))
+    TYPES.iter().any(|name| value.eq_ignore_ascii_case(name))
 }
 
 /// Whether a filter may match the proxy's connection `own`.
-fn may_hold(filter: &Filter<'_>, own: &OwnConnection, peers: &Peers) -> bool {
-    let known = |wanted| {
+fn may_match(filter: &Filter<'_>, own: &OwnConnection, peers: &Peers) -> bool {
+    let any_value_gives = |wanted| {
         let mut values = filter.values.iter();
-        values.any(|value| holds(&filter.name, value, own, peers) == wanted)
+        values.any(|value| has_value(&filter.name, value, own, peers) == wanted)
     };
-    if known(Some(true)) {
-        !filter.is_not
+    if any_value_gives(Some(true)) {
+        !filter.is_negated
     } else {
-        filter.is_not || known(None)
+        filter.is_negated || any_value_gives(None)
     }
 }
 
 /// Whether `own` has `value` for the filter `name`. `None` if that is unknown.
-fn holds(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> Option<bool> {
+fn has_value(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> Option<bool> {
     let captures = matches!(own.purpose, Purpose::Captures(_));
     match name {
-        b"id" => Some(number(value) == Some(own.id)),
+        b"id" => Some(parse_positive(value) == Some(own.id)),
         b"addr" => Some(own.addr.as_bytes() == value),
         b"laddr" => Some(own.laddr.as_bytes() == value),
         b"type" if value.eq_ignore_ascii_case(b"normal") => Some(!captures),
@@ -130,7 +139,7 @@ fn holds(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> Optio
 }
 
 /// Parses a positive number as strictly as the server does.
-fn number(arg: &[u8]) -> Option<u64> {
+fn parse_positive(arg: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(arg).ok()?;
     text.parse::<u64>()
         .ok()

@@ -5,7 +5,7 @@
 use redoubt_resp::request::RequestHead;
 
 /// Whether an `XADD` has `IDMP` or `IDMPAUTO` among its options. They come in any order, before the entry's id.
-pub(super) fn recognises_duplicates(head: &RequestHead) -> Option<bool> {
+pub(super) fn has_idmp_option(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
         head.args.get(at)?;
@@ -27,7 +27,7 @@ pub(super) fn recognises_duplicates(head: &RequestHead) -> Option<bool> {
 }
 
 /// Whether an `HGETEX` has `PERSIST`, before or after its fields.
-pub(super) fn takes_time_away(head: &RequestHead) -> Option<bool> {
+pub(super) fn has_persist_option(head: &RequestHead) -> Option<bool> {
     let mut at = 2;
     while at < head.arg_count {
         head.args.get(at)?;

@@ -7,7 +7,7 @@ use redoubt_resp::stream::encode_command;
 
 /// Returns the verdict on a command in wire format. The proxy has two connections of its own: 43 from `127.0.0.1:5001`, and the capture
 /// link, 44 from `127.0.0.1:5002`.
-fn judged_bytes(bytes: &[u8], peers: &Peers) -> Verdict {
+fn inspect_bytes(bytes: &[u8], peers: &Peers) -> CommandAction {
     let own = |id, purpose| {
         peers.register(OwnConnection {
             id,
@@ -25,22 +25,22 @@ fn judged_bytes(bytes: &[u8], peers: &Peers) -> Verdict {
 }
 
 /// Returns the verdict on a command whose arguments are the words of `line`.
-fn judged(line: &str) -> Verdict {
+fn inspect_line(line: &str) -> CommandAction {
     let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    judged_args(&args)
+    inspect_args(&args)
 }
 
-fn judged_args(args: &[&[u8]]) -> Verdict {
-    judged_by(args, Faults::default())
+fn inspect_args(args: &[&[u8]]) -> CommandAction {
+    inspect_with_faults(args, Faults::default())
 }
 
 /// Returns the verdict on a command for a server with these faults.
-fn judged_by(args: &[&[u8]], faults: Faults) -> Verdict {
+fn inspect_with_faults(args: &[&[u8]], faults: Faults) -> CommandAction {
     let mut bytes = BytesMut::new();
     encode_command(args, &mut bytes);
     let peers = Peers::default();
     peers.set_faults(faults);
-    judged_bytes(&bytes, &peers)
+    inspect_bytes(&bytes, &peers)
 }
 
 fn without_faults() -> Faults {
@@ -52,11 +52,11 @@ fn without_faults() -> Faults {
 }
 
 fn is_refused(line: &str) -> bool {
-    matches!(judged(line), Verdict::Refuse(_))
+    matches!(inspect_line(line), CommandAction::Refuse(_))
 }
 
 #[test]
-fn what_would_break_the_promise_is_refused_in_any_case_of_letters() {
+fn unsafe_commands_are_refused_in_any_letter_case() {
     for line in [
         "REPLICAOF NO ONE",
         "replicaof 127.0.0.1 6379",
@@ -129,12 +129,12 @@ fn what_would_break_the_promise_is_refused_in_any_case_of_letters() {
 }
 
 #[test]
-fn users_that_the_proxy_does_not_use_are_the_clients_own_business() {
+fn clients_may_change_users_that_the_proxy_does_not_use() {
     let peers = Peers::new("redoubt");
     let refused = |line: &str| {
         matches!(
-            judged_bytes(format!("{line}\r\n").as_bytes(), &peers),
-            Verdict::Refuse(_)
+            inspect_bytes(format!("{line}\r\n").as_bytes(), &peers),
+            CommandAction::Refuse(_)
         )
     };
     let of_default = [
@@ -174,7 +174,7 @@ fn users_that_the_proxy_does_not_use_are_the_clients_own_business() {
 }
 
 #[test]
-fn everything_else_is_the_servers_own_business() {
+fn safe_commands_are_forwarded() {
     for line in [
         "GET replicaof",
         "SET k v",
@@ -247,9 +247,9 @@ fn everything_else_is_the_servers_own_business() {
         "FUNCTION LIST",
         "REPLICAOFF x",
     ] {
-        assert_eq!(judged(line), Verdict::Forward, "{line}");
+        assert_eq!(inspect_line(line), CommandAction::Forward, "{line}");
     }
-    assert_eq!(judged("monitor"), Verdict::ForwardMonitor);
+    assert_eq!(inspect_line("monitor"), CommandAction::ForwardMonitor);
 }
 
 #[test]
@@ -260,12 +260,12 @@ fn inline_commands_are_judged_as_the_server_reads_them() {
         "'shutdown' nosave\n",
         "  config   Rewrite \r\n",
     ] {
-        let verdict = judged_bytes(line.as_bytes(), &Peers::default());
-        assert!(matches!(verdict, Verdict::Refuse(_)), "{line:?}");
+        let action = inspect_bytes(line.as_bytes(), &Peers::default());
+        assert!(matches!(action, CommandAction::Refuse(_)), "{line:?}");
     }
     assert_eq!(
-        judged_bytes(b"get shutdown\r\n", &Peers::default()),
-        Verdict::Forward
+        inspect_bytes(b"get shutdown\r\n", &Peers::default()),
+        CommandAction::Forward
     );
 }
 
@@ -273,41 +273,50 @@ fn inline_commands_are_judged_as_the_server_reads_them() {
 fn a_script_is_judged_by_all_of_its_code_and_by_nothing_else() {
     let script = format!("{}redis.set_repl(redis.REPL_NONE)", "-- x\n".repeat(500));
     assert!(matches!(
-        judged_args(&[b"EVAL", script.as_bytes(), b"0"]),
-        Verdict::Refuse(_)
+        inspect_args(&[b"EVAL", script.as_bytes(), b"0"]),
+        CommandAction::Refuse(_)
     ));
     let long = "x".repeat(2000);
     assert_eq!(
-        judged_args(&[b"EVAL", long.as_bytes(), b"0", script.as_bytes()]),
-        Verdict::Forward
+        inspect_args(&[b"EVAL", long.as_bytes(), b"0", script.as_bytes()]),
+        CommandAction::Forward
     );
     // A script that is too large to hold is judged by its first bytes, as they arrive.
-    let verdict = judged_args(&[b"EVAL", script.repeat(50).as_bytes(), b"0"]);
-    assert!(matches!(verdict, Verdict::ForwardUnlessSetRepl(_)), "{verdict:?}");
+    let action = inspect_args(&[b"EVAL", script.repeat(50).as_bytes(), b"0"]);
+    assert!(
+        matches!(action, CommandAction::ForwardUnlessSetRepl(_)),
+        "{action:?}"
+    );
     assert!(names_set_repl(script.as_bytes()));
     assert!(!names_set_repl(b"return redis.replicate_commands()"));
 }
 
 #[test]
-fn what_lies_beyond_the_inspected_bytes_is_refused() {
+fn command_is_refused_if_its_deciding_argument_is_not_visible() {
     let big = vec![b'x'; 70_000];
-    let verdict = judged_args(&[b"CONFIG", b"SET", b"maxmemory", &big, b"repl-backlog-size", b"1"]);
-    assert_eq!(verdict, Verdict::Refuse(RefusalCode::UNSEEN));
+    let action = inspect_args(&[b"CONFIG", b"SET", b"maxmemory", &big, b"repl-backlog-size", b"1"]);
+    assert_eq!(action, CommandAction::Refuse(RefusalCode::UNSEEN));
     // All parameter names are visible.
-    assert_eq!(judged_args(&[b"CONFIG", b"SET", b"save", &big]), Verdict::Forward);
-    assert_eq!(judged_args(&[b"SET", &big, b"v"]), Verdict::Forward);
-    let add: [&[u8]; 5] = [b"XADD", &big, b"*", b"f", b"v"];
-    assert_eq!(judged_args(&add), Verdict::Refuse(RefusalCode::UNSEEN));
-    assert_eq!(judged_by(&add, without_faults()), Verdict::Forward);
     assert_eq!(
-        judged_args(&[&big, b"v"]),
-        Verdict::Forward,
+        inspect_args(&[b"CONFIG", b"SET", b"save", &big]),
+        CommandAction::Forward
+    );
+    assert_eq!(inspect_args(&[b"SET", &big, b"v"]), CommandAction::Forward);
+    let add: [&[u8]; 5] = [b"XADD", &big, b"*", b"f", b"v"];
+    assert_eq!(inspect_args(&add), CommandAction::Refuse(RefusalCode::UNSEEN));
+    assert_eq!(
+        inspect_with_faults(&add, without_faults()),
+        CommandAction::Forward
+    );
+    assert_eq!(
+        inspect_args(&[&big, b"v"]),
+        CommandAction::Forward,
         "no command has such a name"
     );
 }
 
 #[test]
-fn a_refusal_says_what_and_why_on_one_line() {
+fn refusal_names_the_command_and_reason_in_a_single_line() {
     assert!(RULES.len() < 100, "a code has two digits");
     for n in 0..=RefusalCode::UNSEEN.get() {
         let text = RefusalCode::new(n).unwrap().text();
@@ -315,7 +324,7 @@ fn a_refusal_says_what_and_why_on_one_line() {
         assert!(!text.contains(['\r', '\n']), "{text}");
     }
     assert!(RefusalCode::new(RefusalCode::UNSEEN.get() + 1).is_none());
-    let Verdict::Refuse(code) = judged("shutdown") else {
+    let CommandAction::Refuse(code) = inspect_line("shutdown") else {
         panic!("refused")
     };
     assert!(
@@ -326,7 +335,7 @@ fn a_refusal_says_what_and_why_on_one_line() {
 }
 
 #[test]
-fn rules_are_written_as_they_are_compared() {
+fn rule_names_are_lower_case() {
     for rule in RULES {
         assert_eq!(rule.command, rule.command.to_ascii_lowercase());
     }
@@ -347,8 +356,12 @@ fn h23_effects_that_mean_something_else_later_are_refused() {
     ] {
         assert!(is_refused(line), "{line}");
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let passes = judged_by(&args, without_faults());
-        assert_eq!(passes, Verdict::Forward, "a server without the fault: {line}");
+        let passes = inspect_with_faults(&args, without_faults());
+        assert_eq!(
+            passes,
+            CommandAction::Forward,
+            "a server without the fault: {line}"
+        );
     }
     for line in [
         "XADD s * idmp v",
@@ -360,14 +373,14 @@ fn h23_effects_that_mean_something_else_later_are_refused() {
         "HGETEX h FIELDS 1 persist EX 10",
         "HGETEX h EX 10 FIELDS 1 f",
     ] {
-        assert_eq!(judged(line), Verdict::Forward, "{line}");
+        assert_eq!(inspect_line(line), CommandAction::Forward, "{line}");
     }
 }
 
 #[test]
-fn a_pause_is_the_proxys_to_do_and_a_wrong_one_the_servers_to_tell() {
+fn proxy_handles_a_valid_pause_and_forwards_a_malformed_pause() {
     for line in ["CLIENT PAUSE 1", "client pause 1 write", "CLIENT UNPAUSE"] {
-        assert!(matches!(judged(line), Verdict::Pause(..)), "{line}");
+        assert!(matches!(inspect_line(line), CommandAction::Pause(..)), "{line}");
     }
     for line in [
         "CLIENT PAUSE",
@@ -375,6 +388,6 @@ fn a_pause_is_the_proxys_to_do_and_a_wrong_one_the_servers_to_tell() {
         "CLIENT PAUSE 1 x",
         "CLIENT UNPAUSE 1",
     ] {
-        assert_eq!(judged(line), Verdict::Forward, "{line}");
+        assert_eq!(inspect_line(line), CommandAction::Forward, "{line}");
     }
 }

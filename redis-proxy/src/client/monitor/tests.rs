@@ -8,7 +8,7 @@ fn shown(bytes: &str, n: usize) -> String {
     for piece in bytes.as_bytes().chunks(n) {
         let mut frames = Vec::new();
         scanner.scan(piece, |f| frames.push(f)).unwrap();
-        monitor.show(piece, &frames, &mut out);
+        monitor.filter(piece, &frames, &mut out);
     }
     String::from_utf8(out.to_vec()).unwrap()
 }
@@ -23,7 +23,7 @@ const C: &str = "127.0.0.1:5002";
 const AUTH: &str = "\"AUTH\" \"(redacted)\" \"(redacted)\"";
 
 #[test]
-fn the_proxys_own_lines_are_left_out_and_nothing_else() {
+fn only_the_proxys_own_lines_are_hidden() {
     let own = [
         line(A, "\"INFO\" \"replication\" \"redoubt\""),
         line(A, "\"INFO\" \"server\" \"redoubt\"") + &line(A, "\"CLIENT\" \"INFO\""),
@@ -69,32 +69,32 @@ fn the_proxys_own_lines_are_left_out_and_nothing_else() {
 }
 
 #[test]
-fn what_follows_on_another_connection_is_a_clients() {
+fn command_on_another_connection_is_shown() {
     let text = line(A, "\"INFO\" \"server\" \"redoubt\"") + &line(B, "\"CLIENT\" \"INFO\"");
     assert_eq!(shown(&text, 9), line(B, "\"CLIENT\" \"INFO\""));
 }
 
 #[test]
-fn a_wait_is_shown_as_one() {
-    for (script, asked) in [
+fn wait_script_is_shown_as_the_original_wait() {
+    for (script, command) in [
         ("return 1 -- Redoubt: WAIT", "\"wait\" \"1\" \"0\""),
         (
             "return {1,1} -- Redoubt: WAITAOF",
             "\"WAITAOF\" \"1\" \"1\" \"0\"",
         ),
     ] {
-        let text = line(A, &format!("\"EVAL_RO\" \"{script}\" \"0\" {asked}"));
-        assert_eq!(shown(&text, 5), line(A, asked));
+        let text = line(A, &format!("\"EVAL_RO\" \"{script}\" \"0\" {command}"));
+        assert_eq!(shown(&text, 5), line(A, command));
     }
 }
 
 #[test]
-fn what_begins_within_a_frame_is_passed_on_to_its_end() {
+fn filter_started_inside_a_frame_passes_that_frame_on() {
     let (mut monitor, mut out) = (Monitor::new(false, false), BytesMut::new());
     let own = line(A, "\"PING\" \"redoubt\"");
     let bytes = format!("+1 [0 x] \"PING\" \"redoubt\"\r\n{own}");
     let first = bytes.len() - own.len();
     let frames = [first, bytes.len()].map(|end| FrameEnd { end, kind: b'+' });
-    monitor.show(bytes.as_bytes(), &frames, &mut out);
+    monitor.filter(bytes.as_bytes(), &frames, &mut out);
     assert_eq!(out, bytes[..first]);
 }

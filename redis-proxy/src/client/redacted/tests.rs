@@ -24,10 +24,10 @@ fn head(line: &str) -> RequestHead {
     RequestHead::whole(&Bytes::from(format!("{line}\r\n"))).unwrap()
 }
 
-/// Returns the redacted `answer` to `line`. It arrives between other replies, and is split in several ways.
-fn shown(line: &str, answer: &str) -> String {
+/// Returns the redacted `reply` to `line`. It arrives between other replies, and is split in several ways.
+fn shown(line: &str, reply: &str) -> String {
     let (peers, _own) = peers();
-    let all = format!(":1\r\n{answer}>2\r\n+a\r\n+b\r\n:2\r\n");
+    let all = format!(":1\r\n{reply}>2\r\n+a\r\n+b\r\n:2\r\n");
     let mut results = Vec::new();
     for cut in [1, 3, 50, usize::MAX] {
         let (mut redactor, mut scanner) = (Redactor::default(), ReplyScanner::new());
@@ -95,7 +95,7 @@ fn only_replicas_that_clients_can_use_are_named() {
 }
 
 #[test]
-fn clients_are_listed_and_not_what_asks_for_the_proxy() {
+fn client_list_hides_the_proxys_unshared_connections() {
     let line = |id: u64| format!("id={id} addr=127.0.0.1:{} name=\n", 5000 + id);
     let all: String = (1..=5).map(line).collect();
     let rest = [line(2), line(4), line(5)].concat();
@@ -114,7 +114,7 @@ fn entry(n: u64, port: u16, command: &[&str]) -> String {
 }
 
 #[test]
-fn the_slow_log_is_that_of_clients() {
+fn slow_log_shows_only_client_commands() {
     let own = [
         entry(0, 9001, &["AUTH", "(redacted)", "(redacted)"]),
         entry(1, 9001, &["INFO", "server", "redoubt"]),
@@ -166,7 +166,7 @@ fn the_slow_log_is_that_of_clients() {
 }
 
 #[test]
-fn an_answer_within_a_transaction_is_shown_alike() {
+fn reply_inside_a_transaction_is_redacted_too() {
     let (peers, _own) = peers();
     let role = "*3\r\n$6\r\nmaster\r\n:9\r\n*1\r\n*3\r\n$9\r\n127.0.0.1\r\n$4\r\n7001\r\n$1\r\n9\r\n";
     let exec = Redacted::Exec(vec![(1, Redacted::Role)]);
@@ -181,16 +181,16 @@ fn an_answer_within_a_transaction_is_shown_alike() {
 }
 
 #[test]
-fn an_answer_without_a_number_is_found_behind_a_long_transaction() {
+fn unnumbered_reply_is_found_after_a_long_transaction() {
     let (peers, _own) = peers();
-    let queued = "+QUEUED\r\n".repeat(2 * LOOKS as usize);
-    let answers = |replicas: &str| format!("{queued}*2\r\n*3\r\n$6\r\nmaster\r\n:9\r\n{replicas}:1\r\n");
-    let said = answers("*1\r\n*3\r\n$9\r\n127.0.0.1\r\n$4\r\n7001\r\n$1\r\n9\r\n");
+    let queued = "+QUEUED\r\n".repeat(2 * REPLIES_TO_EXAMINE as usize);
+    let replies = |replicas: &str| format!("{queued}*2\r\n*3\r\n$6\r\nmaster\r\n:9\r\n{replicas}:1\r\n");
+    let raw = replies("*1\r\n*3\r\n$9\r\n127.0.0.1\r\n$4\r\n7001\r\n$1\r\n9\r\n");
     let (mut redactor, mut frames, mut out) = (Redactor::default(), Vec::new(), BytesMut::new());
     redactor.expect_any();
     ReplyScanner::new()
-        .scan(said.as_bytes(), |frame| frames.push(frame))
+        .scan(raw.as_bytes(), |frame| frames.push(frame))
         .unwrap();
-    redactor.show(said.as_bytes(), &mut frames, 0, &peers, &mut out);
-    assert_eq!(out, answers("*0\r\n"));
+    redactor.show(raw.as_bytes(), &mut frames, 0, &peers, &mut out);
+    assert_eq!(out, replies("*0\r\n"));
 }

@@ -20,9 +20,9 @@ fn receive(replies: &mut Replies, bytes: &[u8], ms: u64) {
         .unwrap();
 }
 
-async fn fence(hold: &Hold, point: u64) {
+async fn answer_barrier(hold: &Hold, offset: u64) {
     let batch = hold.next_batch().await;
-    hold.fenced(batch, Offset::new(point)).unwrap();
+    hold.on_barrier_reply(batch, Offset::new(offset)).unwrap();
 }
 
 fn commit(hold: &Hold, end: u64) {
@@ -33,10 +33,10 @@ fn commit(hold: &Hold, end: u64) {
 async fn bytes_leave_in_order_as_their_pieces_are_released() {
     let (mut replies, hold) = replies();
     receive(&mut replies, b"+OK\r\n", 1);
-    fence(&hold, 10).await;
+    answer_barrier(&hold, 10).await;
     receive(&mut replies, b":7\r\n", 2);
     receive(&mut replies, b":8\r\n", 3);
-    fence(&hold, 20).await;
+    answer_barrier(&hold, 20).await;
     assert_eq!(replies.released(), b"");
     assert_eq!(
         replies.held_since(),
@@ -66,20 +66,20 @@ async fn a_markers_error_becomes_the_refusals_text_however_it_is_cut() {
         for piece in raw.as_bytes().chunks(cut) {
             receive(&mut replies, piece, 1);
         }
-        fence(&hold, 0).await;
+        answer_barrier(&hold, 0).await;
         assert_eq!(replies.released(), want.as_bytes(), "cut {cut}");
         assert_eq!(replies.markers, 0);
     }
 }
 
 #[tokio::test]
-async fn what_looks_like_a_marker_in_a_value_is_left_alone() {
+async fn marker_text_inside_a_value_is_unchanged() {
     let text = format!("-ERR unknown command '{PREFIX}06'");
     let raw = format!("${}\r\n{text}\r\n", text.len());
     let (mut replies, hold) = replies();
     replies.expect_markers(1);
     receive(&mut replies, raw.as_bytes(), 1);
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     assert_eq!(replies.released(), raw.as_bytes());
 }
 
@@ -89,30 +89,30 @@ async fn a_line_of_our_own_waits_like_any_reply() {
     receive(&mut replies, b"+OK\r\n", 1);
     replies.append_line("-ERR bad", BootTime::default());
     assert_eq!(replies.released(), b"");
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     assert_eq!(replies.released(), b"+OK\r\n-ERR bad\r\n");
 }
 
 #[tokio::test]
-async fn there_is_no_room_past_the_bound() {
+async fn there_is_no_space_past_the_bound() {
     let (mut replies, _hold) = replies();
-    assert!(replies.has_room());
+    assert!(replies.has_space());
     let big = format!("${}\r\n", CLIENT_HELD_BYTES_MAX);
     receive(&mut replies, big.as_bytes(), 1);
-    assert!(replies.has_room());
+    assert!(replies.has_space());
     receive(&mut replies, &vec![b'x'; CLIENT_HELD_BYTES_MAX], 1);
-    assert!(!replies.has_room());
+    assert!(!replies.has_space());
 }
 
 #[tokio::test]
-async fn what_is_no_answer_is_an_error() {
+async fn invalid_reply_is_an_error() {
     let (mut replies, _hold) = replies();
     replies.tail(4).put_slice(b"oops");
     assert!(replies.received(4, BootTime::default()).is_err());
 }
 
 #[tokio::test]
-async fn a_pause_that_the_server_allows_is_told_once_and_answered_with_ok() {
+async fn allowed_pause_is_reported_once_and_answered_with_ok() {
     let (mut replies, hold) = replies();
     replies.expect_markers(2);
     let line = format!("-ERR Unknown client type '{PREFIX}pause-write-100'\r\n");
@@ -122,9 +122,9 @@ async fn a_pause_that_the_server_allows_is_told_once_and_answered_with_ok() {
     receive(&mut replies, back.as_bytes(), 2);
     receive(&mut replies, b"-NOPERM no\r\n-ERR Unknown client type 'x'\r\n", 3);
     let asked = replies.take_asked();
-    assert_eq!(asked, [Asked::Pause(crate::pause::Kind::Write, 100)]);
+    assert_eq!(asked, [PauseRequest::Pause(crate::pause::PauseKind::Write, 100)]);
     assert!(replies.take_asked().is_empty());
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     assert_eq!(
         replies.released(),
         b"+OK\r\n-NOPERM no\r\n-ERR Unknown client type 'x'\r\n"
@@ -132,12 +132,12 @@ async fn a_pause_that_the_server_allows_is_told_once_and_answered_with_ok() {
 }
 
 #[tokio::test]
-async fn what_monitor_leaves_out_waits_for_nothing() {
+async fn hidden_monitor_lines_are_not_held() {
     let (mut replies, hold) = replies();
     receive(&mut replies, b"+O", 1);
     replies.expect_monitor(false);
     receive(&mut replies, b"K\r\n", 1);
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     assert_eq!(replies.released(), b"+OK\r\n");
     replies.written(5);
     let own = b"+1700000000.123456 [0 127.0.0.1:5000] \"INFO\" \"replication\" \"redoubt\"\r\n";
@@ -146,7 +146,7 @@ async fn what_monitor_leaves_out_waits_for_nothing() {
     assert!(replies.is_empty() && replies.held_since().is_none());
     let theirs = b"+1700000000.123456 [0 127.0.0.1:5000] \"GET\" \"k\"\r\n";
     receive(&mut replies, theirs, 4);
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     assert_eq!(replies.released(), theirs);
 }
 
@@ -170,13 +170,13 @@ async fn a_busy_servers_refusals_leave_in_order_however_they_are_cut() {
         hold.server_is_busy("BUSY", hold.times_free(), BootTime::default());
         assert_eq!(replies.released(), BUSY.as_bytes(), "cut {cut}: a write waits");
         hold.server_is_free();
-        fence(&hold, 0).await;
+        answer_barrier(&hold, 0).await;
         assert_eq!(replies.released(), raw.as_bytes(), "cut {cut}");
     }
 }
 
 #[tokio::test]
-async fn an_older_word_of_a_busy_server_says_nothing() {
+async fn outdated_busy_reply_is_ignored() {
     let (_, hold) = replies();
     let asked = hold.times_free();
     hold.server_is_free();
@@ -187,14 +187,14 @@ async fn an_older_word_of_a_busy_server_says_nothing() {
 }
 
 #[tokio::test]
-async fn an_invalidation_waits_for_what_is_before_it_and_a_write_for_those_who_cache() {
+async fn invalidation_waits_for_earlier_replies_and_write_for_caching_clients() {
     let (mut replies, hold) = replies();
     let cache = hold.cache();
     expect(&mut replies, &[AskedFor::Read, AskedFor::Command]);
     receive(&mut replies, b"$1\r\nv\r\n", 1);
     receive(&mut replies, INVALIDATION.as_bytes(), 1);
     assert_eq!(replies.released(), b"", "the old value would be cached for good");
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     assert_eq!(
         replies.released(),
         ["$1\r\nv\r\n", INVALIDATION].concat().as_bytes()
@@ -202,48 +202,51 @@ async fn an_invalidation_waits_for_what_is_before_it_and_a_write_for_those_who_c
     replies.written(7 + INVALIDATION.len());
     receive(&mut replies, b"+OK\r\n", 1);
     let batch = hold.next_batch().await;
-    hold.fenced(batch, Offset::ZERO).unwrap();
+    hold.on_barrier_reply(batch, Offset::ZERO).unwrap();
     assert_eq!(replies.released(), b"", "somebody has the old value");
     drop(cache);
-    let told = hold.clone();
+    let hold_clone = hold.clone();
     let env = Env::real();
-    let _telling = env.spawn(async move { told.tell_caches().await });
-    let heard = async {
+    let _notifier = env.spawn(async move { hold_clone.run_invalidation_rounds().await });
+    let released = async {
         while replies.released().is_empty() {
             tokio::task::yield_now().await;
         }
     };
-    env.timeout(Duration::from_secs(10), heard).await.unwrap();
+    env.timeout(Duration::from_secs(10), released).await.unwrap();
     assert_eq!(replies.released(), b"+OK\r\n");
 }
 
 #[tokio::test]
-async fn who_caches_has_heard_only_once_nothing_but_that_keeps_an_invalidation_back() {
+async fn invalidation_counts_as_delivered_only_after_earlier_reads_commit() {
     let (mut replies, hold) = replies();
     let _cache = hold.cache();
     expect(&mut replies, &[AskedFor::Command, AskedFor::Read]);
     receive(&mut replies, b"+OK\r\n", 1);
-    fence(&hold, 0).await;
+    answer_barrier(&hold, 0).await;
     receive(&mut replies, b"$1\r\nv\r\n", 1);
     receive(&mut replies, INVALIDATION.as_bytes(), 1);
-    fence(&hold, 50).await;
+    answer_barrier(&hold, 50).await;
     let round = hold.begin_round();
-    assert!(!replies.has_told(round), "a read waits for its commit");
+    assert!(
+        !replies.has_delivered_invalidations(round),
+        "a read waits for its commit"
+    );
     commit(&hold, 50);
-    assert!(replies.has_told(round));
+    assert!(replies.has_delivered_invalidations(round));
 }
 
 #[tokio::test]
 async fn an_invalidation_of_any_size_waits_for_nothing_however_it_is_cut() {
-    let key = "k".repeat(3 * BEGUN_BYTES_MAX);
+    let key = "k".repeat(3 * PARTIAL_BYTES_MAX);
     let large = format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n${}\r\n{key}\r\n", key.len());
-    for cut in [40, BEGUN_BYTES_MAX + 1, large.len()] {
+    for cut in [40, PARTIAL_BYTES_MAX + 1, large.len()] {
         let (mut replies, hold) = replies();
         let _cache = hold.cache();
         for piece in large.as_bytes().chunks(cut) {
             receive(&mut replies, piece, 1);
         }
         assert_eq!(replies.released().len(), large.len(), "cut {cut}");
-        assert!(replies.has_told(hold.begin_round()));
+        assert!(replies.has_delivered_invalidations(hold.begin_round()));
     }
 }

@@ -29,17 +29,17 @@ pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
 }
 
 /// How a command is answered.
-pub(super) enum Answering {
+pub(super) enum ReplyPattern {
     /// Once, when the server executes it.
     AtOnce,
     /// Once, possibly after blocking.
-    MayWait,
+    MayBlock,
     /// Never, or several times.
-    Otherwise,
+    NoneOrMany,
 }
 
-pub(super) fn answering(head: &RequestHead) -> Answering {
-    const WAIT: &[&str] = &[
+pub(super) fn reply_pattern(head: &RequestHead) -> ReplyPattern {
+    const BLOCKING: &[&str] = &[
         "blmove",
         "blmpop",
         "blpop",
@@ -53,7 +53,7 @@ pub(super) fn answering(head: &RequestHead) -> Answering {
         "xread",
         "xreadgroup",
     ];
-    const OTHERWISE: &[&str] = &[
+    const NONE_OR_MANY: &[&str] = &[
         "monitor",
         "psubscribe",
         "punsubscribe",
@@ -64,11 +64,11 @@ pub(super) fn answering(head: &RequestHead) -> Answering {
     ];
     let is = |word: &&str| head.is(0, word);
     match () {
-        () if WAIT.iter().any(is) => Answering::MayWait,
-        () if OTHERWISE.iter().any(is) => Answering::Otherwise,
-        () if is(&"client") && head.is(1, "reply") => Answering::Otherwise,
+        () if BLOCKING.iter().any(is) => ReplyPattern::MayBlock,
+        () if NONE_OR_MANY.iter().any(is) => ReplyPattern::NoneOrMany,
+        () if is(&"client") && head.is(1, "reply") => ReplyPattern::NoneOrMany,
         // The Lua debugger has its own protocol.
-        () if is(&"script") && head.is(1, "debug") => Answering::Otherwise,
-        () => Answering::AtOnce,
+        () if is(&"script") && head.is(1, "debug") => ReplyPattern::NoneOrMany,
+        () => ReplyPattern::AtOnce,
     }
 }

@@ -24,7 +24,7 @@ fn marker(code: u8) -> Vec<u8> {
 fn pass_cut(bytes: &[u8], cut: usize, bound: usize) -> (Vec<u8>, Passed) {
     let mut requests = requests();
     let (mut input, mut sent, mut sum) = (BytesMut::new(), Vec::new(), Passed::default());
-    let mut go = |input: &mut BytesMut, sum: &mut Passed| loop {
+    let mut pass_all = |input: &mut BytesMut, sum: &mut Passed| loop {
         let mut output = BytesMut::new();
         let before = input.len();
         let passed = requests.pass(input, &mut output, bound);
@@ -38,7 +38,7 @@ fn pass_cut(bytes: &[u8], cut: usize, bound: usize) -> (Vec<u8>, Passed) {
     };
     for piece in bytes.chunks(cut.max(1)) {
         input.extend_from_slice(piece);
-        go(&mut input, &mut sum);
+        pass_all(&mut input, &mut sum);
     }
     (sent, sum)
 }
@@ -71,14 +71,14 @@ fn a_refused_command_becomes_a_marker_in_its_place() {
 }
 
 #[test]
-fn a_wait_becomes_its_answer_and_keeps_what_follows_if_it_has_to() {
-    let answer = |asked: [&[u8]; 3]| {
+fn wait_becomes_a_script_and_may_delay_later_commands() {
+    let wait_script = |asked: [&[u8]; 3]| {
         let script: [&[u8]; 3] = [b"EVAL_RO", b"return 1 -- Redoubt: WAIT", b"0"];
         command(&[&script[..], &asked].concat())
     };
     let set = command(&[b"SET", b"a", b"1"]);
     let bytes = [set.clone(), command(&[b"WAIT", b"1", b"0"]), set.clone()].concat();
-    let want = [set.clone(), answer([b"WAIT", b"1", b"0"]), set.clone()].concat();
+    let want = [set.clone(), wait_script([b"WAIT", b"1", b"0"]), set.clone()].concat();
     for cut in 1..bytes.len() {
         assert_eq!(pass_cut(&bytes, cut, NO_BOUND).0, want, "cut {cut}");
     }
@@ -92,7 +92,7 @@ fn a_wait_becomes_its_answer_and_keeps_what_follows_if_it_has_to() {
     assert_eq!(output, set);
     let passed = requests.pass(&mut input, &mut output, NO_BOUND);
     assert_eq!(passed, Passed::default());
-    let want = [set.clone(), answer([b"WAIT", b"2", b"70"]), set].concat();
+    let want = [set.clone(), wait_script([b"WAIT", b"2", b"70"]), set].concat();
     assert_eq!(output, want);
 }
 
@@ -156,7 +156,7 @@ fn a_protocol_error_between_commands_is_left_to_the_server() {
     ]
     .concat();
     let (sent, passed) = pass_cut(&bytes, 7, NO_BOUND);
-    assert_eq!(passed.error, Some(Offence::LeftToServer));
+    assert_eq!(passed.error, Some(ProtocolError::LeftToServer));
     assert_eq!(
         sent,
         [get, b"*1\r\n+\r\n".to_vec()].concat(),
@@ -172,24 +172,24 @@ fn a_protocol_error_within_a_command_never_completes_it() {
     bytes[end - 2..].copy_from_slice(b"!!");
     let (sent, passed) = pass_cut(&bytes, 1000, NO_BOUND);
     let line = "-ERR Protocol error: invalid bulk length".to_owned();
-    assert_eq!(passed.error, Some(Offence::Midway(line)));
+    assert_eq!(passed.error, Some(ProtocolError::Midway(line)));
     assert!(sent.len() <= end - 2 && bytes.starts_with(&sent));
 }
 
 #[test]
-fn a_refused_command_that_ends_in_an_error_is_no_part_of_one() {
+fn protocol_error_in_a_refused_command_is_left_to_the_server() {
     let big = vec![b'x'; 100_000];
     let mut bytes = command(&[b"REPLICAOF", b"k", &big]);
     let end = bytes.len();
     bytes[end - 2..].copy_from_slice(b"!!");
     let (sent, passed) = pass_cut(&bytes, 1000, NO_BOUND);
-    assert_eq!(passed.error, Some(Offence::LeftToServer));
+    assert_eq!(passed.error, Some(ProtocolError::LeftToServer));
     assert_eq!(sent, [marker(0), b"*1\r\n$x\r\n".to_vec()].concat());
 }
 
 proptest! {
     #[test]
-    fn the_server_gets_the_same_for_any_cutting(
+    fn server_gets_the_same_bytes_however_input_is_split(
         words in prop::collection::vec((0usize..6, 0usize..200), 1..30),
         cut in 1usize..400,
         bound in 1usize..300,
@@ -218,13 +218,13 @@ proptest! {
 /// Returns the server's bytes for `bytes`. `held` says whether writes are held back.
 fn pass_held(requests: &mut Requests, bytes: &[u8], held: bool) -> (Vec<u8>, Passed) {
     let (mut input, mut output) = (BytesMut::from(bytes), BytesMut::new());
-    requests.hold_writes(held.then(|| Arc::new(Writes::of(&Value::Array(Vec::new())))));
+    requests.hold_writes(held.then(|| Arc::new(WriteCommands::of(&Value::Array(Vec::new())))));
     let passed = requests.pass(&mut input, &mut output, NO_BOUND);
     (output.to_vec(), passed)
 }
 
 #[test]
-fn a_pause_becomes_a_question_and_nothing_behind_it_passes_before_the_answer() {
+fn pause_becomes_a_permission_check_and_delays_later_commands() {
     let asked = command(&[
         b"CLIENT",
         b"KILL",
@@ -254,7 +254,7 @@ fn a_pause_in_a_transaction_is_refused() {
 }
 
 #[test]
-fn what_is_held_waits_with_all_behind_it_and_reads_before_it_pass() {
+fn held_write_delays_later_commands_but_not_earlier_reads() {
     let (get, eval) = (command(&[b"GET", b"k"]), command(&[b"EVAL", b"return 1", b"0"]));
     let mut requests = requests();
     let (sent, _) = pass_held(&mut requests, &[&get[..], &eval, &get].concat(), true);

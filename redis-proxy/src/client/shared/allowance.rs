@@ -5,15 +5,16 @@
 //! must not know a client.
 
 use redoubt_types::limits::{
-    CLIENT_HELD_BYTES_MAX, GUEST_ANSWER_BYTES_MAX, GUEST_UNANSWERED_FIRST, GUEST_UNANSWERED_MAX,
+    CLIENT_HELD_BYTES_MAX, SHARED_CLIENT_IN_FLIGHT_INITIAL, SHARED_CLIENT_IN_FLIGHT_MAX,
+    SHARED_CLIENT_REPLY_BYTES_MAX,
 };
 
 /// Each further reply reduces the remembered largest size by `1 / FORGET`.
-const FORGET: usize = 16;
+const DECAY_DIVISOR: usize = 16;
 
 /// The limit on one client's commands in flight.
 #[derive(Debug)]
-pub(super) struct Allowance {
+pub(super) struct InFlightLimit {
     window: usize,
     /// The size of the largest recent reply. It decays with each later reply.
     largest: usize,
@@ -21,31 +22,31 @@ pub(super) struct Allowance {
     current: usize,
 }
 
-impl Default for Allowance {
+impl Default for InFlightLimit {
     fn default() -> Self {
-        Allowance {
-            window: GUEST_UNANSWERED_FIRST,
+        InFlightLimit {
+            window: SHARED_CLIENT_IN_FLIGHT_INITIAL,
             largest: 0,
             current: 0,
         }
     }
 }
 
-impl Allowance {
+impl InFlightLimit {
     /// Records `bytes` more of a reply. `ends` says whether they complete it.
     pub(super) fn received(&mut self, bytes: usize, ends: bool) {
         self.current += bytes;
         self.largest = self.largest.max(self.current);
         if ends {
-            let faded = self.largest - self.largest.div_ceil(FORGET);
+            let faded = self.largest - self.largest.div_ceil(DECAY_DIVISOR);
             self.largest = faded.max(self.current);
-            self.window = (self.window + 1).min(GUEST_UNANSWERED_MAX);
+            self.window = (self.window + 1).min(SHARED_CLIENT_IN_FLIGHT_MAX);
             self.current = 0;
         }
     }
 
     /// Whether one more command may be sent, when `unanswered` are in flight and `kept` bytes wait to be written.
-    pub(super) fn has_room(&self, unanswered: usize, kept: usize) -> bool {
+    pub(super) fn has_space(&self, unanswered: usize, kept: usize) -> bool {
         let expected = unanswered.saturating_add(1).saturating_mul(self.largest);
         unanswered < self.window && kept.saturating_add(expected) < CLIENT_HELD_BYTES_MAX
     }
@@ -57,7 +58,7 @@ impl Allowance {
 
     /// Whether the client's replies are too large to keep until a whole pipeline batch has arrived.
     pub(super) fn is_exceeded(&self) -> bool {
-        self.largest > GUEST_ANSWER_BYTES_MAX
+        self.largest > SHARED_CLIENT_REPLY_BYTES_MAX
     }
 }
 
@@ -67,43 +68,43 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn small_answers_earn_a_long_pipeline() {
-        let mut allowance = Allowance::default();
-        assert!(allowance.has_room(GUEST_UNANSWERED_FIRST - 1, 0));
-        assert!(!allowance.has_room(GUEST_UNANSWERED_FIRST, 0));
-        (0..GUEST_UNANSWERED_MAX).for_each(|_| allowance.received(5, true));
-        assert!(allowance.has_room(GUEST_UNANSWERED_MAX - 1, 0));
-        assert!(!allowance.has_room(GUEST_UNANSWERED_MAX, 0));
-        assert!(!allowance.is_exceeded());
+    fn small_replies_raise_the_limit() {
+        let mut limit = InFlightLimit::default();
+        assert!(limit.has_space(SHARED_CLIENT_IN_FLIGHT_INITIAL - 1, 0));
+        assert!(!limit.has_space(SHARED_CLIENT_IN_FLIGHT_INITIAL, 0));
+        (0..SHARED_CLIENT_IN_FLIGHT_MAX).for_each(|_| limit.received(5, true));
+        assert!(limit.has_space(SHARED_CLIENT_IN_FLIGHT_MAX - 1, 0));
+        assert!(!limit.has_space(SHARED_CLIENT_IN_FLIGHT_MAX, 0));
+        assert!(!limit.is_exceeded());
     }
 
     #[test]
-    fn a_large_answer_counts_before_it_has_come_to_its_end() {
-        let mut allowance = Allowance::default();
-        allowance.received(GUEST_ANSWER_BYTES_MAX, false);
-        assert!(!allowance.is_exceeded());
-        allowance.received(1, false);
-        assert!(allowance.is_exceeded());
+    fn large_reply_counts_before_it_is_complete() {
+        let mut limit = InFlightLimit::default();
+        limit.received(SHARED_CLIENT_REPLY_BYTES_MAX, false);
+        assert!(!limit.is_exceeded());
+        limit.received(1, false);
+        assert!(limit.is_exceeded());
     }
 
     #[test]
-    fn a_client_with_nothing_on_its_way_is_never_kept_from_sending_for_long() {
-        let mut allowance = Allowance::default();
-        allowance.received(10 * CLIENT_HELD_BYTES_MAX, true);
-        assert!(!allowance.has_room(0, 0) && allowance.is_exceeded());
+    fn reply_that_blocks_all_sending_also_exceeds_the_limit() {
+        let mut limit = InFlightLimit::default();
+        limit.received(10 * CLIENT_HELD_BYTES_MAX, true);
+        assert!(!limit.has_space(0, 0) && limit.is_exceeded());
     }
 
     proptest! {
         /// While replies don't grow, the kept and expected bytes stay below the limit.
         #[test]
-        fn answers_like_those_before_stay_below_the_bound(
-            sizes in prop::collection::vec(1usize..GUEST_ANSWER_BYTES_MAX, 1..200),
+        fn replies_of_a_known_size_stay_below_the_bound(
+            sizes in prop::collection::vec(1usize..SHARED_CLIENT_REPLY_BYTES_MAX, 1..200),
         ) {
-            let mut allowance = Allowance::default();
+            let mut limit = InFlightLimit::default();
             for size in sizes {
-                allowance.received(size, true);
+                limit.received(size, true);
                 let (mut unanswered, mut kept) = (0, 0);
-                while allowance.has_room(unanswered, kept) {
+                while limit.has_space(unanswered, kept) {
                     unanswered += 1;
                 }
                 prop_assert!(unanswered > 0, "a client that was answered may go on");

@@ -4,17 +4,17 @@
 //! command that the proxy answers itself. An incomplete command is never sent, nor are bytes that a server could parse differently. This
 //! module must not know the other clients.
 
-use super::allowance::Allowance;
-use super::flights::{Piece, Slot};
-use super::names::Names;
-use super::plain::{Fit, Plain};
-use super::ready::Signal;
-use crate::client::inspect::{Verdict, inspect, names_set_repl};
+use super::allowance::InFlightLimit;
+use super::flights::{ClientKey, Piece};
+use super::names::ClientNames;
+use super::plain::{ConnectionNeed, ShareableCommands};
+use super::ready::ClientWaker;
+use crate::client::inspect::{CommandAction, inspect, names_set_repl};
 use crate::client::peers::Peers;
-use crate::client::places::Permit;
-use crate::hold::keyed::Keyed;
+use crate::client::places::ClientPermit;
+use crate::hold::keyed::KeyedCommands;
 use crate::hold::{Outbox, ReadKeys, runs_script};
-use crate::pause::Writes;
+use crate::pause::WriteCommands;
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;
@@ -28,7 +28,7 @@ const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
 
 /// What happens to a client once it has all its replies.
 #[derive(Debug)]
-pub(super) enum Then {
+pub(super) enum AfterReplies {
     /// It stays on the shared connection.
     Stays,
     /// It is closed, after QUIT or an error.
@@ -40,27 +40,27 @@ pub(super) enum Then {
 
 /// The result of scanning a client's bytes.
 #[derive(Debug)]
-pub(super) enum Taken {
+pub(super) enum ParseOutcome {
     /// A command for the server, the replacement for its reply, if any, and whether it runs a script.
     Command(Bytes, Option<Bytes>, bool),
     /// A read for the server, whose reply shows only these keys.
     Read(Bytes, ReadKeys),
     /// More bytes are needed.
     Incomplete,
-    /// The client sends no more commands here: see [`Guest::then`].
+    /// The client sends no more commands here: see [`SharedClient::after_replies`].
     Stopped,
 }
 
 /// A shared client.
-pub(super) struct Guest {
+pub(super) struct SharedClient {
     /// The client's identity in the worker.
-    pub(super) slot: Slot,
+    pub(super) slot: ClientKey,
     /// The connection to the client.
     pub(super) conn: Box<dyn Conn>,
     /// The client's address.
     pub(super) peer: String,
     /// The client's waker.
-    pub(super) signal: Arc<Signal>,
+    pub(super) waker_state: Arc<ClientWaker>,
     /// Input that is not yet scanned.
     pub(super) input: BytesMut,
     /// The client's replies.
@@ -68,99 +68,103 @@ pub(super) struct Guest {
     /// The number of commands without a reply.
     pub(super) unanswered: usize,
     /// The limit for `unanswered`.
-    pub(super) allowance: Allowance,
+    pub(super) in_flight_limit: InFlightLimit,
     /// Whether the client was not read because it has reached the limit for `unanswered`.
     pub(super) is_full: bool,
     /// The next command, if it was scanned ahead. Its body is still in the scanner.
     pub(super) next: Option<RequestHead>,
     /// What happens once the client has all its replies.
-    pub(super) then: Then,
+    pub(super) after_replies: AfterReplies,
     /// Whether the client is on the list of clients that must wait to send.
     pub(super) deferred: bool,
     /// When the client's input began to wait for the server, or for backpressure to end.
-    pub(super) waits_since: Option<BootTime>,
+    pub(super) waiting_since: Option<BootTime>,
     /// When the client's input was read, while a script keeps the server busy.
-    pub(super) heard_at: Option<BootTime>,
+    pub(super) last_read_at: Option<BootTime>,
     /// The names that the client has set for itself.
-    pub(super) names: Names,
+    pub(super) names: ClientNames,
     /// The client's slot under the limit on connected clients.
-    pub(super) permit: Permit,
+    pub(super) permit: ClientPermit,
     /// Scans the client's commands.
     pub(super) scanner: RequestScanner,
 }
 
-impl Guest {
-    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write that is `held` moves the client to a
+impl SharedClient {
+    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write that is `held_writes` moves the client to a
     /// dedicated connection.
-    pub(super) fn take(
+    pub(super) fn take_command(
         &mut self,
-        plain: &Plain,
+        plain: &ShareableCommands,
         peers: &Peers,
-        keyed: Option<&Keyed>,
-        held: Option<&Writes>,
-    ) -> Taken {
-        if !matches!(self.then, Then::Stays) {
-            return Taken::Stopped;
+        keyed: Option<&KeyedCommands>,
+        held_writes: Option<&WriteCommands>,
+    ) -> ParseOutcome {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return ParseOutcome::Stopped;
         }
         let head = match self.next_head() {
             Ok(Some(head)) => head,
-            Ok(None) => return Taken::Incomplete,
+            Ok(None) => return ParseOutcome::Incomplete,
             Err(error) => {
-                self.then = Then::Ends;
+                self.after_replies = AfterReplies::Ends;
                 return stand_in(format!("-ERR {error}\r\n"));
             }
         };
-        let fit = match held {
-            Some(writes) if writes.may_write(&head) => Fit::Needs,
-            _ => self.fit(plain, &head),
+        let need = match held_writes {
+            Some(writes) if writes.may_write(&head) => ConnectionNeed::Needs,
+            _ => self.connection_need(plain, &head),
         };
-        if fit == Fit::Needs {
-            self.then = Then::Moves(Some(head));
-            return Taken::Stopped;
+        if need == ConnectionNeed::Needs {
+            self.after_replies = AfterReplies::Moves(Some(head));
+            return ParseOutcome::Stopped;
         }
         let bytes = match self.scanner.next(&mut self.input) {
             Ok(Some(RequestEvent::Body { bytes, .. })) => bytes,
-            _ => return Taken::Incomplete,
+            _ => return ParseOutcome::Incomplete,
         };
-        match fit {
-            Fit::Names => {
+        match need {
+            ConnectionNeed::Names => {
                 self.names.remember(&head);
                 stand_in("+OK\r\n".to_owned())
             }
-            Fit::Quits => {
-                self.then = Then::Ends;
+            ConnectionNeed::Quits => {
+                self.after_replies = AfterReplies::Ends;
                 stand_in("+OK\r\n".to_owned())
             }
-            Fit::Plain | Fit::Needs => match inspect(&head, || RequestHead::whole(&bytes), peers) {
-                Verdict::Refuse(code) => stand_in(format!("-{}\r\n", code.text())),
-                Verdict::ForwardUnlessSetRepl(code) if names_set_repl(&bytes) => {
-                    stand_in(format!("-{}\r\n", code.text()))
+            ConnectionNeed::Plain | ConnectionNeed::Needs => {
+                match inspect(&head, || RequestHead::whole(&bytes), peers) {
+                    CommandAction::Refuse(code) => stand_in(format!("-{}\r\n", code.text())),
+                    CommandAction::ForwardUnlessSetRepl(code) if names_set_repl(&bytes) => {
+                        stand_in(format!("-{}\r\n", code.text()))
+                    }
+                    _ if keyed.is_some_and(|keyed| keyed.reads_only_named(&head)) => {
+                        match ReadKeys::of(&head) {
+                            Some(keys) => ParseOutcome::Read(bytes, keys),
+                            None => ParseOutcome::Command(bytes, None, false),
+                        }
+                    }
+                    _ => ParseOutcome::Command(bytes, None, runs_script(&head)),
                 }
-                _ if keyed.is_some_and(|keyed| keyed.reads_only_named(&head)) => match ReadKeys::of(&head) {
-                    Some(keys) => Taken::Read(bytes, keys),
-                    None => Taken::Command(bytes, None, false),
-                },
-                _ => Taken::Command(bytes, None, runs_script(&head)),
-            },
+            }
         }
     }
 
     /// Refuses the client's commands with a busy server's error, and sends none of them. Returns why it stopped. All earlier commands MUST
     /// be answered.
-    pub(super) fn refuse(&mut self, plain: &Plain, says: &str) -> Taken {
-        while matches!(self.then, Then::Stays) && !self.is_choked() {
+    pub(super) fn refuse(&mut self, plain: &ShareableCommands, error: &str) -> ParseOutcome {
+        while matches!(self.after_replies, AfterReplies::Stays) && !self.is_backlogged() {
             let head = match self.next_head() {
                 Ok(Some(head)) => head,
-                Ok(None) => return Taken::Incomplete,
+                Ok(None) => return ParseOutcome::Incomplete,
                 Err(error) => {
-                    self.then = Then::Ends;
+                    self.after_replies = AfterReplies::Ends;
                     self.outbox.refuse(format!("-ERR {error}\r\n").as_bytes());
                     break;
                 }
             };
-            let fit = self.fit(plain, &head);
-            if fit == Fit::Needs {
-                self.then = Then::Moves(Some(head));
+            let need = self.connection_need(plain, &head);
+            if need == ConnectionNeed::Needs {
+                self.after_replies = AfterReplies::Moves(Some(head));
                 break;
             }
             // The command is whole, since a partial one needs a dedicated connection.
@@ -168,42 +172,44 @@ impl Guest {
                 self.scanner.next(&mut self.input),
                 Ok(Some(RequestEvent::Body { .. }))
             ) {
-                return Taken::Incomplete;
+                return ParseOutcome::Incomplete;
             }
-            if fit == Fit::Quits {
-                self.then = Then::Ends;
+            if need == ConnectionNeed::Quits {
+                self.after_replies = AfterReplies::Ends;
                 self.outbox.refuse(b"+OK\r\n");
             } else {
-                self.outbox.refuse(format!("-{says}\r\n").as_bytes());
+                self.outbox.refuse(format!("-{error}\r\n").as_bytes());
             }
         }
-        Taken::Stopped
+        ParseOutcome::Stopped
     }
 
     /// Examines the next command without taking it. A client that needs a dedicated connection then does not wait for the shared one.
-    pub(super) fn look(&mut self, plain: &Plain) {
-        if !matches!(self.then, Then::Stays) {
+    pub(super) fn peek_command(&mut self, plain: &ShareableCommands) {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
             return;
         }
         // Ignore a protocol error here. It is found again when the command is taken.
         if let Ok(Some(head)) = self.next_head() {
-            match self.fit(plain, &head) {
-                Fit::Needs => self.then = Then::Moves(Some(head)),
-                Fit::Plain | Fit::Names | Fit::Quits => self.next = Some(head),
+            match self.connection_need(plain, &head) {
+                ConnectionNeed::Needs => self.after_replies = AfterReplies::Moves(Some(head)),
+                ConnectionNeed::Plain | ConnectionNeed::Names | ConnectionNeed::Quits => {
+                    self.next = Some(head)
+                }
             }
         }
     }
 
     /// Whether the client's next command runs a script, and would go to the shared connection.
-    pub(super) fn script_is_next(&mut self, plain: &Plain) -> bool {
-        if !matches!(self.then, Then::Stays) {
+    pub(super) fn script_is_next(&mut self, plain: &ShareableCommands) -> bool {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
             return false;
         }
         // Ignore a protocol error here. It is found again when the command is taken.
         self.next = self.next_head().ok().flatten();
-        self.next
-            .as_ref()
-            .is_some_and(|head| runs_script(head) && self.fit(plain, head) == Fit::Plain)
+        self.next.as_ref().is_some_and(|head| {
+            runs_script(head) && self.connection_need(plain, head) == ConnectionNeed::Plain
+        })
     }
 
     fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {
@@ -218,42 +224,42 @@ impl Guest {
     }
 
     /// Returns what the command needs from its connection. Its body is in the scanner.
-    fn fit(&self, plain: &Plain, head: &RequestHead) -> Fit {
+    fn connection_need(&self, plain: &ShareableCommands, head: &RequestHead) -> ConnectionNeed {
         // An inline command could be parsed in two ways, and only part of a large command has arrived.
         if self.scanner.holds_whole_multibulk() {
-            plain.fit(head)
+            plain.connection_need(head)
         } else {
-            Fit::Needs
+            ConnectionNeed::Needs
         }
     }
 
     /// Receives a piece of a reply.
     pub(super) fn receive(&mut self, piece: Piece<'_>) {
-        piece.put_in(&mut self.outbox);
+        piece.add_to_outbox(&mut self.outbox);
         self.unanswered -= usize::from(piece.ends);
-        self.allowance.received(piece.bytes.len(), piece.ends);
-        if self.allowance.is_exceeded() && matches!(self.then, Then::Stays) {
+        self.in_flight_limit.received(piece.bytes.len(), piece.ends);
+        if self.in_flight_limit.is_exceeded() && matches!(self.after_replies, AfterReplies::Stays) {
             // On a dedicated connection, the server is read no faster than the client takes its replies.
-            self.then = Then::Moves(None);
+            self.after_replies = AfterReplies::Moves(None);
         }
     }
 
     /// Charges the client's replies to the memory budget.
     pub(super) fn update_charge(&mut self, env: &Env) {
-        let waker = || Waker::from(Arc::clone(&self.signal));
+        let waker = || Waker::from(Arc::clone(&self.waker_state));
         self.permit
             .charge
-            .set(&self.outbox, self.allowance.largest(), env, waker);
+            .set(&self.outbox, self.in_flight_limit.largest(), env, waker);
     }
 
     /// Whether one more of the client's commands may be sent.
-    pub(super) fn has_room(&self) -> bool {
-        self.allowance.has_room(self.unanswered, self.outbox.len())
+    pub(super) fn has_space(&self) -> bool {
+        self.in_flight_limit.has_space(self.unanswered, self.outbox.len())
     }
 
     /// Whether the client must take some of its replies before it is read again.
-    pub(super) fn is_choked(&self) -> bool {
-        !self.allowance.has_room(0, self.outbox.len())
+    pub(super) fn is_backlogged(&self) -> bool {
+        !self.in_flight_limit.has_space(0, self.outbox.len())
     }
 
     /// Whether the client has no pending input, commands or replies.
@@ -262,20 +268,20 @@ impl Guest {
         quiet && self.input.is_empty() && self.next.is_none() && self.scanner.at_boundary()
     }
 
-    /// Whether the client can now be closed or moved, as `then` says.
-    pub(super) fn may_go(&self) -> bool {
+    /// Whether the client can now be closed or moved, as `after_replies` says.
+    pub(super) fn may_detach(&self) -> bool {
         self.unanswered == 0
-            && match self.then {
-                Then::Stays => false,
-                Then::Ends => self.outbox.is_empty(),
+            && match self.after_replies {
+                AfterReplies::Stays => false,
+                AfterReplies::Ends => self.outbox.is_empty(),
                 // Released replies need not be written first: they move with the client.
-                Then::Moves(_) => !self.outbox.has_held(),
+                AfterReplies::Moves(_) => !self.outbox.has_held(),
             }
     }
 }
 
-fn stand_in(answer: String) -> Taken {
-    Taken::Command(Bytes::from_static(STAND_IN), Some(answer.into()), false)
+fn stand_in(reply: String) -> ParseOutcome {
+    ParseOutcome::Command(Bytes::from_static(STAND_IN), Some(reply.into()), false)
 }
 
 #[cfg(test)]

@@ -19,5 +19,5 @@ pub mod plain;
 mod ready;
 mod worker;
 
-pub(super) use names::Names;
-pub(super) use worker::keep_worker;
+pub(super) use names::ClientNames;
+pub(super) use worker::run_workers;

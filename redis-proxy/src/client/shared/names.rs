@@ -5,11 +5,11 @@ use redoubt_resp::request::RequestHead;
 
 /// `CLIENT SETNAME` and `SETINFO` commands, the last of each kind.
 #[derive(Clone, Debug, Default)]
-pub(in crate::client) struct Names {
+pub(in crate::client) struct ClientNames {
     commands: Vec<Vec<Bytes>>,
 }
 
-impl Names {
+impl ClientNames {
     /// Remembers a `CLIENT SETNAME` or `SETINFO`. The head must show the whole command.
     pub(in crate::client) fn remember(&mut self, head: &RequestHead) {
         let kind = |args: &[Bytes]| {
@@ -58,8 +58,8 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_each_kind_is_said_again() {
-        let mut names = Names::default();
+    fn last_name_of_each_kind_is_restored() {
+        let mut names = ClientNames::default();
         for words in [
             "CLIENT SETNAME a",
             "CLIENT SETINFO LIB-NAME x",
@@ -69,13 +69,13 @@ mod tests {
         ] {
             names.remember(&head(words));
         }
-        let said: Vec<String> = names
+        let restored: Vec<String> = names
             .commands()
             .iter()
             .map(|args| String::from_utf8(args.join(&b' ')).unwrap())
             .collect();
         assert_eq!(
-            said,
+            restored,
             [
                 "CLIENT SETINFO lib-ver 1",
                 "client setname b",

@@ -5,12 +5,12 @@
 //! know a connection.
 
 use crate::client::protocol::is_plain_name;
-use crate::commands::{ByName, Command};
+use crate::commands::{Command, CommandMap};
 use redoubt_resp::reply::Value;
 use redoubt_resp::request::RequestHead;
 
 /// Commands that are plain although their flags don't show it. They touch only data, or nothing at all.
-const ALSO: &[&str] = &[
+const PLAIN_DESPITE_FLAGS: &[&str] = &[
     "echo",
     "eval",
     "eval_ro",
@@ -24,13 +24,13 @@ const ALSO: &[&str] = &[
     "time",
 ];
 /// A plain command has one of these flags.
-const TOUCHES: &[&str] = &["readonly", "write"];
+const DATA_FLAGS: &[&str] = &["readonly", "write"];
 /// A plain command has none of these flags.
-const UNFIT: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
+const UNSHAREABLE_FLAGS: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
 
 /// The kind of connection that a command needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fit {
+pub enum ConnectionNeed {
     /// The command may use a shared connection.
     Plain,
     /// The proxy must remember the client's name, library or version.
@@ -43,17 +43,17 @@ pub enum Fit {
 
 /// The server's commands, each with the kind of connection that it needs.
 #[derive(Clone, Debug, Default)]
-pub struct Plain {
+pub struct ShareableCommands {
     /// A command that has subcommands is listed only through them.
-    commands: ByName<Fit>,
+    commands: CommandMap<ConnectionNeed>,
 }
 
-impl Plain {
+impl ShareableCommands {
     /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is not plain.
-    pub fn of(answer: &Value) -> Self {
-        let fit = |command: &Command<'_>| (!command.has_subcommands()).then(|| fit_of(command));
-        Plain {
-            commands: ByName::of(answer, fit),
+    pub fn from_command_reply(reply: &Value) -> Self {
+        let need = |command: &Command<'_>| (!command.has_subcommands()).then(|| need_of(command));
+        ShareableCommands {
+            commands: CommandMap::from_reply(reply, need),
         }
     }
 
@@ -64,37 +64,44 @@ impl Plain {
 
     /// Whether the server has this subcommand, given in lower case as `command|subcommand`.
     pub fn knows(&self, name: &str) -> bool {
-        self.commands.has(name)
+        self.commands.contains(name)
     }
 
     /// Returns what this command needs from its connection.
-    pub fn fit(&self, head: &RequestHead) -> Fit {
+    pub fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
         let subcommand = (head.arg_count > 1).then(|| head.arg(1));
-        let fit = self.commands.get(head.name(), subcommand).unwrap_or(Fit::Needs);
-        match fit {
-            Fit::Names if !names_well(head) => Fit::Needs,
+        let need = self
+            .commands
+            .get(head.name(), subcommand)
+            .unwrap_or(ConnectionNeed::Needs);
+        match need {
+            ConnectionNeed::Names if !is_valid_name_command(head) => ConnectionNeed::Needs,
             // A shared connection is always in database 0.
-            Fit::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => Fit::Plain,
-            Fit::Quits if head.arg_count != 1 => Fit::Needs,
-            fit => fit,
+            ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
+                ConnectionNeed::Plain
+            }
+            ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
+            need => need,
         }
     }
 }
 
-fn fit_of(command: &Command<'_>) -> Fit {
+fn need_of(command: &Command<'_>) -> ConnectionNeed {
     match &*command.name {
-        "client|setname" | "client|setinfo" => Fit::Names,
-        "quit" => Fit::Quits,
+        "client|setname" | "client|setinfo" => ConnectionNeed::Names,
+        "quit" => ConnectionNeed::Quits,
         // On newer servers these commands block the connection until the keys are deleted.
-        "flushall" | "flushdb" | "sflush" => Fit::Needs,
-        name if ALSO.contains(&name) => Fit::Plain,
-        _ if command.has_any(TOUCHES) && !command.has_any(UNFIT) => Fit::Plain,
-        _ => Fit::Needs,
+        "flushall" | "flushdb" | "sflush" => ConnectionNeed::Needs,
+        name if PLAIN_DESPITE_FLAGS.contains(&name) => ConnectionNeed::Plain,
+        _ if command.has_any_flag(DATA_FLAGS) && !command.has_any_flag(UNSHAREABLE_FLAGS) => {
+            ConnectionNeed::Plain
+        }
+        _ => ConnectionNeed::Needs,
     }
 }
 
 /// Whether every server accepts this `CLIENT SETNAME` or `SETINFO`. Any other form goes to the server, which may refuse it.
-fn names_well(head: &RequestHead) -> bool {
+fn is_valid_name_command(head: &RequestHead) -> bool {
     let value = match () {
         () if head.is(1, "setname") && head.arg_count == 3 => head.arg(2),
         () if head.is(1, "setinfo")

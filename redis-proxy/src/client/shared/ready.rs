@@ -10,35 +10,35 @@ use std::task::{Wake, Waker};
 
 /// The list of ready clients.
 #[derive(Debug, Default)]
-pub(super) struct Ready {
+pub(super) struct ReadyList {
     keys: Mutex<Vec<usize>>,
     task: AtomicWaker,
 }
 
 /// One client's waker.
 #[derive(Debug)]
-pub(super) struct Signal {
+pub(super) struct ClientWaker {
     key: usize,
     listed: AtomicBool,
-    ready: Arc<Ready>,
+    ready: Arc<ReadyList>,
 }
 
-impl Ready {
-    /// Registers the task's waker. Call it *before* [`Ready::take`].
+impl ReadyList {
+    /// Registers the task's waker. Call it *before* [`ReadyList::take`].
     pub(super) fn register(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
-    /// Moves the listed keys to `into`. Call [`Signal::seen`] for each client before polling it.
-    pub(super) fn take(&self, into: &mut Vec<usize>) {
-        into.append(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner));
+    /// Moves the listed keys to `keys_out`. Call [`ClientWaker::mark_polled`] for each client before polling it.
+    pub(super) fn take(&self, keys_out: &mut Vec<usize>) {
+        keys_out.append(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
-impl Signal {
+impl ClientWaker {
     /// Creates a client's waker, and lists the client at once.
-    pub(super) fn new(key: usize, ready: Arc<Ready>) -> Arc<Signal> {
-        let signal = Arc::new(Signal {
+    pub(super) fn new(key: usize, ready: Arc<ReadyList>) -> Arc<ClientWaker> {
+        let signal = Arc::new(ClientWaker {
             key,
             listed: AtomicBool::new(false),
             ready,
@@ -48,12 +48,12 @@ impl Signal {
     }
 
     /// Records that the client is being polled. Any later wake-up lists it again.
-    pub(super) fn seen(&self) {
+    pub(super) fn mark_polled(&self) {
         self.listed.store(false, Ordering::Release);
     }
 }
 
-impl Wake for Signal {
+impl Wake for ClientWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }

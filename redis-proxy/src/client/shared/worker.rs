@@ -19,10 +19,10 @@ mod spare;
 mod timer;
 
 use super::link::Link;
-use crate::client::arrival::Arrival;
+use crate::client::arrival::IncomingClient;
 use crate::client::protocol::Protocol;
-use crate::client::thread_state::{Common, asked_to_leave, session_before_drain};
-use crate::session::{Session, Total};
+use crate::client::thread_state::{ThreadContext, leave_requested, session_before_drain};
+use crate::session::{OwedBytes, Session};
 use clients::ClientTable;
 use departures::Departures;
 use fly::BatchSender;
@@ -35,34 +35,34 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use timer::poll_pause;
+use timer::poll_timer;
 use tokio::sync::mpsc;
 
 /// How many times per release deadline the worker looks for overdue clients. A timer for each batch would cost more than the batch.
 const CHECKS_PER_DEADLINE: u32 = 16;
 
-/// Runs this thread's workers for each session, one for each RESP version. Clients reach them through `common.door`.
-pub(in crate::client) async fn keep_worker(common: Arc<Common>) {
+/// Runs this thread's workers for each session, one for each RESP version. Clients reach them through `common.worker_sender`.
+pub(in crate::client) async fn run_workers(common: Arc<ThreadContext>) {
     let mut serving = common.serving.clone();
     loop {
         let Some(session) = session_before_drain(&common, &mut serving).await else {
             return;
         };
-        let (door, arrivals) = mpsc::channel(ARRIVALS_MAX);
-        let (other, others) = mpsc::channel(ARRIVALS_MAX);
-        common.door.send_replace(Some(door.clone()));
+        let (worker_sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        let (other_worker, others) = mpsc::channel(ARRIVALS_MAX);
+        common.worker_sender.send_replace(Some(worker_sender.clone()));
         let workers = [
-            (Protocol::Resp2, arrivals, other),
-            (Protocol::Resp3, others, door),
+            (Protocol::Resp2, arrivals, other_worker),
+            (Protocol::Resp3, others, worker_sender),
         ];
         // Each worker is its own task, so that the next session has workers even if one of these fails.
-        let workers = workers.map(|(protocol, arrivals, other)| {
+        let workers = workers.map(|(protocol, arrivals, other_worker)| {
             let worker = Worker::new(
                 Arc::clone(&common),
                 Arc::clone(&session),
                 protocol,
                 arrivals,
-                other,
+                other_worker,
             );
             common.env.spawn(worker.run())
         });
@@ -74,7 +74,7 @@ pub(in crate::client) async fn keep_worker(common: Arc<Common>) {
         let mut leaving = session.leaving();
         let closes = async {
             if leaving.wait_for(|leaves| *leaves).await.is_ok() {
-                common.door.send_replace(None);
+                common.worker_sender.send_replace(None);
             }
             std::future::pending::<()>().await;
         };
@@ -83,42 +83,47 @@ pub(in crate::client) async fn keep_worker(common: Arc<Common>) {
             () = ended => {}
             () = closes => {}
         }
-        common.door.send_replace(None);
+        common.worker_sender.send_replace(None);
     }
 }
 
 /// The state of one worker, for one session.
 struct Worker {
-    common: Arc<Common>,
+    common: Arc<ThreadContext>,
     session: Arc<Session>,
-    arrivals: mpsc::Receiver<Arrival>,
+    arrivals: mpsc::Receiver<IncomingClient>,
     clients: ClientTable,
     server: SharedConnection,
     releaser: ReplyReleaser,
     sender: BatchSender,
-    total: Total,
+    total: OwedBytes,
     deadline: Option<Timer>,
     /// Becomes ready when the clients must leave.
     drain: BoxFuture<'static, ()>,
 }
 
 impl Worker {
-    /// Creates a worker of `session` for the clients from `arrivals`. A client that changes its RESP version goes to `other`.
+    /// Creates a worker of `session` for the clients from `arrivals`. A client that changes its RESP version goes to `other_worker`.
     fn new(
-        common: Arc<Common>,
+        common: Arc<ThreadContext>,
         session: Arc<Session>,
         protocol: Protocol,
-        arrivals: mpsc::Receiver<Arrival>,
-        other: mpsc::Sender<Arrival>,
+        arrivals: mpsc::Receiver<IncomingClient>,
+        other_worker: mpsc::Sender<IncomingClient>,
     ) -> Self {
-        let total = Total::default();
-        session.counts(total.clone());
+        let total = OwedBytes::default();
+        session.register_unsent_bytes(total.clone());
         let mut releaser = ReplyReleaser::new(&session, common.env.clone());
-        let departures = Departures::new(Arc::clone(&common), Arc::clone(&session), protocol, other);
+        let departures = Departures::new(Arc::clone(&common), Arc::clone(&session), protocol, other_worker);
         Worker {
-            drain: Box::pin(asked_to_leave(&common, &session)),
+            drain: Box::pin(leave_requested(&common, &session)),
             clients: ClientTable::new(Arc::clone(&common), Arc::clone(&session), departures),
-            server: SharedConnection::new(&common, Arc::clone(&session), protocol, releaser.horizon.get()),
+            server: SharedConnection::new(
+                &common,
+                Arc::clone(&session),
+                protocol,
+                releaser.release_point.get(),
+            ),
             sender: BatchSender::new(Arc::clone(&common), Arc::clone(&session)),
             releaser,
             common,
@@ -139,13 +144,13 @@ impl Worker {
         let _end = end.unless(self.common.draining.clone());
         if self.server.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
             // Connect now: a thread may get its first client when the server accepts no more connections.
-            self.server.make_link();
+            self.server.open_link();
         }
-        let mut over = pin!(session.wait_end());
+        let mut session_end = pin!(session.wait_end());
         // The worker counts its rounds and yields by itself. Tokio's budget of socket calls is turned off, because it would end a round in
         // the middle of a batch.
         let serve = poll_fn(|cx| {
-            if over.as_mut().poll(cx).is_ready() {
+            if session_end.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(());
             }
             self.poll(cx);
@@ -165,8 +170,8 @@ impl Worker {
             let mut progress = self.take_arrivals(cx);
             progress |= self.server.read_link(cx, &mut self.clients);
             progress |= self.releaser.release(cx, &mut self.server, &mut self.clients);
-            progress |= self.clients.serve_listed(&self.server.flights);
-            progress |= self.sender.fly(cx, &mut self.server, &mut self.clients);
+            progress |= self.clients.serve_listed(&self.server.pipeline);
+            progress |= self.sender.send_batch(cx, &mut self.server, &mut self.clients);
             if !progress {
                 break;
             }
@@ -180,7 +185,7 @@ impl Worker {
         spares.keep_spares(cx, &self.session, &self.common.env, has_had_clients);
         self.poll_deadline(cx);
         debug_assert!(
-            self.clients.owed == 0 || !self.clients.guests.is_empty(),
+            self.clients.owed == 0 || !self.clients.clients.is_empty(),
             "{} bytes are owed to nobody",
             self.clients.owed
         );
@@ -206,15 +211,15 @@ impl Worker {
         progress
     }
 
-    fn admit(&mut self, mut arrival: Arrival) {
+    fn admit(&mut self, mut arrival: IncomingClient) {
         arrival.permit.enter(&self.session.presence);
-        if matches!(self.server.link, Link::Unasked) {
+        if matches!(self.server.link, Link::Unopened) {
             // Connect only now, since not every session has clients of both RESP versions.
-            self.server.make_link();
+            self.server.open_link();
         }
         let key = self.clients.insert(arrival);
         if self.clients.draining {
-            self.clients.read_last(key);
+            self.clients.read_final_input(key);
         }
     }
 
@@ -222,12 +227,12 @@ impl Worker {
     fn poll_deadline(&mut self, cx: &mut Context<'_>) {
         let deadline = self.common.options.release_deadline;
         loop {
-            if !self.clients.queue.has_stalled_clients() && !self.server.flights.is_holding() {
+            if !self.clients.queue.has_stalled_clients() && !self.server.pipeline.is_holding() {
                 self.deadline = None;
                 return;
             }
             let every = deadline / CHECKS_PER_DEADLINE;
-            if !poll_pause(cx, &mut self.deadline, &self.common.env, every) {
+            if !poll_timer(cx, &mut self.deadline, &self.common.env, every) {
                 return;
             }
             if !planted::on("no_deadline") {

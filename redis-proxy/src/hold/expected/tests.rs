@@ -32,36 +32,39 @@ fn commands() -> ServerCommands {
 }
 
 #[test]
-fn a_command_may_say_anything_unless_the_server_says_whose_it_is() {
+fn only_built_in_commands_have_trusted_replies() {
     let commands = commands();
-    for (words, asked) in [
-        ("GET k", Asked::Read),
-        ("SET k v", Asked::Command),
-        ("EVAL x 0", Asked::Anything),
-        ("fcall f 0", Asked::Anything),
-        ("BF.ADD k v", Asked::Anything),
-        ("NOSUCH", Asked::Anything),
-        ("script kill", Asked::NoData),
-        ("SCRIPT FLUSH", Asked::Anything),
-        ("FUNCTION STATS", Asked::NoData),
-        ("FUNCTION LIST", Asked::Anything),
-        ("HELLO 3", Asked::NoData),
-        ("RESET", Asked::Discard),
+    for (words, kind) in [
+        ("GET k", RequestKind::Read),
+        ("SET k v", RequestKind::Command),
+        ("EVAL x 0", RequestKind::Anything),
+        ("fcall f 0", RequestKind::Anything),
+        ("BF.ADD k v", RequestKind::Anything),
+        ("NOSUCH", RequestKind::Anything),
+        ("script kill", RequestKind::NoData),
+        ("SCRIPT FLUSH", RequestKind::Anything),
+        ("FUNCTION STATS", RequestKind::NoData),
+        ("FUNCTION LIST", RequestKind::Anything),
+        ("HELLO 3", RequestKind::NoData),
+        ("RESET", RequestKind::Discard),
     ] {
-        assert_eq!(commands.asked(&head(words)), asked, "{words}");
+        assert_eq!(commands.kind_of(&head(words)), kind, "{words}");
     }
-    assert_eq!(ServerCommands::default().asked(&head("GET k")), Asked::Anything);
+    assert_eq!(
+        ServerCommands::default().kind_of(&head("GET k")),
+        RequestKind::Anything
+    );
 }
 
 #[test]
 fn h25_a_script_that_says_busy_is_not_believed() {
-    let mut expected = Expected::default();
-    expected.ask(Asked::Anything);
-    expected.ask(Asked::Command);
-    assert!(!expected.answered(BUSY.as_bytes()).reveals_nothing);
-    assert!(expected.answered(BUSY.as_bytes()).reveals_nothing);
-    let unasked = expected.answered(BUSY.as_bytes());
-    assert!(!unasked.reveals_nothing, "nobody asked");
+    let mut expected = ExpectedReplies::default();
+    expected.ask(RequestKind::Anything);
+    expected.ask(RequestKind::Command);
+    assert!(!expected.classify_reply(BUSY.as_bytes()).reveals_nothing);
+    assert!(expected.classify_reply(BUSY.as_bytes()).reveals_nothing);
+    let unexpected = expected.classify_reply(BUSY.as_bytes());
+    assert!(!unexpected.reveals_nothing, "nobody asked");
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -84,18 +87,18 @@ struct Server {
 
 impl Server {
     /// Returns the reply, and whether anything was executed.
-    fn answer(&mut self, asked: Asked, says: &'static str) -> (String, bool) {
-        match asked {
-            Asked::NoData => ("+OK\r\n".to_owned(), false),
-            Asked::Multi if !self.may_multi => ("-NOPERM no\r\n".to_owned(), false),
-            Asked::Multi if self.queued.is_some() => {
+    fn execute(&mut self, kind: RequestKind, script_reply: &'static str) -> (String, bool) {
+        match kind {
+            RequestKind::NoData => ("+OK\r\n".to_owned(), false),
+            RequestKind::Multi if !self.may_multi => ("-NOPERM no\r\n".to_owned(), false),
+            RequestKind::Multi if self.queued.is_some() => {
                 ("-ERR MULTI calls can not be nested\r\n".to_owned(), false)
             }
-            Asked::Multi => {
+            RequestKind::Multi => {
                 (self.queued, self.dirty) = (Some(0), false);
                 ("+OK\r\n".to_owned(), false)
             }
-            Asked::Discard => {
+            RequestKind::Discard => {
                 let was = self.queued.take();
                 (
                     was.map_or("-ERR DISCARD without MULTI\r\n", |_| "+OK\r\n")
@@ -103,37 +106,37 @@ impl Server {
                     false,
                 )
             }
-            Asked::Exec => match self.queued.take() {
+            RequestKind::Exec => match self.queued.take() {
                 None => ("-ERR EXEC without MULTI\r\n".to_owned(), false),
                 Some(_) if self.busy || self.dirty => {
                     (format!("-EXECABORT because of: {}", &BUSY[1..]), false)
                 }
-                Some(n) => (format!("*{n}\r\n{}", says.repeat(n)), true),
+                Some(n) => (format!("*{n}\r\n{}", script_reply.repeat(n)), true),
             },
-            Asked::Read | Asked::Command | Asked::Anything if self.busy => {
+            RequestKind::Read | RequestKind::Command | RequestKind::Anything if self.busy => {
                 self.dirty = true;
                 (BUSY.to_owned(), false)
             }
-            Asked::Read | Asked::Command | Asked::Anything => match &mut self.queued {
+            RequestKind::Read | RequestKind::Command | RequestKind::Anything => match &mut self.queued {
                 Some(n) => {
                     *n += 1;
                     ("+QUEUED\r\n".to_owned(), false)
                 }
-                None if asked == Asked::Command => ("$1\r\nv\r\n".to_owned(), true),
-                None => (says.to_owned(), true),
+                None if kind == RequestKind::Command => ("$1\r\nv\r\n".to_owned(), true),
+                None => (script_reply.to_owned(), true),
             },
         }
     }
 }
 
-fn asked() -> impl Strategy<Value = Asked> {
+fn kind() -> impl Strategy<Value = RequestKind> {
     prop_oneof![
-        Just(Asked::NoData),
-        Just(Asked::Command),
-        Just(Asked::Anything),
-        Just(Asked::Multi),
-        Just(Asked::Exec),
-        Just(Asked::Discard),
+        Just(RequestKind::NoData),
+        Just(RequestKind::Command),
+        Just(RequestKind::Anything),
+        Just(RequestKind::Multi),
+        Just(RequestKind::Exec),
+        Just(RequestKind::Discard),
     ]
 }
 
@@ -141,22 +144,22 @@ proptest! {
     /// If a reply counts as revealing nothing, its command was not executed. This holds for every script result, and for a busy or free
     /// server. All replies of a busy server count as revealing nothing, except the replies to scripts outside a transaction.
     #[test]
-    fn what_reveals_nothing_was_not_executed(
-        steps in prop::collection::vec((asked(), any::<bool>(), any::<bool>(), 0usize..5, 0usize..4), 1..60),
+    fn a_reply_that_reveals_nothing_belongs_to_no_executed_command(
+        steps in prop::collection::vec((kind(), any::<bool>(), any::<bool>(), 0usize..5, 0usize..4), 1..60),
     ) {
-        let says = [BUSY, "+QUEUED\r\n", "+OK\r\n", "-EXECABORT x\r\n", "-ERR unknown command\r\n"];
-        let (mut server, mut expected, mut unread) = (Server::default(), Expected::default(), VecDeque::new());
-        for (asked, busy, may_multi, says_nth, read) in steps {
+        let script_reply = [BUSY, "+QUEUED\r\n", "+OK\r\n", "-EXECABORT x\r\n", "-ERR unknown command\r\n"];
+        let (mut server, mut expected, mut unread) = (Server::default(), ExpectedReplies::default(), VecDeque::new());
+        for (kind, busy, may_multi, script_reply_index, read) in steps {
             (server.busy, server.may_multi) = (busy, may_multi);
-            expected.ask(asked);
+            expected.ask(kind);
             let was_in_multi = server.queued.is_some();
-            let (answer, executed) = server.answer(asked, says[says_nth]);
-            unread.push_back((answer, executed, busy && (asked != Asked::Anything || was_in_multi)));
-            for (answer, executed, is_free) in unread.drain(..read.min(unread.len())) {
-                let Answered { reveals_nothing, changes } = expected.answered(answer.as_bytes());
-                prop_assert!(!(reveals_nothing && executed), "{answer}");
-                prop_assert!(changes || !executed, "{answer}");
-                prop_assert!(reveals_nothing || !is_free, "{answer}");
+            let (reply, executed) = server.execute(kind, script_reply[script_reply_index]);
+            unread.push_back((reply, executed, busy && (kind != RequestKind::Anything || was_in_multi)));
+            for (reply, executed, must_reveal_nothing) in unread.drain(..read.min(unread.len())) {
+                let ReplyClass { reveals_nothing, changes } = expected.classify_reply(reply.as_bytes());
+                prop_assert!(!(reveals_nothing && executed), "{reply}");
+                prop_assert!(changes || !executed, "{reply}");
+                prop_assert!(reveals_nothing || !must_reveal_nothing, "{reply}");
             }
         }
     }

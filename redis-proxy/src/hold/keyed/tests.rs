@@ -2,7 +2,12 @@ use super::*;
 use bytes::Bytes;
 
 /// Returns an entry of `COMMAND` with this name, flags, position of the first key, and subcommands.
-pub(crate) fn entry(name: &str, flags: &[&'static str], first: i64, subcommands: Vec<Value>) -> Value {
+pub(crate) fn command_entry(
+    name: &str,
+    flags: &[&'static str],
+    first: i64,
+    subcommands: Vec<Value>,
+) -> Value {
     let flags = flags.iter().map(|f| Value::Simple((*f).into())).collect();
     Value::Array(vec![
         Value::Bulk(Bytes::copy_from_slice(name.as_bytes())),
@@ -19,8 +24,8 @@ pub(crate) fn entry(name: &str, flags: &[&'static str], first: i64, subcommands:
 }
 
 /// Returns a read whose only key specification has this flag.
-fn with_spec(name: &str, flag: &'static str) -> Value {
-    let Value::Array(mut fields) = entry(name, &["readonly"], 1, vec![]) else {
+fn read_with_key_spec(name: &str, flag: &'static str) -> Value {
+    let Value::Array(mut fields) = command_entry(name, &["readonly"], 1, vec![]) else {
         unreachable!("it is an array");
     };
     let flags = Value::Array(vec![Value::Simple("RO".into()), Value::Simple(flag.into())]);
@@ -34,44 +39,44 @@ fn with_spec(name: &str, flag: &'static str) -> Value {
 }
 
 /// Returns a table of some commands, as Redis 7 describes them.
-pub(crate) fn some() -> Keyed {
-    Keyed::of(&Value::Array(vec![
-        entry("get", &["readonly", "fast"], 1, vec![]),
-        entry("set", &["write", "denyoom"], 1, vec![]),
-        entry("mset", &["write", "denyoom"], 1, vec![]),
-        entry("sort", &["write", "denyoom", "movablekeys"], 1, vec![]),
-        entry("sort_ro", &["readonly", "movablekeys"], 1, vec![]),
-        entry("flushall", &["write"], 0, vec![]),
-        entry("dbsize", &["readonly", "fast"], 0, vec![]),
-        entry("pfcount", &["readonly", "may_replicate"], 1, vec![]),
-        entry("xread", &["readonly", "blocking", "movablekeys"], 0, vec![]),
-        with_spec("clusterscan", "not_key"),
-        with_spec("odd", "incomplete"),
-        with_spec("getrange", "access"),
-        entry("json.set", &["write", "module"], 1, vec![]),
-        entry("json.get", &["readonly", "module"], 1, vec![]),
-        entry("eval", &["noscript", "movablekeys"], 0, vec![]),
-        entry(
+pub(crate) fn sample_commands() -> KeyedCommands {
+    KeyedCommands::of(&Value::Array(vec![
+        command_entry("get", &["readonly", "fast"], 1, vec![]),
+        command_entry("set", &["write", "denyoom"], 1, vec![]),
+        command_entry("mset", &["write", "denyoom"], 1, vec![]),
+        command_entry("sort", &["write", "denyoom", "movablekeys"], 1, vec![]),
+        command_entry("sort_ro", &["readonly", "movablekeys"], 1, vec![]),
+        command_entry("flushall", &["write"], 0, vec![]),
+        command_entry("dbsize", &["readonly", "fast"], 0, vec![]),
+        command_entry("pfcount", &["readonly", "may_replicate"], 1, vec![]),
+        command_entry("xread", &["readonly", "blocking", "movablekeys"], 0, vec![]),
+        read_with_key_spec("clusterscan", "not_key"),
+        read_with_key_spec("odd", "incomplete"),
+        read_with_key_spec("getrange", "access"),
+        command_entry("json.set", &["write", "module"], 1, vec![]),
+        command_entry("json.get", &["readonly", "module"], 1, vec![]),
+        command_entry("eval", &["noscript", "movablekeys"], 0, vec![]),
+        command_entry(
             "object",
             &[],
             0,
             vec![
-                entry("object|encoding", &["readonly"], 2, vec![]),
-                entry("object|help", &["loading", "stale"], 0, vec![]),
+                command_entry("object|encoding", &["readonly"], 2, vec![]),
+                command_entry("object|help", &["loading", "stale"], 0, vec![]),
             ],
         ),
-        entry(
+        command_entry(
             "xgroup",
             &[],
             0,
-            vec![entry("xgroup|create", &["write", "denyoom"], 2, vec![])],
+            vec![command_entry("xgroup|create", &["write", "denyoom"], 2, vec![])],
         ),
     ]))
 }
 
 fn effect(words: &str) -> Effect {
     let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
-    some().effect(&args)
+    sample_commands().effect(&args)
 }
 
 fn is_read(words: &str) -> bool {
@@ -80,7 +85,7 @@ fn is_read(words: &str) -> bool {
         .map(|w| Bytes::copy_from_slice(w.as_bytes()))
         .collect();
     let arg_count = args.len();
-    some().reads_only_named(&RequestHead { args, arg_count })
+    sample_commands().reads_only_named(&RequestHead { args, arg_count })
 }
 
 #[test]
@@ -118,13 +123,16 @@ fn h21_an_effect_that_may_touch_more_than_it_names_is_unclear() {
     ] {
         assert_eq!(effect(words), Effect::Unclear, "{words:?}");
     }
-    assert_eq!(some().effect(&[]), Effect::Unclear);
-    assert_eq!(some().effect(&[&[b'x'; 100]]), Effect::Unclear);
-    assert_eq!(Keyed::default().effect(&[b"SET", b"k", b"v"]), Effect::Unclear);
+    assert_eq!(sample_commands().effect(&[]), Effect::Unclear);
+    assert_eq!(sample_commands().effect(&[&[b'x'; 100]]), Effect::Unclear);
+    assert_eq!(
+        KeyedCommands::default().effect(&[b"SET", b"k", b"v"]),
+        Effect::Unclear
+    );
 }
 
 #[test]
-fn h21_a_read_that_may_show_more_than_it_names_is_none() {
+fn h21_a_read_that_may_show_unnamed_keys_is_never_clean() {
     for words in ["GET k", "get k", "OBJECT encoding k", "GETRANGE k 0 1"] {
         assert!(is_read(words), "{words}");
     }
@@ -147,12 +155,15 @@ fn h21_a_read_that_may_show_more_than_it_names_is_none() {
 }
 
 #[test]
-fn what_is_no_table_of_commands_says_nothing() {
+fn an_invalid_command_table_makes_every_effect_unclear() {
     for odd in [
         Value::Null,
         Value::Array(vec![Value::Int(1)]),
         Value::Error("NOPERM".into()),
     ] {
-        assert_eq!(Keyed::of(&odd).effect(&[b"SET", b"k", b"v"]), Effect::Unclear);
+        assert_eq!(
+            KeyedCommands::of(&odd).effect(&[b"SET", b"k", b"v"]),
+            Effect::Unclear
+        );
     }
 }

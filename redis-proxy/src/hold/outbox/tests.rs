@@ -1,6 +1,6 @@
 use super::*;
 use crate::hold::caches::Caches;
-use crate::hold::{BatchId, Gate, Horizon, Round};
+use crate::hold::{BatchId, Gate, ReleasePoint, Round};
 use bytes::Bytes;
 use proptest::prelude::*;
 use redoubt_resp::request::RequestHead;
@@ -9,19 +9,19 @@ use std::time::Duration;
 
 /// A stand-in for the session that an outbox queries.
 #[derive(Default)]
-pub(crate) struct Early {
+pub(crate) struct FakeSession {
     pub(crate) is_busy: bool,
     /// The key and the end of each indexed effect.
     effects: Vec<(u8, u64)>,
 }
 
-impl EarlyRelease for Early {
+impl EarlyRelease for FakeSession {
     fn server_is_busy(&self) -> bool {
         self.is_busy
     }
 
     fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
-        let mut uncommitted = self.effects.iter().filter(|(_, end)| off(*end) > committed);
+        let mut uncommitted = self.effects.iter().filter(|(_, end)| to_offset(*end) > committed);
         uncommitted.all(|(key, _)| Reply::Read(*key).kind().reads != Some(*keys))
     }
 }
@@ -30,7 +30,7 @@ fn at(ms: u64) -> BootTime {
     BootTime::new(Duration::from_millis(ms))
 }
 
-fn off(n: u64) -> Offset {
+fn to_offset(n: u64) -> Offset {
     Offset::new(n)
 }
 
@@ -55,7 +55,7 @@ impl Reply {
             }
             Reply::Scan => {}
             Reply::Refusal => kind.answered.reveals_nothing = true,
-            Reply::Invalidation(how) => kind.invalidates = Some(how),
+            Reply::Invalidation(certainty) => kind.invalidates = Some(certainty),
         }
         kind
     }
@@ -68,8 +68,11 @@ impl Reply {
 
 #[test]
 fn h21_a_clean_read_leaves_early_but_in_order() {
-    let (mut gate, mut outbox) = (Gate::before(Horizon::new(off(0), at(100))), Outbox::default());
-    let early = Early {
+    let (mut gate, mut outbox) = (
+        Gate::before(ReleasePoint::new(to_offset(0), at(100))),
+        Outbox::default(),
+    );
+    let early = FakeSession {
         is_busy: false,
         effects: vec![(1, 5), (2, 10)],
     };
@@ -79,14 +82,16 @@ fn h21_a_clean_read_leaves_early_but_in_order() {
     let first = gate.seal_now();
     Reply::Read(0).hold(b'C', &mut gate, &mut outbox);
     let second = gate.seal_now();
-    gate.follow(gate.horizon(), off(20), Round::default());
+    gate.follow(gate.release_point(), to_offset(20), Round::default());
     assert_eq!(outbox.release(&gate.released(), &early), b"", "it has no fence");
-    gate.fenced(first, off(10), at(1), Round::default()).unwrap();
-    gate.fenced(second, off(20), at(1), Round::default()).unwrap();
+    gate.on_barrier_reply(first, to_offset(10), at(1), Round::default())
+        .unwrap();
+    gate.on_barrier_reply(second, to_offset(20), at(1), Round::default())
+        .unwrap();
     assert_eq!(outbox.release(&gate.released(), &early), b"A", "B is not clean");
-    gate.committed(off(5));
+    gate.committed(to_offset(5));
     assert_eq!(outbox.release(&gate.released(), &early), b"AB", "a write waits");
-    gate.committed(off(10));
+    gate.committed(to_offset(10));
     assert_eq!(outbox.release(&gate.released(), &early), b"ABwC");
     outbox.written(1);
     assert_eq!(&outbox.take_released()[..], b"BwC");
@@ -112,16 +117,16 @@ enum Event {
     /// Seals the open batch: as a shared connection does if the flag is true, and otherwise as the barrier task does.
     Seal(bool),
     /// The oldest barrier is answered. The flag says whether any client caches.
-    Fence(bool),
+    BarrierReply(bool),
     /// The oldest barrier is refused or lost.
-    NoFence,
+    BarrierLost,
     Commit(u64),
     Index(u64),
     Lease(u64),
     Round {
         ago: u64,
     },
-    Hear,
+    ConfirmRound,
     Busy(bool),
     Time(u64),
 }
@@ -141,13 +146,13 @@ fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
         8 => (0..CLIENTS, reply()).prop_map(|(client, reply)| Event::Reply(client, reply)),
         4 => any::<bool>().prop_map(Event::Seal),
-        4 => any::<bool>().prop_map(Event::Fence),
-        1 => Just(Event::NoFence),
+        4 => any::<bool>().prop_map(Event::BarrierReply),
+        1 => Just(Event::BarrierLost),
         1 => (1u64..4).prop_map(Event::Commit),
         2 => (1u64..4).prop_map(Event::Index),
         1 => (0u64..30).prop_map(Event::Lease),
         1 => (0u64..10).prop_map(|ago| Event::Round { ago }),
-        2 => Just(Event::Hear),
+        2 => Just(Event::ConfirmRound),
         1 => any::<bool>().prop_map(Event::Busy),
         2 => (0u64..10).prop_map(Event::Time),
     ]
@@ -165,12 +170,12 @@ struct Model {
     indexed: u64,
     /// The end time of each trusted lease, and the start time of each quorum round.
     sole_until: Vec<u64>,
-    heard: Round,
+    confirmed_round: Round,
     is_busy: bool,
     /// Each reply, and the server's offset after its command.
     replies: Vec<(Reply, u64)>,
     /// For each reply, the first answered barrier that was sent after it: offset, time, and the newest round of caching clients.
-    fences: Vec<(u64, u64, Round)>,
+    barriers: Vec<(u64, u64, Round)>,
 }
 
 impl Model {
@@ -180,10 +185,10 @@ impl Model {
 
     fn may_leave(&self, n: usize) -> bool {
         let (reply, _) = self.replies[n];
-        let by_fence = self.fences.get(n).is_some_and(|&(point, at, round)| {
+        let by_barrier = self.barriers.get(n).is_some_and(|&(point, at, round)| {
             let is_committed = point <= self.committed;
             let is_ready = match reply {
-                Reply::Write(_) => is_committed && round <= self.heard,
+                Reply::Write(_) => is_committed && round <= self.confirmed_round,
                 Reply::Read(key) => {
                     is_committed || (point <= self.indexed && !self.is_dirty(key, self.indexed))
                 }
@@ -191,7 +196,7 @@ impl Model {
             };
             is_ready && self.sole_until.iter().any(|until| at < *until)
         });
-        by_fence
+        by_barrier
             || reply == Reply::Invalidation(Invalidates::Surely)
             || (reply == Reply::Refusal && self.is_busy)
     }
@@ -211,9 +216,9 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn releases_exactly_what_the_rule_allows(by_lease: bool, events in prop::collection::vec(event(), 0..200)) {
-        let horizon = if by_lease { Horizon::new(off(0), at(0)) } else { Horizon::by_rounds(off(0)) };
-        let (mut gate, mut model) = (Gate::before(horizon), Model::default());
+    fn the_outbox_releases_exactly_the_replies_that_the_rule_allows(by_lease: bool, events in prop::collection::vec(event(), 0..200)) {
+        let release_point = if by_lease { ReleasePoint::new(to_offset(0), at(0)) } else { ReleasePoint::by_rounds(to_offset(0)) };
+        let (mut gate, mut model) = (Gate::before(release_point), Model::default());
         let mut clients: [(Outbox, VecDeque<usize>); CLIENTS] = Default::default();
         let caches = Arc::<Caches>::default();
         let (_cache, mut rounds) = (caches.join(), VecDeque::new());
@@ -226,29 +231,29 @@ proptest! {
                     if let Reply::Write(key) = reply {
                         model.stream.push((key, offset + 1));
                     }
-                    let (outbox, owed) = &mut clients[client];
+                    let (outbox, pending_replies) = &mut clients[client];
                     reply.hold(model.replies.len() as u8, &mut gate, outbox);
-                    owed.push_back(model.replies.len());
+                    pending_replies.push_back(model.replies.len());
                     model.replies.push((reply, model.stream.len() as u64));
                 }
                 Event::Seal(is_shared) => {
                     let batch = if is_shared { Some(gate.seal_now()) } else { gate.seal() };
                     sent.extend(batch.map(|batch| (batch, model.replies.len(), offset)));
                 }
-                Event::Fence(has_caches) => if let Some((batch, replies, point)) = sent.pop_front() {
-                    let round = has_caches.then(|| caches.begin());
+                Event::BarrierReply(has_caches) => if let Some((batch, replies, point)) = sent.pop_front() {
+                    let round = has_caches.then(|| caches.begin_round());
                     rounds.extend(round);
-                    model.fences.resize(replies, (point, model.now, *rounds.back().unwrap_or(&model.heard)));
-                    gate.fenced(batch, off(point), at(model.now), round.unwrap_or_default()).unwrap();
+                    model.barriers.resize(replies, (point, model.now, *rounds.back().unwrap_or(&model.confirmed_round)));
+                    gate.on_barrier_reply(batch, to_offset(point), at(model.now), round.unwrap_or_default()).unwrap();
                 },
-                Event::NoFence => drop(sent.pop_front()),
+                Event::BarrierLost => drop(sent.pop_front()),
                 Event::Commit(more) => {
                     model.committed = model.indexed.min(model.committed + more);
-                    gate.committed(off(model.committed));
+                    gate.committed(to_offset(model.committed));
                 }
                 Event::Index(more) => {
                     model.indexed = offset.min(model.indexed + more);
-                    gate.follow(gate.horizon(), off(model.indexed), model.heard);
+                    gate.follow(gate.release_point(), to_offset(model.indexed), model.confirmed_round);
                 }
                 Event::Lease(lasts) => {
                     model.sole_until.extend(by_lease.then_some(model.now + lasts));
@@ -258,20 +263,20 @@ proptest! {
                     model.sole_until.push(model.now.saturating_sub(ago));
                     gate.round(at(model.now.saturating_sub(ago)));
                 }
-                Event::Hear => {
-                    model.heard = rounds.pop_front().unwrap_or(model.heard);
-                    let foreseen = gate.released_after(model.heard);
-                    gate.heard(model.heard);
+                Event::ConfirmRound => {
+                    model.confirmed_round = rounds.pop_front().unwrap_or(model.confirmed_round);
+                    let foreseen = gate.released_after(model.confirmed_round);
+                    gate.confirmed_round(model.confirmed_round);
                     prop_assert_eq!(gate.released(), foreseen);
                 }
                 Event::Busy(is_busy) => model.is_busy = is_busy,
                 Event::Time(passed) => model.now += passed,
             }
-            let early = Early { is_busy: model.is_busy, effects: model.stream[..model.indexed as usize].to_vec() };
-            for (outbox, owed) in &mut clients {
-                let want: Vec<u8> = owed.iter().take_while(|n| model.may_leave(**n)).map(|n| *n as u8).collect();
+            let early = FakeSession { is_busy: model.is_busy, effects: model.stream[..model.indexed as usize].to_vec() };
+            for (outbox, pending_replies) in &mut clients {
+                let want: Vec<u8> = pending_replies.iter().take_while(|n| model.may_leave(**n)).map(|n| *n as u8).collect();
                 prop_assert_eq!(outbox.release(&gate.released(), &early), &want);
-                prop_assert!(owed.drain(..want.len()).all(|n| model.shows_only_committed_data(n)));
+                prop_assert!(pending_replies.drain(..want.len()).all(|n| model.shows_only_committed_data(n)));
                 outbox.written(want.len());
             }
         }
@@ -280,11 +285,11 @@ proptest! {
     #[test]
     fn a_crowded_outbox_merges_pieces_and_releases_none_earlier(
         replies in prop::collection::vec(reply(), 2..4),
-        (end, told_end, reads_end) in (0u64..2, 0u64..2, 0u64..2),
+        (end, invalidated_end, reads_end) in (0u64..2, 0u64..2, 0u64..2),
         is_busy: bool,
     ) {
-        let mut gate = Gate::before(Horizon::by_rounds(off(0)));
-        let (mut crowded, mut roomy) = (Outbox::default(), Outbox::default());
+        let mut gate = Gate::before(ReleasePoint::by_rounds(to_offset(0)));
+        let (mut crowded, mut uncrowded) = (Outbox::default(), Outbox::default());
         let crowd = CLIENT_HELD_PIECES_MAX / 2 - 1;
         for n in 0..crowd {
             // These pieces wait for nothing. Each differs from its neighbours, so that they are not merged.
@@ -295,13 +300,13 @@ proptest! {
         }
         for reply in replies {
             reply.hold(0, &mut gate, &mut crowded);
-            reply.hold(0, &mut gate, &mut roomy);
+            reply.hold(0, &mut gate, &mut uncrowded);
         }
         prop_assert_eq!(crowded.pieces(), crowd + 1);
-        let (released, early) = (Released { end, told_end, reads_end, committed: off(0) }, Early { is_busy, effects: vec![(0, 1)] });
-        prop_assert!(crowded.release(&released, &early).len() - crowd <= roomy.release(&released, &early).len());
-        prop_assert!(crowded.has_invalidations() || !roomy.has_invalidations());
-        crowded.release(&Released { end: 1, told_end: 1, ..released }, &early);
+        let (released, early) = (Released { end, invalidated_end, reads_end, committed: to_offset(0) }, FakeSession { is_busy, effects: vec![(0, 1)] });
+        prop_assert!(crowded.release(&released, &early).len() - crowd <= uncrowded.release(&released, &early).len());
+        prop_assert!(crowded.has_invalidations() || !uncrowded.has_invalidations());
+        crowded.release(&Released { end: 1, invalidated_end: 1, ..released }, &early);
         prop_assert!(!crowded.has_held() && !crowded.has_invalidations());
     }
 }
@@ -315,6 +320,9 @@ fn catches_replies_that_leave_too_early() {
         "h14_release_without_lease",
         "h21_capture_is_not_awaited",
     ] {
-        redoubt_env::planted::assert_catches("releases_exactly_what_the_rule_allows", bug);
+        redoubt_env::planted::assert_catches(
+            "the_outbox_releases_exactly_the_replies_that_the_rule_allows",
+            bug,
+        );
     }
 }

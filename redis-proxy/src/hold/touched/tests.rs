@@ -18,7 +18,7 @@ fn keys(words: &[&str]) -> ReadKeys {
     ReadKeys::of(&head(&[&["GET"], words].concat())).unwrap()
 }
 
-fn group(commands: &[&[&str]]) -> Vec<u8> {
+fn encode_transaction(commands: &[&[&str]]) -> Vec<u8> {
     let mut out = BytesMut::new();
     for command in commands {
         let args: Vec<&[u8]> = command.iter().map(|w| w.as_bytes()).collect();
@@ -27,58 +27,69 @@ fn group(commands: &[&[&str]]) -> Vec<u8> {
     out.to_vec()
 }
 
-fn off(n: u64) -> Offset {
+fn offset(n: u64) -> Offset {
     Offset::new(n)
 }
 
 #[test]
 fn h21_a_key_is_clean_when_its_last_effect_is_committed() {
-    let known = keyed::tests::some();
-    let mut touched = Touched::new(off(10));
-    assert_eq!(touched.indexed(), off(10));
-    touched.group(Some(&group(&[&["SET", "a", "1"]])), off(50), Some(&known));
-    touched.group(Some(&group(&[&["SET", "b", "1"]])), off(90), Some(&known));
-    assert_eq!(touched.indexed(), off(90));
-    assert!(!touched.are_clean(&keys(&["a"]), off(49)));
-    assert!(touched.are_clean(&keys(&["a"]), off(50)));
-    assert!(!touched.are_clean(&keys(&["b"]), off(50)));
+    let command_table = keyed::tests::sample_commands();
+    let mut dirty_keys = DirtyKeys::new(offset(10));
+    assert_eq!(dirty_keys.indexed(), offset(10));
+    dirty_keys.index_transaction(
+        Some(&encode_transaction(&[&["SET", "a", "1"]])),
+        offset(50),
+        Some(&command_table),
+    );
+    dirty_keys.index_transaction(
+        Some(&encode_transaction(&[&["SET", "b", "1"]])),
+        offset(90),
+        Some(&command_table),
+    );
+    assert_eq!(dirty_keys.indexed(), offset(90));
+    assert!(!dirty_keys.are_clean(&keys(&["a"]), offset(49)));
+    assert!(dirty_keys.are_clean(&keys(&["a"]), offset(50)));
+    assert!(!dirty_keys.are_clean(&keys(&["b"]), offset(50)));
     assert!(
-        !touched.are_clean(&keys(&["a", "b"]), off(50)),
+        !dirty_keys.are_clean(&keys(&["a", "b"]), offset(50)),
         "each of them counts"
     );
-    assert!(touched.are_clean(&keys(&["c"]), off(10)), "nothing touched it");
+    assert!(
+        dirty_keys.are_clean(&keys(&["c"]), offset(10)),
+        "nothing touched it"
+    );
 }
 
 #[test]
-fn h03_what_a_transaction_touches_is_dirty_until_all_of_it_is_committed() {
-    let known = keyed::tests::some();
-    let mut touched = Touched::new(off(0));
-    let bytes = group(&[&["MULTI"], &["SET", "a", "1"], &["SET", "b", "1"], &["EXEC"]]);
-    touched.group(Some(&bytes), off(bytes.len() as u64), Some(&known));
-    assert!(!touched.are_clean(&keys(&["a"]), off(bytes.len() as u64 - 1)));
-    assert!(touched.are_clean(&keys(&["a"]), off(bytes.len() as u64)));
+fn h03_keys_are_dirty_until_their_whole_transaction_is_committed() {
+    let command_table = keyed::tests::sample_commands();
+    let mut dirty_keys = DirtyKeys::new(offset(0));
+    let bytes = encode_transaction(&[&["MULTI"], &["SET", "a", "1"], &["SET", "b", "1"], &["EXEC"]]);
+    dirty_keys.index_transaction(Some(&bytes), offset(bytes.len() as u64), Some(&command_table));
+    assert!(!dirty_keys.are_clean(&keys(&["a"]), offset(bytes.len() as u64 - 1)));
+    assert!(dirty_keys.are_clean(&keys(&["a"]), offset(bytes.len() as u64)));
 }
 
 #[test]
-fn h21_whatever_is_unclear_touches_everything() {
-    let known = keyed::tests::some();
-    let set = group(&[&["SET", "a", "1"]]);
-    let with_unclear = group(&[&["MULTI"], &["SET", "a", "1"], &["FLUSHALL"], &["EXEC"]]);
+fn h21_an_unclear_effect_touches_every_key() {
+    let command_table = keyed::tests::sample_commands();
+    let set = encode_transaction(&[&["SET", "a", "1"]]);
+    let with_unclear = encode_transaction(&[&["MULTI"], &["SET", "a", "1"], &["FLUSHALL"], &["EXEC"]]);
     for (bytes, commands) in [
-        (Some(&group(&[&["FLUSHALL"]])), Some(&known)),
-        (Some(&with_unclear), Some(&known)),
-        (None, Some(&known)),
+        (Some(&encode_transaction(&[&["FLUSHALL"]])), Some(&command_table)),
+        (Some(&with_unclear), Some(&command_table)),
+        (None, Some(&command_table)),
         (Some(&set), None),
     ] {
-        let mut touched = Touched::new(off(0));
-        touched.group(bytes.map(Vec::as_slice), off(50), commands);
-        assert!(!touched.are_clean(&keys(&["z"]), off(49)), "{bytes:?}");
-        assert!(touched.are_clean(&keys(&["z"]), off(50)));
+        let mut dirty_keys = DirtyKeys::new(offset(0));
+        dirty_keys.index_transaction(bytes.map(Vec::as_slice), offset(50), commands);
+        assert!(!dirty_keys.are_clean(&keys(&["z"]), offset(49)), "{bytes:?}");
+        assert!(dirty_keys.are_clean(&keys(&["z"]), offset(50)));
     }
 }
 
 #[test]
-fn what_is_not_all_shown_is_not_known_to_be_clean() {
+fn a_read_with_an_incomplete_head_is_never_clean() {
     let mut partial = head(&["MGET", "a", "b"]);
     partial.arg_count = 3;
     assert!(ReadKeys::of(&partial).is_some());
@@ -88,12 +99,16 @@ fn what_is_not_all_shown_is_not_known_to_be_clean() {
 }
 
 #[test]
-fn a_long_key_is_known_by_what_is_shown_of_it() {
-    let known = keyed::tests::some();
+fn a_long_key_is_identified_by_its_start() {
+    let command_table = keyed::tests::sample_commands();
     let long = "k".repeat(REQUEST_HEAD_ARG_BYTES_MAX + 500);
-    let mut touched = Touched::new(off(0));
-    touched.group(Some(&group(&[&["SET", &long, "1"]])), off(9), Some(&known));
-    assert!(!touched.are_clean(&keys(&[&long[..REQUEST_HEAD_ARG_BYTES_MAX]]), off(8)));
+    let mut dirty_keys = DirtyKeys::new(offset(0));
+    dirty_keys.index_transaction(
+        Some(&encode_transaction(&[&["SET", &long, "1"]])),
+        offset(9),
+        Some(&command_table),
+    );
+    assert!(!dirty_keys.are_clean(&keys(&[&long[..REQUEST_HEAD_ARG_BYTES_MAX]]), offset(8)));
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -109,7 +124,7 @@ fn catches_reads_that_do_not_ask_for_their_keys() {
 #[test]
 fn catches_unclear_effects_that_touch_nothing() {
     redoubt_env::planted::assert_catches(
-        "hold::touched::tests::h21_whatever_is_unclear_touches_everything",
+        "hold::touched::tests::h21_an_unclear_effect_touches_every_key",
         "h21_unclear_touches_nothing",
     );
 }
@@ -117,7 +132,7 @@ fn catches_unclear_effects_that_touch_nothing() {
 const NAMES: &[&str] = &["a", "b", "c", "d", "some longer key", ""];
 
 /// Generates the commands of a transaction, and whether all their keys are known.
-fn some_group() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
+fn any_transaction() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
     let name = || prop::sample::select(NAMES);
     let command = prop_oneof![
         4 => (name(), name()).prop_map(|(k, v)| (vec!["SET", k, v], true)),
@@ -127,12 +142,14 @@ fn some_group() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
         1 => name().prop_map(|k| (vec!["JSON.SET", k], false)),
     ];
     prop_oneof![
-        command.clone().prop_map(|(args, clear)| (vec![args], clear)),
+        command
+            .clone()
+            .prop_map(|(args, all_keys_known)| (vec![args], all_keys_known)),
         prop::collection::vec(command, 1..5).prop_map(|inner| {
-            let clear = inner.iter().all(|(_, clear)| *clear);
+            let all_keys_known = inner.iter().all(|(_, all_keys_known)| *all_keys_known);
             let inner = inner.into_iter().map(|(args, _)| args);
             let all = [vec!["MULTI"]].into_iter().chain(inner).chain([vec!["EXEC"]]);
-            (all.collect(), clear)
+            (all.collect(), all_keys_known)
         }),
     ]
 }
@@ -140,28 +157,28 @@ fn some_group() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
 proptest! {
     /// Compares the index with a full list of touched keys. A key must be dirty exactly when it has an uncommitted effect.
     #[test]
-    fn h21_what_is_called_clean_is_clean(
-        groups in prop::collection::vec(some_group(), 1..30),
+    fn h21_keys_that_are_reported_clean_are_clean(
+        transactions in prop::collection::vec(any_transaction(), 1..30),
         committed in 0u64..3000,
-        asked in prop::collection::vec(prop::sample::select(NAMES), 1..8),
+        read_keys in prop::collection::vec(prop::sample::select(NAMES), 1..8),
     ) {
-        let known = keyed::tests::some();
-        let (mut touched, mut end) = (Touched::new(off(0)), 0);
+        let command_table = keyed::tests::sample_commands();
+        let (mut dirty_keys, mut end) = (DirtyKeys::new(offset(0)), 0);
         let (mut last, mut everything) = (BTreeMap::<&str, u64>::new(), 0);
-        for (commands, clear) in &groups {
+        for (commands, all_keys_known) in &transactions {
             let slices: Vec<&[&str]> = commands.iter().map(Vec::as_slice).collect();
-            let bytes = group(&slices);
+            let bytes = encode_transaction(&slices);
             end += bytes.len() as u64;
-            touched.group(Some(&bytes), off(end), Some(&known));
+            dirty_keys.index_transaction(Some(&bytes), offset(end), Some(&command_table));
             for command in commands.iter().filter(|c| c[0] == "SET" || c[0] == "mset") {
                 last.extend(command[1..].iter().map(|name| (*name, end)));
             }
-            if !clear {
+            if !all_keys_known {
                 everything = end;
             }
         }
         let dirty = everything > committed
-            || asked.iter().any(|name| last.get(name).is_some_and(|end| *end > committed));
-        prop_assert_eq!(touched.are_clean(&keys(&asked), off(committed)), !dirty);
+            || read_keys.iter().any(|name| last.get(name).is_some_and(|end| *end > committed));
+        prop_assert_eq!(dirty_keys.are_clean(&keys(&read_keys), offset(committed)), !dirty);
     }
 }

@@ -1,40 +1,40 @@
 //! The takeover's pending step, and the state that passes from step to step.
 
-use crate::takeover::look::{Look, Past, Promotion};
-use crate::takeover::words::Attach;
+use crate::takeover::look::{LastWriter, Promotion, ServerState};
+use crate::takeover::words::CaptureStart;
 use redoubt_client::Grant;
 use redoubt_types::{BootTime, Offset, ReplId, RunId};
 
 /// An epoch that is held and does not serve yet.
 #[derive(Clone, Debug)]
-pub(super) struct Path {
+pub(super) struct HeldEpoch {
     pub(super) grant: Grant,
     /// The journal's state from the grant's response. It decides whether to resume.
-    pub(super) past: Past,
+    pub(super) last_writer: LastWriter,
 }
 
-impl Path {
+impl HeldEpoch {
     pub(super) fn promotion(&self, run_id: RunId) -> Promotion {
         Promotion {
             run_id,
-            replid: self.past.lineage.last().replid,
-            at: self.past.tail,
+            replid: self.last_writer.lineage.last().replid,
+            at: self.last_writer.tail,
         }
     }
 
-    pub(super) fn attach(&self, look: &Look) -> Attach {
-        Attach {
-            run_id: look.server.run_id,
-            under: self.past.lineage.last().replid,
-            at: self.past.tail,
-            overlap: look.overlap(self.past.tail),
+    pub(super) fn attach(&self, state: &ServerState) -> CaptureStart {
+        CaptureStart {
+            run_id: state.server.run_id,
+            under: self.last_writer.lineage.last().replid,
+            at: self.last_writer.tail,
+            overlap: state.overlap(self.last_writer.tail),
         }
     }
 }
 
 /// The server's last known position (link state, offset and replid), and when that position last changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Progress {
+pub(super) struct FeedProgress {
     pub(super) at: Option<(bool, Offset, ReplId)>,
     pub(super) since: BootTime,
 }
@@ -43,19 +43,19 @@ pub(super) struct Progress {
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
     Idle,
-    Looking,
-    Describing(Box<Look>),
+    Inspecting,
+    Describing(Box<ServerState>),
     Demoting,
-    Acquiring(Option<Past>),
-    Beginning(Path),
-    Preparing(Path, Box<Look>),
-    Feeding(Path, RunId, Progress),
-    RecordingSession(Path, Box<Look>),
-    Promoting(Path, Promotion),
+    Acquiring(Option<LastWriter>),
+    Beginning(HeldEpoch),
+    Preparing(HeldEpoch, Box<ServerState>),
+    Feeding(HeldEpoch, RunId, FeedProgress),
+    RecordingSession(HeldEpoch, Box<ServerState>),
+    Promoting(HeldEpoch, Promotion),
     /// Contains the server's state, and a flag that is true if a live master is being resumed.
-    Capturing(Path, Box<Look>, bool),
-    RecordingLineage(Path, RunId, ReplId),
-    AwaitingWall(Path, RunId, ReplId),
+    Capturing(HeldEpoch, Box<ServerState>, bool),
+    RecordingLineage(HeldEpoch, RunId, ReplId),
+    AwaitingWallClock(HeldEpoch, RunId, ReplId),
     Serving(RunId),
     Releasing(String, bool),
 }
@@ -63,10 +63,10 @@ pub(super) enum Phase {
 impl Phase {
     /// Whether the cell holds an epoch that serves or is about to.
     pub(super) fn holds_epoch(&self) -> bool {
-        let without = matches!(
+        let is_before_grant = matches!(
             self,
-            Phase::Idle | Phase::Looking | Phase::Describing(_) | Phase::Demoting | Phase::Acquiring(_)
+            Phase::Idle | Phase::Inspecting | Phase::Describing(_) | Phase::Demoting | Phase::Acquiring(_)
         );
-        !without && !matches!(self, Phase::Releasing(..))
+        !is_before_grant && !matches!(self, Phase::Releasing(..))
     }
 }

@@ -24,8 +24,8 @@ fn epoch(n: u64) -> Epoch {
 }
 
 /// Returns the state of a replica of the replay. Its process is `run`, and it was fed to `offset` under the replid `fed`.
-fn replica(run: u8, fed: u8, offset: u64) -> Look {
-    Look {
+fn replica(run: u8, fed: u8, offset: u64) -> ServerState {
+    ServerState {
         server: ServerInfo {
             run_id: run_id(run),
             version: (7, 0, 15),
@@ -61,18 +61,18 @@ fn replica(run: u8, fed: u8, offset: u64) -> Look {
 }
 
 /// Returns a master in process `run` that writes under `replid`. `second` is its previous replid and the offset of its promotion.
-fn master(run: u8, replid: u8, second: Option<(u8, u64)>, offset: u64) -> Look {
-    let mut look = replica(run, replid, offset);
-    let r = &mut look.replication;
+fn master(run: u8, replid: u8, second: Option<(u8, u64)>, offset: u64) -> ServerState {
+    let mut state = replica(run, replid, offset);
+    let r = &mut state.replication;
     r.role = Role::Master;
     (r.link_up, r.slave_repl_offset, r.master_host, r.master_port) = (false, None, None, None);
     r.replid2 = second.map(|(n, _)| id(n));
     r.second_offset = second.map(|(_, end)| Offset::new(end));
-    look
+    state
 }
 
-fn looked(look: Look) -> Event {
-    Event::Looked(Box::new(look))
+fn inspected(state: ServerState) -> Event {
+    Event::Looked(Box::new(state))
 }
 
 /// Returns a lineage of replids with their starting offsets. The n-th step belongs to epoch n.
@@ -98,31 +98,31 @@ fn record(e: u64, run: u8, at: u64) -> Option<SessionRecord> {
     })
 }
 
-fn past(session: Option<SessionRecord>, steps: &[(u8, u64)], tail: u64) -> Past {
-    Past {
+fn last_writer(session: Option<SessionRecord>, steps: &[(u8, u64)], tail: u64) -> LastWriter {
+    LastWriter {
         session,
         lineage: lineage(steps),
         tail: Offset::new(tail),
     }
 }
 
-fn described(past: Past) -> Event {
-    Event::Described(Box::new(past))
+fn described(last_writer: LastWriter) -> Event {
+    Event::Described(Box::new(last_writer))
 }
 
-fn granted(e: u64, past: Past) -> Event {
+fn granted(e: u64, last_writer: LastWriter) -> Event {
     Event::Granted(Box::new(Grant {
         epoch: epoch(e),
         position: Position {
-            tail: past.tail,
+            tail: last_writer.tail,
             tail_chain: Chain::EMPTY,
-            pending_end: past.tail,
+            pending_end: last_writer.tail,
             pending_chain: Chain::EMPTY,
             groups: 0,
             db: Db::default(),
         },
-        lineage: past.lineage,
-        session: past.session,
+        lineage: last_writer.lineage,
+        session: last_writer.session,
         previous_wall: WallTime::default(),
         previous_lease: Duration::ZERO,
         sent_at: BootTime::default(),
@@ -137,7 +137,7 @@ fn ended(reason: EndReason) -> Event {
 }
 
 /// Describes an action in a few words.
-fn brief(action: &Action) -> String {
+fn summarize(action: &Action) -> String {
     let short = |id: &ReplId| u8::from_str_radix(&id.as_str()[..2], 16).unwrap();
     match action {
         Action::Look => "look".into(),
@@ -158,7 +158,7 @@ fn brief(action: &Action) -> String {
 }
 
 /// Plays a table with a frozen clock. Each "wait" and "begin again" needs a `Done` line after it.
-fn play(core: &mut Takeover, table: Vec<(Event, &str)>) {
+fn run_table(core: &mut Takeover, table: Vec<(Event, &str)>) {
     let t = Moment {
         now: BootTime::default(),
         wall: WallTime::from_ms(1_000_000),
@@ -166,7 +166,7 @@ fn play(core: &mut Takeover, table: Vec<(Event, &str)>) {
     for (n, (event, want)) in table.into_iter().enumerate() {
         let shown = format!("{event:?}");
         let action = core.step(event, t);
-        assert_eq!(brief(&action), want, "line {n}: {shown:.300} -> {action}");
+        assert_eq!(summarize(&action), want, "line {n}: {shown:.300} -> {action}");
     }
 }
 
@@ -176,12 +176,12 @@ fn core() -> Takeover {
 
 /// Returns the table of a takeover at an empty journal, up to serving epoch 1 under replid 2.
 fn first_start() -> Vec<(Event, &'static str)> {
-    let empty = || past(None, &[(1, 0)], 0);
+    let empty = || last_writer(None, &[(1, 0)], 0);
     vec![
         (Event::Started, "look"),
-        (looked(replica(50, 1, 0)), "acquire"),
+        (inspected(replica(50, 1, 0)), "acquire"),
         (granted(1, empty()), "look"),
-        (looked(replica(50, 1, 0)), "prepare"),
+        (inspected(replica(50, 1, 0)), "prepare"),
         (Event::Done, "record session 1 at 0"),
         (Event::Done, "promote 1 at 0"),
         (
@@ -194,34 +194,34 @@ fn first_start() -> Vec<(Event, &'static str)> {
 }
 
 #[test]
-fn the_first_start_of_an_empty_cluster_is_the_one_way() {
-    play(&mut core(), first_start());
+fn the_first_start_of_an_empty_cluster_takes_every_step() {
+    run_table(&mut core(), first_start());
 }
 
 #[test]
 fn a_killed_master_comes_back_as_a_replica_and_is_fed_to_the_tail() {
     let mut core = core();
-    play(&mut core, first_start());
-    let now = || past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    run_table(&mut core, first_start());
+    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
     let mut unlinked = replica(51, 2, 100);
     unlinked.replication.link_up = false;
-    play(
+    run_table(
         &mut core,
         vec![
             (ended(EndReason::ServerChanged("run_id".into())), "begin again"),
             (Event::Done, "look"),
             (Event::Failed("connection refused".into()), "wait"),
             (Event::Done, "look"),
-            (looked(unlinked), "wait"),
+            (inspected(unlinked), "wait"),
             (Event::Done, "look"),
-            (looked(replica(51, 2, 100)), "acquire"),
+            (inspected(replica(51, 2, 100)), "acquire"),
             (granted(2, now()), "look"),
-            (looked(replica(51, 2, 400)), "prepare"),
+            (inspected(replica(51, 2, 400)), "prepare"),
             (Event::Done, "wait"),
             (Event::Done, "look"),
-            (looked(replica(51, 2, 499)), "wait"),
+            (inspected(replica(51, 2, 499)), "wait"),
             (Event::Done, "look"),
-            (looked(replica(51, 2, 500)), "record session 2 at 500"),
+            (inspected(replica(51, 2, 500)), "record session 2 at 500"),
             (Event::Done, "promote 2 at 500"),
             (
                 Event::Promoted(Box::new(master(51, 3, Some((2, 500)), 500))),
@@ -235,24 +235,24 @@ fn a_killed_master_comes_back_as_a_replica_and_is_fed_to_the_tail() {
 
 #[test]
 fn a_restarted_proxy_resumes_its_live_master() {
-    let now = || past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    play(
+    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    run_table(
         &mut core(),
         vec![
             (Event::Started, "look"),
-            (looked(master(50, 2, Some((1, 0)), 520)), "describe"),
+            (inspected(master(50, 2, Some((1, 0)), 520)), "describe"),
             (described(now()), "acquire"),
             (
                 Event::LeaseHeld(Duration::from_millis(2500), "cell-1".into()),
                 "wait",
             ),
             (Event::Done, "look"),
-            (looked(master(50, 2, Some((1, 0)), 530)), "describe"),
+            (inspected(master(50, 2, Some((1, 0)), 530)), "describe"),
             (described(now()), "acquire"),
             (granted(2, now()), "look"),
             // The 40 bytes of backlog reach back to offset 490, which is 10 bytes before the tail.
             (
-                looked(master(50, 2, Some((1, 0)), 530)),
+                inspected(master(50, 2, Some((1, 0)), 530)),
                 "capture 2 at 500 overlap 10",
             ),
             (Event::Captured(id(2)), "record session 2 at 500"),
@@ -263,16 +263,16 @@ fn a_restarted_proxy_resumes_its_live_master() {
 
 #[test]
 fn a_proxy_killed_before_the_lineage_record_resumes_by_the_second_replid() {
-    let now = || past(record(1, 50, 500), &[(1, 0), (2, 0)], 500);
-    play(
+    let now = || last_writer(record(1, 50, 500), &[(1, 0), (2, 0)], 500);
+    run_table(
         &mut core(),
         vec![
             (Event::Started, "look"),
-            (looked(master(50, 3, Some((2, 500)), 514)), "describe"),
+            (inspected(master(50, 3, Some((2, 500)), 514)), "describe"),
             (described(now()), "acquire"),
             (granted(2, now()), "look"),
             (
-                looked(master(50, 3, Some((2, 500)), 514)),
+                inspected(master(50, 3, Some((2, 500)), 514)),
                 "capture 2 at 500 overlap 26",
             ),
             (Event::Captured(id(3)), "record session 2 at 500"),
@@ -285,27 +285,27 @@ fn a_proxy_killed_before_the_lineage_record_resumes_by_the_second_replid() {
 #[test]
 fn resuming_is_decided_by_the_grants_own_record() {
     // Another cell took over between the description and the grant, so the record names that cell's server.
-    let before = past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    let after = past(record(2, 60, 500), &[(1, 0), (2, 0), (9, 500)], 700);
-    play(
+    let before = last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    let after = last_writer(record(2, 60, 500), &[(1, 0), (2, 0), (9, 500)], 700);
+    run_table(
         &mut core(),
         vec![
             (Event::Started, "look"),
-            (looked(master(50, 2, Some((1, 0)), 520)), "describe"),
+            (inspected(master(50, 2, Some((1, 0)), 520)), "describe"),
             (described(before), "acquire"),
             (granted(3, after), "look"),
-            (looked(master(50, 2, Some((1, 0)), 520)), "demote"),
+            (inspected(master(50, 2, Some((1, 0)), 520)), "demote"),
             (Event::Done, "look"),
         ],
     );
 }
 
 #[test]
-fn a_resume_that_is_not_continued_demotes() {
-    let now = || past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    let live = || looked(master(50, 2, Some((1, 0)), 600));
+fn a_master_that_refuses_capture_is_demoted() {
+    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    let live = || inspected(master(50, 2, Some((1, 0)), 600));
     let mut core = core();
-    play(
+    run_table(
         &mut core,
         vec![
             (Event::Started, "look"),
@@ -318,20 +318,20 @@ fn a_resume_that_is_not_continued_demotes() {
             (live(), "describe"),
             (described(now()), "demote"),
             (Event::Done, "look"),
-            (looked(replica(50, 2, 500)), "acquire"),
+            (inspected(replica(50, 2, 500)), "acquire"),
             (granted(3, now()), "look"),
-            (looked(replica(50, 2, 500)), "prepare"),
+            (inspected(replica(50, 2, 500)), "prepare"),
             (Event::Done, "record session 3 at 500"),
         ],
     );
 }
 
 #[test]
-fn capture_that_is_lost_leads_to_the_replay_and_back() {
+fn a_master_is_demoted_after_capture_is_lost() {
     let mut core = core();
-    play(&mut core, first_start());
-    let now = || past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    play(
+    run_table(&mut core, first_start());
+    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    run_table(
         &mut core,
         vec![
             (
@@ -339,7 +339,7 @@ fn capture_that_is_lost_leads_to_the_replay_and_back() {
                 "begin again",
             ),
             (Event::Done, "look"),
-            (looked(master(50, 2, Some((1, 0)), 9000)), "describe"),
+            (inspected(master(50, 2, Some((1, 0)), 9000)), "describe"),
             (described(now()), "demote"),
         ],
     );
@@ -347,8 +347,8 @@ fn capture_that_is_lost_leads_to_the_replay_and_back() {
 
 #[test]
 fn a_stale_or_diverged_master_that_the_lineage_knows_is_demoted() {
-    let now = || past(record(2, 60, 500), &[(1, 0), (2, 0), (3, 500)], 700);
-    for (what, look) in [
+    let now = || last_writer(record(2, 60, 500), &[(1, 0), (2, 0), (3, 500)], 700);
+    for (case, state) in [
         ("the old master, alive", master(50, 2, Some((1, 0)), 650)),
         (
             "the old master, restarted from its RDB",
@@ -361,9 +361,9 @@ fn a_stale_or_diverged_master_that_the_lineage_knows_is_demoted() {
         ),
     ] {
         let mut core = core();
-        play(
+        run_table(
             &mut core,
-            vec![(Event::Started, "look"), (looked(look), "describe")],
+            vec![(Event::Started, "look"), (inspected(state), "describe")],
         );
         let action = core.step(
             described(now()),
@@ -372,26 +372,26 @@ fn a_stale_or_diverged_master_that_the_lineage_knows_is_demoted() {
                 wall: WallTime::default(),
             },
         );
-        assert_eq!(brief(&action), "demote", "{what}");
+        assert_eq!(summarize(&action), "demote", "{case}");
     }
 }
 
 #[test]
 fn a_foreign_master_is_left_as_it_is() {
-    let now = || past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
     let mut core = core();
-    play(
+    run_table(
         &mut core,
         vec![
             (Event::Started, "look"),
-            (looked(master(70, 90, None, 12345)), "describe"),
+            (inspected(master(70, 90, None, 12345)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),
             // The session record names this server's run_id. It is still refused, because the lineage has neither of its replids.
-            (looked(master(50, 90, Some((91, 10)), 12345)), "describe"),
+            (inspected(master(50, 90, Some((91, 10)), 12345)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),
-            (looked(master(70, 90, None, 12345)), "describe"),
+            (inspected(master(70, 90, None, 12345)), "describe"),
         ],
     );
     let action = core.step(
@@ -411,21 +411,21 @@ fn a_foreign_master_is_left_as_it_is() {
 }
 
 #[test]
-fn a_replica_of_somebody_else_is_ours_only_if_its_history_is() {
-    let now = || past(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    let elsewhere = |fed| {
-        let mut look = replica(50, fed, 300);
-        look.replication.master_port = Some(6379);
-        look
+fn another_masters_replica_is_demoted_only_if_its_history_is_known() {
+    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    let replica_of_other_master = |fed| {
+        let mut state = replica(50, fed, 300);
+        state.replication.master_port = Some(6379);
+        state
     };
-    play(
+    run_table(
         &mut core(),
         vec![
             (Event::Started, "look"),
-            (looked(elsewhere(90)), "describe"),
+            (inspected(replica_of_other_master(90)), "describe"),
             (described(now()), "refused"),
             (Event::Done, "look"),
-            (looked(elsewhere(2)), "describe"),
+            (inspected(replica_of_other_master(2)), "describe"),
             (described(now()), "demote"),
         ],
     );
@@ -444,7 +444,7 @@ fn a_server_older_than_7_0_is_refused_with_the_reason() {
         },
     );
     let action = core.step(
-        looked(old),
+        inspected(old),
         Moment {
             now: BootTime::default(),
             wall: WallTime::default(),
@@ -460,13 +460,13 @@ fn a_server_older_than_7_0_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_fence_midway_leads_back_to_the_start() {
+fn being_fenced_midway_restarts_the_takeover() {
     let whole = first_start();
     for upto in 3..=whole.len() - 1 {
         let mut core = core();
-        play(&mut core, whole[..upto].to_vec());
+        run_table(&mut core, whole[..upto].to_vec());
         assert!(core.holds_epoch(), "after {upto} lines");
-        play(
+        run_table(
             &mut core,
             vec![
                 (Event::Fenced("epoch 2 exists".into()), "wait"),
@@ -480,8 +480,8 @@ fn a_fence_midway_leads_back_to_the_start() {
 #[test]
 fn a_record_that_may_have_been_lost_is_made_again() {
     let mut core = core();
-    play(&mut core, first_start()[..5].to_vec());
-    play(
+    run_table(&mut core, first_start()[..5].to_vec());
+    run_table(
         &mut core,
         vec![
             (Event::Failed("unavailable".into()), "record session 1 at 0"),
@@ -498,20 +498,23 @@ fn a_record_that_may_have_been_lost_is_made_again() {
 }
 
 #[test]
-fn failures_in_a_row_are_put_off_longer_and_longer() {
+fn repeated_failures_lengthen_the_pause() {
     let mut core = core();
     let mut pauses = Vec::new();
     for _ in 0..9 {
-        play(
+        run_table(
             &mut core,
-            vec![(Event::Started, "look"), (looked(replica(50, 1, 0)), "acquire")],
+            vec![
+                (Event::Started, "look"),
+                (inspected(replica(50, 1, 0)), "acquire"),
+            ],
         );
         let t = Moment {
             now: BootTime::default(),
             wall: WallTime::default(),
         };
-        core.step(granted(1, past(None, &[(1, 0)], 0)), t);
-        core.step(looked(replica(50, 1, 0)), t);
+        core.step(granted(1, last_writer(None, &[(1, 0)], 0)), t);
+        core.step(inspected(replica(50, 1, 0)), t);
         let Action::Wait { pause, .. } = core.step(Event::Failed("?".into()), t) else {
             panic!()
         };

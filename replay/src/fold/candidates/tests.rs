@@ -13,28 +13,32 @@ fn upstream(host: &str, address: &str, is_master: bool) -> Upstream {
     }
 }
 
-fn servers<'a>(network: &'a str, own: &[(&str, bool)], upstreams: &[Upstream]) -> Servers<'a> {
+fn servers<'a>(network: &'a str, own: &[(&str, bool)], upstreams: &[Upstream]) -> KnownServers<'a> {
     let own = own.iter().map(|&(address, showed_password)| Follower {
         address: address.to_owned(),
         is_online: true,
         showed_password,
     });
-    Servers {
+    KnownServers {
         network,
-        own: own.collect(),
+        own_replicas: own.collect(),
         upstreams: upstreams.to_vec(),
     }
 }
 
 /// Lists the candidates, each with `+` if it gets the password.
-fn order(servers: &Servers<'_>, others: &[&str]) -> Vec<String> {
+fn order(servers: &KnownServers<'_>, others: &[&str]) -> Vec<String> {
     let others: Vec<_> = others.iter().map(|&other| other.to_owned()).collect();
-    let shown = |c: Candidate| format!("{c}{}", if c.is_trusted { "+" } else { "" });
-    servers.candidates(&others).into_iter().map(shown).collect()
+    let format_candidate = |c: Candidate| format!("{c}{}", if c.is_trusted { "+" } else { "" });
+    servers
+        .candidates(&others)
+        .into_iter()
+        .map(format_candidate)
+        .collect()
 }
 
 #[test]
-fn h28_only_a_configured_address_and_a_replica_that_showed_the_password_get_it() {
+fn h28_only_configured_addresses_and_authenticated_replicas_get_the_password() {
     let cells = [
         upstream("a", "127.0.0.1:7209", true),
         upstream("b", SERVER, false),
@@ -66,10 +70,10 @@ fn h28_only_a_configured_address_and_a_replica_that_showed_the_password_get_it()
 }
 
 #[test]
-fn the_replay_beside_the_master_gets_the_turn_while_the_standby_is_down() {
+fn the_masters_replay_compacts_while_the_standby_is_down() {
     let cells = [upstream("a", SERVER, true)];
     assert_eq!(servers("a", &[], &cells).load(), 0);
-    assert_eq!(servers("b", &[], &cells).load(), LAST_RESORT);
+    assert_eq!(servers("b", &[], &cells).load(), LAST_RESORT_LOAD);
     assert_eq!(order(&servers("b", &[], &cells), &[]), [""; 0]);
     assert_eq!(
         servers("b", &[], &[upstream("a", "redis-a:7201", true)]).load(),

@@ -39,7 +39,7 @@ fn specification(flags: &str, begin: &str, find: &str) -> String {
 }
 
 /// Returns some of the key specifications of Redis 7.0.
-pub(in super::super) fn keys() -> Keys {
+pub(in super::super) fn keys() -> KeySpecs {
     const ONE: &str = "lastkey 0 keystep 1 limit 0";
     const REST: &str = "lastkey -1 keystep 1 limit 0";
     let command = |name: &str, specifications: &[String], subcommands: &str| {
@@ -48,7 +48,7 @@ pub(in super::super) fn keys() -> Keys {
     };
     let first = |flags: &str| specification(flags, "index 1", ONE);
     let second = |flags: &str| specification(flags, "index 2", ONE);
-    let group = command("xgroup|create", &[second("RW insert")], "");
+    let xgroup_create = command("xgroup|create", &[second("RW insert")], "");
     let from = |index: &str, find: &str| specification("RO access", index, find);
     let all = [
         command("set", &[first("RW access update variable_flags")], ""),
@@ -99,17 +99,17 @@ pub(in super::super) fn keys() -> Keys {
             )],
             "",
         ),
-        command("xgroup", &[], &group),
+        command("xgroup", &[], &xgroup_create),
     ];
-    Keys::of(&Value::Array(value(&mut all.join(" ").split_whitespace())))
+    KeySpecs::from_command_reply(&Value::Array(value(&mut all.join(" ").split_whitespace())))
 }
 
 #[test]
-fn keys_are_where_the_server_says() {
+fn key_specifications_locate_the_keys() {
     let keys = keys();
-    let of = |command: &str| {
+    let keys_in = |command: &str| {
         let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-        let named = keys.named(&args)?;
+        let named = keys.keys_of(&args)?;
         let shown = named.iter().map(|key| {
             let mark = if key.is_written { "!" } else { "" };
             format!("{}{mark}", key.name.escape_ascii())
@@ -133,7 +133,7 @@ fn keys_are_where_the_server_says() {
             "l w_ v_ d!",
         ),
     ] {
-        assert_eq!(of(command).as_deref(), Some(expected), "{command}");
+        assert_eq!(keys_in(command).as_deref(), Some(expected), "{command}");
     }
     for unknown in [
         "NEW.COMMAND a",
@@ -142,14 +142,17 @@ fn keys_are_where_the_server_says() {
         "ZUNIONSTORE d x a",
         "SET",
     ] {
-        assert_eq!(of(unknown), None, "{unknown}");
+        assert_eq!(keys_in(unknown), None, "{unknown}");
     }
 }
 
 #[test]
-fn a_server_that_tells_no_places_is_not_taken_for_one_without_keys() {
+fn keys_are_unknown_without_key_specifications() {
     let old = Value::Array(vec![Value::Array(value(
         &mut "set -3 [ write ] 1 1 1".split_whitespace(),
     ))]);
-    assert_eq!(Keys::of(&old).named(&[b"SET", b"a", b"b"]), None);
+    assert_eq!(
+        KeySpecs::from_command_reply(&old).keys_of(&[b"SET", b"a", b"b"]),
+        None
+    );
 }

@@ -6,7 +6,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::catalog::{Catalog, member_to};
+use crate::catalog::{Catalog, member_to_wire};
 use crate::storage::SeedMember;
 use redoubt_proto::v1::{JoinRequest, JournalCopy, ListedJournal, Member};
 use redoubt_types::{JournalName, NodeId};
@@ -32,12 +32,12 @@ pub(in crate::server) enum Plan {
     Done,
     /// Nothing can be done now, for this reason.
     Wait(String),
-    Align(Alignment),
+    Align(MemberSync),
 }
 
 /// The requests that bring a journal's members one step nearer to the wanted voters.
 #[derive(Debug, PartialEq)]
-pub(in crate::server) struct Alignment {
+pub(in crate::server) struct MemberSync {
     pub(in crate::server) cluster_id: String,
     pub(in crate::server) leader: Member,
     pub(in crate::server) voters: Vec<Member>,
@@ -52,17 +52,20 @@ impl Voter {
 
     /// Returns the member that should represent this node in a journal. If the node reports no copy, it returns the node's entry in
     /// `members`.
-    fn wanted(&self, number: u64, members: &[Member]) -> Option<Member> {
+    fn wanted_member(&self, number: u64, members: &[Member]) -> Option<Member> {
         if let Some(copy) = self.copy(number) {
             return Some(Member {
                 node_id: copy.node_id,
-                ..member_to(&self.member)
+                ..member_to_wire(&self.member)
             });
         }
-        let mut here = members
+        let mut same_address = members
             .iter()
             .filter(|m| m.name == self.member.name && m.address == self.member.address);
-        here.next().filter(|_| here.next().is_none()).cloned()
+        same_address
+            .next()
+            .filter(|_| same_address.next().is_none())
+            .cloned()
     }
 
     fn why_no_copy(&self, number: u64) -> String {
@@ -87,16 +90,16 @@ impl Survey {
     }
 
     /// Whether the voter `node` answered.
-    pub(in crate::server) fn has_heard(&self, node: NodeId) -> bool {
+    pub(in crate::server) fn has_responded(&self, node: NodeId) -> bool {
         self.voters
             .iter()
             .any(|voter| voter.member.node == node && voter.journals.is_some())
     }
 
     /// Returns the reason why a responding voter has no open copy of the journal, if there is such a voter.
-    pub(super) fn straggler(&self, number: u64) -> Option<String> {
-        let mut answered = self.voters.iter().filter(|voter| voter.journals.is_some());
-        answered
+    pub(super) fn missing_copy_reason(&self, number: u64) -> Option<String> {
+        let mut responding = self.voters.iter().filter(|voter| voter.journals.is_some());
+        responding
             .find(|voter| voter.copy(number).is_none())
             .map(|voter| voter.why_no_copy(number))
     }
@@ -110,7 +113,7 @@ impl Survey {
     ///
     /// Former voters get no more catalog updates, so they must not be a journal's majority. A voter that does not respond may be removed
     /// despite that rule. It must stay only if later surveys could not find the journal without it.
-    pub(in crate::server) fn depends_on(&self, leaving: NodeId) -> Option<&JournalName> {
+    pub(in crate::server) fn journal_depending_on(&self, leaving: NodeId) -> Option<&JournalName> {
         let depends = |number: u64| {
             let members = self
                 .best_copy(number)
@@ -118,7 +121,7 @@ impl Survey {
                 .unwrap_or_default();
             let staying = self.voters.iter().filter(|voter| voter.member.node != leaving);
             let staying: Vec<_> = staying
-                .filter_map(|voter| voter.wanted(number, &members.nodes))
+                .filter_map(|voter| voter.wanted_member(number, &members.nodes))
                 .collect();
             members.configs.is_empty()
                 || members.configs.iter().any(|config| {
@@ -126,7 +129,7 @@ impl Survey {
                         .iter()
                         .filter(|m| config.voters.contains(&m.node_id))
                         .count();
-                    votes == 0 || (2 * votes < config.voters.len() && self.has_heard(leaving))
+                    votes == 0 || (2 * votes < config.voters.len() && self.has_responded(leaving))
                 })
         };
         let is_seeded = |number| {
@@ -177,7 +180,7 @@ impl Survey {
 
     fn decide(&self, number: u64) -> Result<Plan, String> {
         let creating = || {
-            self.straggler(number)
+            self.missing_copy_reason(number)
                 .unwrap_or_else(|| "it is being created".to_owned())
         };
         let entry = self.catalog.journals().get(&number);
@@ -192,10 +195,10 @@ impl Survey {
         ) = self.best_copy(number)
         else {
             return Err(self
-                .straggler(number)
+                .missing_copy_reason(number)
                 .unwrap_or_else(|| "no node that answers is a member".to_owned()));
         };
-        let wanted = |voter: &Voter| voter.wanted(number, &membership.nodes);
+        let wanted = |voter: &Voter| voter.wanted_member(number, &membership.nodes);
         let mut voters: Vec<_> = self.voters.iter().filter_map(wanted).collect();
         let is_missing = |voter: &&Voter| wanted(voter).is_none_or(|m| m.node_id == voter.member.node.get());
         let missing = self
@@ -230,10 +233,10 @@ impl Survey {
         if best.membership_committed && all_vote && membership.nodes == voters {
             // Still check for missing copies. A node that replaced another at the same address looks like a member, even without a copy.
             return missing
-                .or_else(|| self.straggler(number))
+                .or_else(|| self.missing_copy_reason(number))
                 .map_or(Ok(Plan::Done), Err);
         }
-        Ok(Plan::Align(Alignment {
+        Ok(Plan::Align(MemberSync {
             cluster_id: cluster_id.clone(),
             leader: best.leader.clone().ok_or("it has no leader")?,
             joins: self.voters.iter().filter_map(join).collect(),

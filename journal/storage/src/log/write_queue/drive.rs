@@ -1,9 +1,9 @@
 //! Schedules the processing of the queue under [`Execution::Threads`](crate::Execution::Threads).
 //!
 //! A busy log keeps its thread and waits there for the next operation, so an append costs one wake-up and no timer. Any other log releases
-//! its thread at once. A timer then wakes it to write its mark and the file `end`.
+//! its thread at once. A timer then wakes it to write its mark and the file `finish`.
 
-use super::{Core, Op};
+use super::{Op, WriteQueue};
 use crate::mutex::lock;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
@@ -12,38 +12,38 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// The interval between updates of the file `end`. Each update costs two syncs.
-const TESTIFY_EVERY: Duration = Duration::from_secs(1);
+/// The interval between updates of the file `finish`. Each update costs two syncs.
+const UPDATE_END_FILE_EVERY: Duration = Duration::from_secs(1);
 /// The interval between sweeps, which evict old records from the cache. A record stays for one to two intervals.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
-struct Driver {
-    core: Arc<Core>,
+struct QueueWorker {
+    core: Arc<WriteQueue>,
     env: Env,
     last_operation: BootTime,
     /// When the wait for the next sweep began, or `None` if there is no memory to free.
     unswept_since: Option<BootTime>,
 }
 
-impl Core {
+impl WriteQueue {
     /// Lets workers process the queue from now on, until the storage is closed or abandoned.
-    pub(crate) fn drive(self: &Arc<Self>, env: &Env) -> io::Result<()> {
-        let mut driver = Some(Driver {
+    pub(crate) fn start_worker(self: &Arc<Self>, env: &Env) -> io::Result<()> {
+        let mut worker = Some(QueueWorker {
             core: self.clone(),
             env: env.clone(),
             last_operation: env.now(),
             unswept_since: None,
         });
-        self.duties.write.assign(move || {
-            let next = driver.as_mut()?.work();
+        self.jobs.write.assign(move || {
+            let next = worker.as_mut()?.run_due_work();
             // The queue owns this job, and the job holds a reference to the queue. Break that cycle, or neither would be freed.
-            if let Some(ended) = driver.take_if(|driver| driver.core.is_over()) {
-                ended.core.end();
+            if let Some(ended) = worker.take_if(|worker| worker.core.should_stop()) {
+                ended.core.finish();
                 return None;
             }
             next
         })?;
-        self.duties.write.wake();
+        self.jobs.write.wake();
         Ok(())
     }
 
@@ -56,20 +56,20 @@ impl Core {
         lock(&self.shared).cache.sweep()
     }
 
-    /// Blocks background work for `how_long`. If the storage ends meanwhile, it returns `false` at once.
-    pub(crate) fn pause(&self, how_long: Duration) -> bool {
-        let goes_on = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
+    /// Blocks background work for `duration`. If the storage ends meanwhile, it returns `false` at once.
+    pub(crate) fn pause(&self, duration: Duration) -> bool {
+        let is_running = |queue: &mut super::Queue| !queue.abandoned && !self.is_closed();
         let waited = self
             .ended
-            .wait_timeout_while(lock(&self.queue), how_long, goes_on);
+            .wait_timeout_while(lock(&self.queue), duration, is_running);
         waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
-    fn is_over(&self) -> bool {
+    fn should_stop(&self) -> bool {
         self.has_ended() || lock(&self.io).is_none()
     }
 
-    fn end(&self) {
+    fn finish(&self) {
         lock(&self.io).take();
         self.closed.store(true, Ordering::SeqCst);
         // This call takes the queue's lock. After it, each `pause` has either seen the end, or is waiting and gets the notification.
@@ -83,29 +83,31 @@ impl Core {
     }
 }
 
-impl Driver {
+impl QueueWorker {
     /// Does all work that is due. Returns the time until more work is due, assuming that no operation arrives.
-    fn work(&mut self) -> Option<Duration> {
+    fn run_due_work(&mut self) -> Option<Duration> {
         let core = self.core.clone();
         while !core.has_ended() {
             // `Op::Committed` does not count as activity. It may have waited in the queue, and must not delay the mark again.
-            if core.turn_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
+            if core.process_batch_counting(|op| !matches!(op, Op::Committed { .. })) > 0 {
                 self.last_operation = self.env.now();
                 self.unswept_since.get_or_insert(self.last_operation);
-            } else if self.until_quiet().is_zero() {
-                core.idle();
+            } else if self.time_until_idle().is_zero() {
+                core.write_mark();
                 // A commit that arrived meanwhile must not cause a second mark at once.
                 self.last_operation = self.env.now();
             }
-            core.testify(TESTIFY_EVERY);
+            core.update_end_file(UPDATE_END_FILE_EVERY);
             let next_sweep = self.sweep_if_due();
             if !lock(&core.queue).ops.is_empty() {
                 continue;
             }
             let (due_in, is_busy) = match &lock(&core.io).as_ref()?.writer {
                 _ if core.failed.borrow().is_some() => return None,
-                writer if writer.wants_mark() => (self.until_quiet(), writer.is_busy()),
-                writer if writer.wants_witness() => (writer.testimony_due_in(TESTIFY_EVERY), false),
+                writer if writer.wants_mark() => (self.time_until_idle(), writer.is_busy()),
+                writer if writer.is_end_file_behind() => {
+                    (writer.end_file_due_in(UPDATE_END_FILE_EVERY), false)
+                }
                 _ => return next_sweep,
             };
             if !is_busy {
@@ -116,9 +118,9 @@ impl Driver {
         None
     }
 
-    fn until_quiet(&self) -> Duration {
-        let quiet_for = self.env.now().since(self.last_operation);
-        self.core.options.idle_after.saturating_sub(quiet_for)
+    fn time_until_idle(&self) -> Duration {
+        let idle_for = self.env.now().since(self.last_operation);
+        self.core.options.idle_after.saturating_sub(idle_for)
     }
 
     /// Returns how soon the next sweep is due.
@@ -128,7 +130,7 @@ impl Driver {
             self.unswept_since = self.core.sweep().then_some(now);
             // The metadata store can fail only while the log is in use, so it is enough to check it here.
             if self.core.metadata_needs_revival() {
-                self.core.duties.revive.wake();
+                self.core.jobs.reopen_metadata.wake();
             }
         }
         Some(SWEEP_EVERY.saturating_sub(now.since(self.unswept_since?)))

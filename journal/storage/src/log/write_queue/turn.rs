@@ -1,6 +1,6 @@
 //! Processes one batch of operations: performs each on disk, and decides when it completes.
 
-use super::{Core, Done, Io, Op};
+use super::{Done, Op, WriteQueue, WriterState};
 use crate::files::end::END;
 use crate::files::metadata;
 use crate::files::persisted::{IDENTITY, VOTE, encode_identity, encode_vote};
@@ -10,37 +10,37 @@ use crate::record::error::Failure;
 use crate::record::model::LogId;
 use std::sync::atomic::Ordering;
 
-type Answer = (Done, Result<(), Failure>);
+type Completion = (Done, Result<(), Failure>);
 
 /// Performs `ops` and makes them durable. Returns their callbacks and results, in order.
-pub(super) fn work_off(core: &Core, io: &mut Option<Io>, ops: Vec<Op>) -> Vec<Answer> {
-    let mut turn = Turn {
+pub(super) fn process_ops(core: &WriteQueue, io: &mut Option<WriterState>, ops: Vec<Op>) -> Vec<Completion> {
+    let mut run = BatchRun {
         core,
         waiting: Vec::new(),
-        answers: Vec::new(),
+        completions: Vec::new(),
         number: 0,
     };
     for op in ops {
-        turn.op(io, op);
+        run.perform(io, op);
     }
     if let Some(open) = io.as_mut() {
-        turn.settle(&mut open.writer);
+        run.flush_and_complete(&mut open.writer);
     }
-    turn.answers
+    run.completions
 }
 
 /// A batch in progress.
-struct Turn<'a> {
-    core: &'a Core,
+struct BatchRun<'a> {
+    core: &'a WriteQueue,
     /// The callbacks that wait for the next sync.
     waiting: Vec<Done>,
-    answers: Vec<Answer>,
+    completions: Vec<Completion>,
     /// The cache's sequence number of the last record that was passed to the writer.
     number: u64,
 }
 
-impl Turn<'_> {
-    fn op(&mut self, slot: &mut Option<Io>, op: Op) {
+impl BatchRun<'_> {
+    fn perform(&mut self, slot: &mut Option<WriterState>, op: Op) {
         let failed = self.core.failed.borrow().clone();
         let op = match op {
             // Close even after a failure, because the process may continue and the background work must end.
@@ -49,8 +49,8 @@ impl Turn<'_> {
         };
         let (Some(io), None) = (slot.as_mut(), &failed) else {
             let failure = failed.unwrap_or_else(|| self.core.closed());
-            if let Some(done) = op.done() {
-                self.answers.push((done, Err(failure)));
+            if let Some(done) = op.into_callback() {
+                self.completions.push((done, Err(failure)));
             }
             return;
         };
@@ -77,37 +77,42 @@ impl Turn<'_> {
                 io.writer.truncate(first_removed);
                 self.waiting.push(done);
             }
-            Op::Begin { trimmed, state, done } => self.begin(io, trimmed, state, done),
+            Op::Trim { trimmed, state, done } => self.trim(io, trimmed, state, done),
             Op::Committed { end } => io.writer.set_committed(end),
-            Op::Keep { key, value } => {
+            Op::PutMetadata { key, value } => {
                 if let Err(error) = io.metadata.put(&key, &value) {
                     tracing::warn!(%error, "the metadata can't be written: what it lacks is rebuilt");
                 }
             }
-            Op::Forget { key } => {
+            Op::RemoveMetadata { key } => {
                 if let Err(error) = io.metadata.remove(&key) {
                     tracing::warn!(%error, "the metadata can't be written: what it has too much takes room");
                 }
             }
-            Op::ForgetBetween { from, to } => metadata::forget_between(&*io.metadata, &from, &to),
-            Op::Vote(vote, done) => self.slots(io, done, |io| io.vote.save(&encode_vote(Some(vote)))),
+            Op::RemoveMetadataRange { from, to } => metadata::remove_between(&*io.metadata, &from, &to),
+            Op::Vote(vote, done) => self.save_slots(io, done, |io| io.vote.save(&encode_vote(Some(vote)))),
             Op::Identity(identity, done) => {
-                self.slots(io, done, |io| io.identity.save(&encode_identity(&identity)));
+                self.save_slots(io, done, |io| io.identity.save(&encode_identity(&identity)));
             }
-            Op::CheckSlots(answer) => self.check_slots(io, answer),
+            Op::CheckSlots(callback) => self.check_slots(io, callback),
             Op::Close(done) => self.close(slot, done),
         }
     }
 
     /// Saves the vote or the identity, but only after all earlier operations are durable.
-    fn slots(&mut self, io: &mut Io, done: Done, save: impl FnOnce(&mut Io) -> Result<(), Failure>) {
-        self.settle(&mut io.writer);
+    fn save_slots(
+        &mut self,
+        io: &mut WriterState,
+        done: Done,
+        save: impl FnOnce(&mut WriterState) -> Result<(), Failure>,
+    ) {
+        self.flush_and_complete(&mut io.writer);
         self.waiting.push(done);
         if self.core.failed.borrow().is_some() {
-            return self.settle(&mut io.writer);
+            return self.flush_and_complete(&mut io.writer);
         }
         match save(io) {
-            Ok(()) => self.settle(&mut io.writer),
+            Ok(()) => self.flush_and_complete(&mut io.writer),
             Err(failure) => self.fail(failure),
         }
     }
@@ -117,72 +122,72 @@ impl Turn<'_> {
     ///
     /// The order matters: the new beginning must be durable before readers see the trim, and before any file is removed. The test
     /// `every_call_may_fail…` checks this.
-    fn begin(&mut self, io: &mut Io, trimmed: LogId, state: Vec<u8>, done: Done) {
-        self.settle(&mut io.writer);
+    fn trim(&mut self, io: &mut WriterState, trimmed: LogId, state: Vec<u8>, done: Done) {
+        self.flush_and_complete(&mut io.writer);
         self.waiting.push(done);
         if self.core.failed.borrow().is_none() {
-            let begun = self.begun(io, trimmed, state);
-            if let Err(failure) = begun {
+            let result = self.try_trim(io, trimmed, state);
+            if let Err(failure) = result {
                 return self.fail(failure);
             }
         }
-        self.settle(&mut io.writer);
+        self.flush_and_complete(&mut io.writer);
     }
 
-    fn begun(&mut self, io: &mut Io, trimmed: LogId, state: Vec<u8>) -> Result<(), Failure> {
+    fn try_trim(&mut self, io: &mut WriterState, trimmed: LogId, state: Vec<u8>) -> Result<(), Failure> {
         let core = self.core;
         let next = trimmed.index + 1;
-        let goes_on = lock(&core.shared).ids.end > next;
-        let anew = match goes_on {
+        let has_later_records = lock(&core.shared).ids.end > next;
+        let new_editlog = match has_later_records {
             true => None,
-            false => Some(io.writer.begin_anew(next)?),
+            false => Some(io.writer.restart_at(next)?),
         };
-        core.written(&mut io.writer, self.number);
+        core.publish_written(&mut io.writer, self.number);
         let mut waited = false;
         loop {
-            let mut begun = core.begin_in(anew, trimmed, &state);
-            if matches!(&begun, Err(failure) if failure.is_for_want_of_room()) {
-                // Wait outside `Held::change`, because freeing space may need its lock.
-                match core.space.makes_way() {
+            let mut result = core.trim_log(new_editlog, trimmed, &state);
+            if matches!(&result, Err(failure) if failure.is_out_of_space()) {
+                // Wait outside `Held::run_if_locked`, because freeing space may need its lock.
+                match core.space.free_or_wait_for_space() {
                     Ok(true) => {
                         waited = true;
                         continue;
                     }
                     Ok(false) => {}
-                    Err(failure) => begun = Err(failure),
+                    Err(failure) => result = Err(failure),
                 }
             }
             if waited {
-                core.space.found_room();
+                core.space.release_claim();
             }
-            return begun;
+            return result;
         }
     }
 
-    fn check_slots(&mut self, io: &mut Io, answer: Box<dyn FnOnce(Vec<&'static str>) + Send>) {
-        let mut mended = Vec::new();
+    fn check_slots(&mut self, io: &mut WriterState, callback: Box<dyn FnOnce(Vec<&'static str>) + Send>) {
+        let mut repaired = Vec::new();
         for (name, slots) in [(VOTE, &mut io.vote), (IDENTITY, &mut io.identity)] {
-            match slots.mend() {
-                Ok(true) => mended.push(name),
+            match slots.repair() {
+                Ok(true) => repaired.push(name),
                 Ok(false) => {}
                 Err(failure) => return self.fail(failure),
             }
         }
-        match io.writer.mend_end() {
-            Ok(true) => mended.push(END),
+        match io.writer.repair_end_file() {
+            Ok(true) => repaired.push(END),
             Ok(false) => {}
             Err(failure) => return self.fail(failure),
         }
-        answer(mended);
+        callback(repaired);
     }
 
-    fn close(&mut self, slot: &mut Option<Io>, done: Done) {
+    fn close(&mut self, slot: &mut Option<WriterState>, done: Done) {
         if let Some(io) = slot.as_mut() {
-            self.settle(&mut io.writer);
+            self.flush_and_complete(&mut io.writer);
             if self.core.failed.borrow().is_none()
-                && let Err(failure) = io.writer.mark().and_then(|()| io.writer.testify())
+                && let Err(failure) = io.writer.write_mark().and_then(|()| io.writer.save_end_file())
             {
-                match failure.is_for_want_of_room() {
+                match failure.is_out_of_space() {
                     // Every acknowledged operation is durable. The next start only has to read more.
                     true => tracing::warn!(%failure, "the log's end is not noted"),
                     false => self.fail(failure),
@@ -195,38 +200,38 @@ impl Turn<'_> {
         *slot = None;
         self.core.closed.store(true, Ordering::SeqCst);
         let result = self.core.failed.borrow().clone().map_or(Ok(()), Err);
-        self.answers.push((done, result));
+        self.completions.push((done, result));
     }
 
     /// Makes the batch durable and completes all operations that wait for it.
-    fn settle(&mut self, writer: &mut Writer) {
+    fn flush_and_complete(&mut self, writer: &mut Writer) {
         if self.core.failed.borrow().is_none() {
             match writer.flush() {
-                Ok(()) => self.core.written(writer, self.number),
+                Ok(()) => self.core.publish_written(writer, self.number),
                 Err(failure) => self.core.fail(failure),
             }
         }
         let result = self.core.failed.borrow().clone().map_or(Ok(()), Err);
-        self.answers
+        self.completions
             .extend(self.waiting.drain(..).map(|done| (done, result.clone())));
     }
 
     fn fail(&mut self, failure: Failure) {
         self.core.fail(failure.clone());
-        self.answers
+        self.completions
             .extend(self.waiting.drain(..).map(|done| (done, Err(failure.clone()))));
     }
 }
 
 impl Op {
-    fn done(self) -> Option<Done> {
+    fn into_callback(self) -> Option<Done> {
         match self {
-            Op::Append { done, .. } | Op::Truncate { done, .. } | Op::Begin { done, .. } => Some(done),
+            Op::Append { done, .. } | Op::Truncate { done, .. } | Op::Trim { done, .. } => Some(done),
             Op::Vote(_, done) | Op::Identity(_, done) | Op::Close(done) => Some(done),
             Op::Committed { .. }
-            | Op::Keep { .. }
-            | Op::Forget { .. }
-            | Op::ForgetBetween { .. }
+            | Op::PutMetadata { .. }
+            | Op::RemoveMetadata { .. }
+            | Op::RemoveMetadataRange { .. }
             | Op::CheckSlots(_) => None,
         }
     }

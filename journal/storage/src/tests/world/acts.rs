@@ -1,13 +1,13 @@
 //! Performs each action of a test history on a node's storage.
 
-use super::super::repair::places;
+use super::super::repair::record_positions;
 use super::*;
 use redoubt_types::{ClusterId, ReplId};
 
-impl World {
-    pub(super) fn act(&mut self, act: &Act) -> Check {
+impl Simulation {
+    pub(super) fn act(&mut self, act: &Action) -> Check {
         match act {
-            Act::Append { sizes, new_term } => {
+            Action::Append { sizes, new_term } => {
                 self.term += u64::from(*new_term);
                 let first = self.log().last().map_or(0, |r| r.id.index + 1);
                 let records: Vec<_> = (first..)
@@ -15,18 +15,18 @@ impl World {
                     .map(|(i, s)| record(self.term, i, payload(self.term, i, *s)))
                     .collect();
                 self.steps.extend(records.iter().cloned().map(Step::Push));
-                let done = self.pend(true);
+                let done = self.track_operation(true);
                 self.storage().append(records, done);
             }
-            Act::Truncate { keep } => {
+            Action::Truncate { keep } => {
                 let end = self.log().last().map_or(0, |r| r.id.index + 1);
                 let first_removed = self.committed_end + (end - self.committed_end) * keep / 16;
                 self.term += 1;
                 self.steps.push(Step::Truncate(first_removed));
-                let done = self.pend(true);
+                let done = self.track_operation(true);
                 self.storage().truncate_after(first_removed.checked_sub(1), done);
             }
-            Act::Vote => {
+            Action::Vote => {
                 self.term += 1;
                 let vote = Vote {
                     term: self.term,
@@ -34,45 +34,45 @@ impl World {
                     committed: self.term.is_multiple_of(2),
                 };
                 self.vote.values.push(Some(vote));
-                let done = self.pend(false);
+                let done = self.track_operation(false);
                 self.storage().save_vote(vote, done);
             }
-            Act::Identity => self.join(),
-            Act::Commit { upto } => self.commit(*upto),
-            Act::Turn => {
+            Action::Identity => self.save_new_identity(),
+            Action::Commit { upto } => self.commit(*upto),
+            Action::ProcessBatch => {
                 self.storage().turn();
-                self.collect()?;
+                self.collect_completions()?;
             }
-            Act::Idle => self.settle()?,
-            Act::Read => self.compare_reads()?,
-            Act::Kill => {
+            Action::Idle => self.complete_and_mark()?,
+            Action::Read => self.compare_reads()?,
+            Action::Kill => {
                 self.restart_disk(true)?;
                 self.crash()?;
             }
-            Act::PowerCut { seed } => {
+            Action::PowerCut { seed } => {
                 self.seed ^= seed;
                 self.restart_disk(false)?;
                 self.crash()?;
             }
-            Act::PowerOffAfter { calls, kill } => {
+            Action::PowerOffAfter { calls, kill } => {
                 self.kill_when_off = *kill;
                 self.node.files.power_off_after(*calls);
             }
-            Act::Fail { nth, fault, kill } => self.fail(*nth, *fault, *kill),
-            Act::Full { free } => {
+            Action::Fail { nth, fault, kill } => self.fail(*nth, *fault, *kill),
+            Action::Full { free } => {
                 self.full = true;
                 let used = self.node.files.used_space();
                 self.node.files.set_capacity(Some(used + free));
                 self.node.files.set_crowded(true);
             }
-            Act::Close => self.close()?,
-            Act::Rot { record, byte } => self.rot(*record, *byte)?,
-            Act::Merge => self.merge()?,
-            Act::Trim { upto, at_a_file } => self.trim(*upto, *at_a_file),
-            Act::RemoveTrimmed => self.remove_trimmed()?,
+            Action::Close => self.close()?,
+            Action::Rot { record, byte } => self.corrupt_record(*record, *byte)?,
+            Action::Merge => self.merge()?,
+            Action::Trim { upto, at_a_file } => self.trim(*upto, *at_a_file),
+            Action::RemoveTrimmed => self.remove_trimmed()?,
             // Any failure here only means that no spare is made.
-            Act::Provide => {
-                drop(self.storage().provide());
+            Action::MakeSpare => {
+                drop(self.storage().make_spare_step());
                 self.new_faults();
             }
         }
@@ -80,7 +80,7 @@ impl World {
     }
 
     fn close(&mut self) -> Check {
-        let done = self.pend(true);
+        let done = self.track_operation(true);
         self.storage().close(done);
         while self.storage().turn() > 0 {}
         // Without space a log closes without its last mark, so the next start may find an older committed end (H8).
@@ -88,24 +88,24 @@ impl World {
         if self.full || faults.iter().any(|(_, fault)| *fault != Fault::Io) {
             self.pending.last_mut().unwrap().committed_end = 0;
         }
-        self.collect()?;
-        if self.undisturbed() {
+        self.collect_completions()?;
+        if self.is_healthy() {
             self.crash()?;
         }
         Ok(())
     }
 
-    fn join(&mut self) {
-        let kept = self.identity.as_mut().unwrap();
-        let number = kept.values.len() as u8;
-        let mut identity = kept.values[kept.newest()].clone();
+    fn save_new_identity(&mut self) {
+        let versions = self.identity.as_mut().unwrap();
+        let number = versions.values.len() as u8;
+        let mut identity = versions.values[versions.newest()].clone();
         identity.cluster = Some(ClusterMembershipSeed {
             cluster: ClusterId::new([number; 16]),
             replid: ReplId::from_random([number; 20]),
             members: Vec::new(),
         });
-        kept.values.push(identity.clone());
-        let done = self.pend(false);
+        versions.values.push(identity.clone());
+        let done = self.track_operation(false);
         self.storage().save_identity(identity, done);
     }
 
@@ -136,9 +136,9 @@ impl World {
         }
         let last = self.log()[next as usize - 1].id;
         self.trims.values.push(next);
-        let done = self.pend(false);
+        let done = self.track_operation(false);
         self.storage()
-            .begin_behind(last, next.to_le_bytes().to_vec(), done);
+            .trim_through(last, next.to_le_bytes().to_vec(), done);
     }
 
     fn remove_trimmed(&mut self) -> Check {
@@ -154,11 +154,11 @@ impl World {
     }
 
     /// Completes all submitted operations, and marks the log.
-    fn settle(&mut self) -> Check {
+    fn complete_and_mark(&mut self) -> Check {
         while self.storage().turn() > 0 {}
         self.storage().idle();
-        self.collect()?;
-        if self.undisturbed() {
+        self.collect_completions()?;
+        if self.is_healthy() {
             self.committed_floor = self.committed_end;
         }
         Ok(())
@@ -175,7 +175,7 @@ impl World {
                 let is_removal = |(call, _): &(Call, Fault)| matches!(call, Call::Remove | Call::Rename);
                 let (removals, faults): (Vec<_>, Vec<_>) =
                     self.new_faults().into_iter().partition(is_removal);
-                self.taken_well(&faults)?;
+                self.check_faults_are_harmless(&faults)?;
                 check!(
                     left < before + 2 - merged || self.full || !removals.is_empty(),
                     "{merged} of {before} files became {left}"
@@ -186,33 +186,35 @@ impl World {
             Merging::NotNow(why) => {
                 let off = self.node.files.is_off();
                 if off || self.storage().failed().borrow().is_none() {
-                    let excused = self.full || off || self.storage().rot().borrow().is_some();
-                    check!(!self.new_faults().is_empty() || excused, "not merged: {why}");
+                    let may_fail = self.full || off || self.storage().rot().borrow().is_some();
+                    check!(!self.new_faults().is_empty() || may_fail, "not merged: {why}");
                 }
             }
         }
         Ok(())
     }
 
-    fn rot(&mut self, record: usize, byte: u64) -> Check {
-        self.settle()?;
-        if !self.undisturbed() {
+    fn corrupt_record(&mut self, record: usize, byte: u64) -> Check {
+        self.complete_and_mark()?;
+        if !self.is_healthy() {
             return Ok(());
         }
         self.storage = None;
         self.node.metadata = Arc::default();
-        let places = places(&self.node);
+        let places = record_positions(&self.node);
         // Skip the last record, because its corruption looks like a torn write.
         if let Some((_, before)) = places.split_last()
-            && let Some((segment, offset, header)) = before.get(record % before.len().max(1))
+            && let Some((editlog, offset, header)) = before.get(record % before.len().max(1))
         {
-            let lies = self.node.lies(*segment);
-            let before = self.node.bytes(&lies.path);
-            let at = lies.byte(*offset);
+            let location = self.node.location(*editlog);
+            let before = self.node.bytes(&location.path);
+            let at = location.file_offset(*offset);
             // A torn record that was cut off may extend past the end of the file.
-            let there = header.span().min(before.len() as u64 - at);
-            self.rotted = Some((lies.path.to_path_buf(), before));
-            self.node.files.flip_bit(&lies.path, at + byte % there, 3);
+            let bytes_in_file = header.span().min(before.len() as u64 - at);
+            self.corrupted_file = Some((location.path.to_path_buf(), before));
+            self.node
+                .files
+                .flip_bit(&location.path, at + byte % bytes_in_file, 3);
         }
         self.crash()
     }

@@ -1,21 +1,21 @@
 //! Carries out tasks in the simulated world, and fails the test if a task would lose data.
 
-use super::world::{Life, World};
+use super::world::{ProcessState, World};
 use crate::record::LastBase;
-use crate::task::{Effect, Task};
+use crate::task::{RecordChange, Task};
 use redoubt_workload::Workload;
 
 /// Whether the tasks of one step succeed, or lose their request or their response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Luck {
-    Done,
+pub(super) enum Delivery {
+    Delivered,
     RequestLost,
-    AnswerLost,
+    ResponseLost,
 }
 
 impl World {
     /// Runs one step, with all tasks that may run together. Returns those tasks, or `None` if there is nothing left to do.
-    pub(super) fn reconcile(&mut self, luck: Luck) -> Option<Vec<Task>> {
+    pub(super) fn reconcile(&mut self, delivery: Delivery) -> Option<Vec<Task>> {
         let plan = self.step();
         if plan.is_settled() || self.is_deleted {
             return None;
@@ -23,15 +23,15 @@ impl World {
         let mut running = Vec::new();
         for (task, _) in plan.tasks {
             if !running.iter().any(|other| task.waits_for(other)) {
-                self.record.begin(&task);
+                self.record.begin_task(&task);
                 running.push(task);
             }
         }
-        for task in running.iter().filter(|_| luck != Luck::RequestLost) {
+        for task in running.iter().filter(|_| delivery != Delivery::RequestLost) {
             let effect = self.perform(task);
-            if luck == Luck::Done {
-                self.is_deleted |= effect == Effect::Deleted;
-                self.record.finish(effect);
+            if delivery == Delivery::Delivered {
+                self.is_deleted |= effect == RecordChange::Deleted;
+                self.record.finish_task(effect);
             }
         }
         Some(running)
@@ -39,13 +39,13 @@ impl World {
 
     /// Runs for `seconds`, or until there is nothing left to do. Returns the tasks in words.
     pub(super) fn run(&mut self, seconds: usize) -> String {
-        let tasks = std::iter::from_fn(|| self.reconcile(Luck::Done))
+        let tasks = std::iter::from_fn(|| self.reconcile(Delivery::Delivered))
             .take(seconds)
             .flatten();
         tasks.map(|task| task.to_string()).collect::<Vec<_>>().join("; ")
     }
 
-    fn perform(&mut self, task: &Task) -> Effect {
+    fn perform(&mut self, task: &Task) -> RecordChange {
         let is_cell = self.record.instance.journal;
         match task {
             Task::CreateJournal => {
@@ -57,15 +57,15 @@ impl World {
             }
             Task::Deploy { site, workload } | Task::Shrink { site, workload } => {
                 self.apply(site, Some(workload));
-                return Effect::Deployed(site.clone());
+                return RecordChange::Deployed(site.clone());
             }
             Task::Remove { site } => {
                 self.apply(site, None);
-                return Effect::Removed(site.clone());
+                return RecordChange::Removed(site.clone());
             }
             Task::Revive { site } => {
                 for (name, unit) in self.units.clone() {
-                    if unit.site == *site && unit.life == Life::Ended {
+                    if unit.site == *site && unit.state == ProcessState::Ended {
                         self.start(&name, site);
                     }
                 }
@@ -80,7 +80,7 @@ impl World {
             }
             Task::Failover { to, .. } | Task::Handover { to, .. } if is_cell => {
                 self.writer = Some(to.container.clone());
-                return Effect::Promoted(to.clone());
+                return RecordChange::Promoted(to.clone());
             }
             Task::Failover { to, .. } => {
                 let had_data = |name| self.units.get(name).is_some_and(|unit| !unit.data.is_empty());
@@ -90,7 +90,7 @@ impl World {
                     "an empty server is promoted"
                 );
                 self.unit(&to.container).follows = None;
-                return Effect::Promoted(to.clone());
+                return RecordChange::Promoted(to.clone());
             }
             Task::Handover { from, to } => {
                 assert_eq!(
@@ -99,7 +99,7 @@ impl World {
                 );
                 self.unit(&from.container).follows = Some(to.container.clone());
                 self.unit(&to.container).follows = None;
-                return Effect::Promoted(to.clone());
+                return RecordChange::Promoted(to.clone());
             }
             Task::Follow { replica, master } => {
                 assert_eq!(
@@ -112,22 +112,22 @@ impl World {
             Task::Route { master, .. } => self.route = master.clone(),
             Task::ExportJournal => {
                 self.base = self.journal.clone();
-                return Effect::Exported(LastBase {
+                return RecordChange::Exported(LastBase {
                     place: String::new(),
-                    end: self.end(),
+                    end: self.journal_end(),
                 });
             }
             Task::ExportServer { master } => {
                 self.unit(&master.container).frozen = true;
                 self.base = Some(self.units[&master.container].data.clone());
-                return Effect::Exported(LastBase {
+                return RecordChange::Exported(LastBase {
                     place: String::new(),
                     end: None,
                 });
             }
             Task::Thaw { server } => {
                 self.unit(&server.container).frozen = false;
-                return Effect::Thawed(server.container.clone());
+                return RecordChange::WritesAllowed(server.container.clone());
             }
             Task::Delete { .. } => {
                 assert!(self.units.is_empty(), "containers are left behind");
@@ -135,10 +135,10 @@ impl World {
                     self.journal.is_none() || self.journal.take() == self.base,
                     "the last base lacks writes"
                 );
-                return Effect::Deleted;
+                return RecordChange::Deleted;
             }
         }
-        Effect::None
+        RecordChange::None
     }
 
     fn apply(&mut self, site: &str, workload: Option<&Workload>) {
@@ -158,10 +158,10 @@ impl World {
                 .master
                 .as_ref()
                 .is_some_and(|master| master.container == *name);
-            let kept = self.journal.clone().or(self.base.clone()).unwrap_or_default();
+            let saved_data = self.journal.clone().or(self.base.clone()).unwrap_or_default();
             match self.record.is_deleting() {
                 true => assert!(
-                    !is_master || kept.is_superset(&unit.data),
+                    !is_master || saved_data.is_superset(&unit.data),
                     "the last copy is removed"
                 ),
                 false => assert!(

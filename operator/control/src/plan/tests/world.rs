@@ -1,7 +1,9 @@
 //! A simulated instance on three hosts (`east`) and a Kubernetes cluster (`west`). Each step takes one second and makes one write.
 
 use crate::declaration::{Declaration, parse};
-use crate::observe::{Journal, Observed, Probe, Role, Seen, SeenSite, SiteState};
+use crate::observe::{
+    JournalState, ObservedContainer, ObservedInstance, ObservedSite, Role, ServerState, SiteState,
+};
 use crate::plan::{Plan, plan};
 use crate::record::{JournalEnd, Record};
 use redoubt_workload::{Container, Deployed, Kind, Status, Workload};
@@ -9,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum ProcessState {
     Up,
     Ended,
     Hung,
@@ -17,11 +19,11 @@ pub(super) enum Life {
 
 /// A container. Its name is its address too.
 #[derive(Clone, Debug)]
-pub(super) struct Unit {
+pub(super) struct SimulatedContainer {
     pub(super) site: String,
     pub(super) kind: Kind,
-    pub(super) life: Life,
-    pub(super) run: u64,
+    pub(super) state: ProcessState,
+    pub(super) start_number: u64,
     pub(super) follows: Option<String>,
     pub(super) offset: u64,
     pub(super) data: BTreeSet<u64>,
@@ -35,14 +37,14 @@ pub(super) struct World {
     pub(super) declaration: Declaration,
     pub(super) record: Record,
     pub(super) workloads: BTreeMap<String, Workload>,
-    pub(super) units: BTreeMap<String, Unit>,
+    pub(super) units: BTreeMap<String, SimulatedContainer>,
     pub(super) route: String,
     /// Sites whose agent is dead.
-    pub(super) mute: BTreeSet<String>,
+    pub(super) dead_agents: BTreeSet<String>,
     /// Sites that only the operator can't reach.
-    pub(super) hidden: BTreeSet<String>,
+    pub(super) hidden_from_operator: BTreeSet<String>,
     /// Sites that nobody can reach.
-    pub(super) cut: BTreeSet<String>,
+    pub(super) cut_off: BTreeSet<String>,
     /// Sites that can't hold a virtual IP.
     pub(super) unplugged: BTreeSet<String>,
     pub(super) leaves_addresses: bool,
@@ -84,9 +86,9 @@ impl World {
             workloads: BTreeMap::new(),
             units: BTreeMap::new(),
             route: String::new(),
-            mute: BTreeSet::new(),
-            hidden: BTreeSet::new(),
-            cut: BTreeSet::new(),
+            dead_agents: BTreeSet::new(),
+            hidden_from_operator: BTreeSet::new(),
+            cut_off: BTreeSet::new(),
             unplugged: BTreeSet::new(),
             leaves_addresses: false,
             unready: BTreeSet::new(),
@@ -106,7 +108,7 @@ impl World {
         self.declaration = declaration(self.record.instance.journal, drain, keys);
     }
 
-    pub(super) fn unit(&mut self, name: &str) -> &mut Unit {
+    pub(super) fn unit(&mut self, name: &str) -> &mut SimulatedContainer {
         self.units.get_mut(name).unwrap()
     }
 
@@ -115,11 +117,11 @@ impl World {
         let data = self.units.remove(name).map(|old| old.data).unwrap_or_default();
         self.writer.take_if(|writer| writer == name);
         self.starts += 1;
-        let unit = Unit {
+        let unit = SimulatedContainer {
             site: site.to_owned(),
             kind: self.workloads[site].kind.clone(),
-            life: Life::Up,
-            run: self.starts,
+            state: ProcessState::Up,
+            start_number: self.starts,
             follows: Some("nowhere".to_owned()),
             offset: 0,
             data,
@@ -131,12 +133,14 @@ impl World {
 
     fn is_connected(&self, name: &str) -> bool {
         self.units.get(name).is_some_and(|unit| {
-            unit.life == Life::Up && unit.cluster == self.cluster && !self.cut.contains(&unit.site)
+            unit.state == ProcessState::Up
+                && unit.cluster == self.cluster
+                && !self.cut_off.contains(&unit.site)
         })
     }
 
     /// The master that a plain server replicates from.
-    fn source(&self, name: &str) -> Option<&Unit> {
+    fn replication_source(&self, name: &str) -> Option<&SimulatedContainer> {
         let master = self.units[name]
             .follows
             .as_deref()
@@ -169,17 +173,17 @@ impl World {
             self.unit(&name).offset += 1;
         }
         for name in Vec::from_iter(self.units.keys().cloned()) {
-            if let Some(master) = self.source(&name).cloned() {
+            if let Some(master) = self.replication_source(&name).cloned() {
                 let unit = self.unit(&name);
                 (unit.data, unit.offset) = (master.data, master.offset);
             }
         }
         let observed = self.observe();
-        self.record.learn(&self.declaration, &observed);
+        self.record.update_from(&self.declaration, &observed);
         plan(&self.declaration, &self.record, &observed)
     }
 
-    fn lasted(&mut self, key: String, state: String) -> Duration {
+    fn unchanged_for(&mut self, key: String, state: String) -> Duration {
         let same = self.timers.get(&key).filter(|(known, _)| *known == state);
         let since = same.map_or(self.now, |(_, since)| *since);
         self.timers.insert(key, (state, since));
@@ -187,92 +191,93 @@ impl World {
     }
 
     fn is_silent(&self, site: &str) -> bool {
-        [&self.mute, &self.hidden, &self.cut]
+        [&self.dead_agents, &self.hidden_from_operator, &self.cut_off]
             .iter()
             .any(|sites| sites.contains(site))
     }
 
-    pub(super) fn end(&self) -> Option<JournalEnd> {
+    pub(super) fn journal_end(&self) -> Option<JournalEnd> {
         Some(JournalEnd {
             cluster: self.cluster.to_string(),
             offset: self.journal.as_ref()?.len() as u64,
         })
     }
 
-    fn observe(&mut self) -> Observed {
+    fn observe(&mut self) -> ObservedInstance {
         let mut containers: Vec<_> = self
             .units
             .iter()
-            .map(|(name, unit)| self.see(name, unit))
+            .map(|(name, unit)| self.observe_container(name, unit))
             .collect();
-        for seen in &mut containers {
+        for container in &mut containers {
             let state = format!(
                 "{:?} {:?} {}",
-                std::mem::discriminant(&seen.role),
-                seen.container.address_problem,
-                seen.container.incarnation
+                std::mem::discriminant(&container.role),
+                container.report.address_problem,
+                container.report.incarnation
             );
-            seen.lasted = self.lasted(seen.name().to_owned(), state);
+            container.unchanged_for = self.unchanged_for(container.name().to_owned(), state);
         }
         let mut sites = BTreeMap::new();
         for site in Vec::from_iter(self.declaration.sites.keys().cloned()) {
             let state = match self.workloads.get(&site) {
                 _ if self.is_silent(&site) => SiteState::Silent("timeout".to_owned()),
                 None => SiteState::Empty,
-                Some(workload) => SiteState::Has(Box::new(Deployed {
+                Some(workload) => SiteState::Deployed(Box::new(Deployed {
                     workload: workload.clone(),
                     removing: false,
                     route: (site == "west").then(|| self.route.clone()),
                     containers: containers
                         .iter()
-                        .filter(|seen| seen.site == site)
-                        .map(|seen| seen.container.clone())
+                        .filter(|container| container.site == site)
+                        .map(|container| container.report.clone())
                         .collect(),
                 })),
             };
-            let lasted = self.lasted(format!("site {site}"), self.is_silent(&site).to_string());
+            let unchanged_for = self.unchanged_for(format!("site {site}"), self.is_silent(&site).to_string());
             sites.insert(
                 site,
-                SeenSite {
+                ObservedSite {
                     state,
-                    lasted,
+                    unchanged_for,
                     load: 0,
                 },
             );
         }
-        let journal = match self.end() {
-            _ if !self.record.instance.journal => Journal::Unused,
-            _ if !self.has_quorum => Journal::Unavailable("no quorum".to_owned()),
-            Some(end) => Journal::Found {
+        let journal = match self.journal_end() {
+            _ if !self.record.instance.journal => JournalState::Unused,
+            _ if !self.has_quorum => JournalState::Unavailable("no quorum".to_owned()),
+            Some(end) => JournalState::Found {
                 writer: self.writer.clone(),
                 released_by: self.released_by.clone(),
                 end,
-                reporting: self
+                reporting_cells: self
                     .units
                     .keys()
                     .filter(|name| self.is_connected(name))
                     .cloned()
                     .collect(),
             },
-            None => Journal::Missing,
+            None => JournalState::Missing,
         };
-        Observed {
+        ObservedInstance {
             sites,
             containers,
             journal,
             endpoints: Vec::new(),
-            taken: BTreeMap::new(),
-            watched: Duration::from_secs(self.now),
+            other_virtual_ips: BTreeMap::new(),
+            watched_for: Duration::from_secs(self.now),
         }
     }
 
-    fn see(&self, name: &str, unit: &Unit) -> Seen {
+    fn observe_container(&self, name: &str, unit: &SimulatedContainer) -> ObservedContainer {
         let is_cell = self.record.instance.journal;
-        let answers = !is_cell && self.is_connected(name) && !self.hidden.contains(&unit.site);
-        let probe = answers.then(|| Probe {
-            run_id: format!("{name} {}", unit.run),
-            follows: unit.follows.clone(),
-            hears_master: self.source(name).is_some(),
+        let is_replying =
+            !is_cell && self.is_connected(name) && !self.hidden_from_operator.contains(&unit.site);
+        let probe = is_replying.then(|| ServerState {
+            run_id: format!("{name} {}", unit.start_number),
+            master_address: unit.follows.clone(),
+            hears_master: self.replication_source(name).is_some(),
             offset: unit.offset,
             keys: unit.data.len() as u64,
             is_loading: false,
@@ -294,9 +299,9 @@ impl World {
         };
         let container = Container {
             name: name.to_owned(),
-            incarnation: unit.run.to_string(),
+            incarnation: unit.start_number.to_string(),
             address: Some(name.to_owned()),
-            status: if unit.life == Life::Ended {
+            status: if unit.state == ProcessState::Ended {
                 Status::Ended("killed".to_owned())
             } else {
                 Status::Running
@@ -310,12 +315,12 @@ impl World {
             leaves_addresses: self.leaves_addresses,
             is_unready: self.unready.contains(name),
         };
-        Seen {
+        ObservedContainer {
             site: unit.site.clone(),
-            container,
+            report: container,
             is_reported: !self.is_silent(&unit.site),
             role,
-            lasted: Duration::ZERO,
+            unchanged_for: Duration::ZERO,
             probe,
         }
     }

@@ -27,7 +27,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
-    pub(super) fn strike(self, simulation: &mut Simulation, host: usize) {
+    pub(super) fn inject(self, simulation: &mut Simulation, host: usize) {
         let host = format!("h{host}");
         for server in simulation.servers.iter_mut().filter(|server| server.host == host) {
             match (self, &mut server.disk) {

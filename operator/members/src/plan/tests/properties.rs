@@ -2,7 +2,7 @@
 
 use super::fault::Fault;
 use super::simulation::{HOSTS, Simulation, file};
-use crate::memory::Memory;
+use crate::memory::PlannerMemory;
 use crate::step::{Plan, Request, Step};
 use crate::{Service, flags};
 use proptest::collection::vec;
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 /// More seconds than any repair takes.
-const ENOUGH: u32 = 300;
+const REPAIR_SECONDS_MAX: u32 = 300;
 
 #[derive(Clone, Debug)]
 enum Event {
@@ -63,39 +63,39 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-fn live_through(service: Service, head_start: u32, events: Vec<Event>) -> Simulation {
+fn run_history(service: Service, head_start: u32, events: Vec<Event>) -> Simulation {
     let (mut words, mut setting) = (["a1", "b2", "c3", "", ""].map(String::from), String::new());
     let mut simulation = Simulation::new(service, &words.join(" "));
     simulation.run(head_start);
-    let (mut look, mut planned, mut under_way) = (simulation.look(), None::<Step>, None);
+    let (mut observation, mut planned, mut in_flight) = (simulation.observe_hosts(), None::<Step>, None);
     for event in events {
         match event {
             Event::Edit(index, word) => words[index] = word,
             Event::Setting(value) => setting = value.to_string(),
-            Event::Fault(fault, host) => fault.strike(&mut simulation, host),
+            Event::Fault(fault, host) => fault.inject(&mut simulation, host),
             Event::Tick => simulation.tick(),
             Event::Run(seconds) => {
                 simulation.run(seconds);
-                (look, planned) = (simulation.look(), None);
+                (observation, planned) = (simulation.observe_hosts(), None);
             }
             Event::Plan => {
-                planned = match simulation.plan(look) {
+                planned = match simulation.plan(observation) {
                     Plan::Take { step, .. } => Some(step),
                     _ => None,
                 };
-                look = simulation.look();
+                observation = simulation.observe_hosts();
             }
             Event::Perform(requests) => {
                 planned.take().inspect(|step| simulation.perform(step, requests));
-                look = simulation.look();
+                observation = simulation.observe_hosts();
             }
             Event::Crash => {
-                simulation.memory = Memory::default();
-                under_way = planned
+                simulation.memory = PlannerMemory::default();
+                in_flight = planned
                     .take()
                     .filter(|step| matches!(*step.request, Request::Change(_)));
             }
-            Event::Arrive => under_way
+            Event::Arrive => in_flight
                 .take()
                 .iter()
                 .for_each(|step| simulation.perform(step, usize::MAX)),
@@ -108,16 +108,16 @@ fn live_through(service: Service, head_start: u32, events: Vec<Event>) -> Simula
 }
 
 fn converge(mut simulation: Simulation) {
-    (1..=HOSTS).for_each(|host| Fault::Heal.strike(&mut simulation, host));
+    (1..=HOSTS).for_each(|host| Fault::Heal.inject(&mut simulation, host));
     if simulation.has_data() && !simulation.can_recover() {
         let ids =
             |simulation: &Simulation| Vec::from_iter(simulation.members.iter().map(|(peer, _)| peer.id));
         let before = ids(&simulation);
-        assert_ne!(simulation.run(ENOUGH / 10).1, Plan::Settled);
+        assert_ne!(simulation.run(REPAIR_SECONDS_MAX / 10).1, Plan::Settled);
         assert_eq!(ids(&simulation), before, "members changed without a quorum");
         return;
     }
-    let (mut steps, mut plan) = simulation.run(ENOUGH);
+    let (mut steps, mut plan) = simulation.run(REPAIR_SECONDS_MAX);
     if let Plan::Refuse(why) = &plan {
         let voters: Vec<_> = simulation
             .members
@@ -140,7 +140,7 @@ fn converge(mut simulation: Simulation) {
         words.sort();
         words.dedup_by_key(|word| word.chars().next());
         simulation.file = file(simulation.service, &words.join(" "), "").unwrap();
-        (steps, plan) = simulation.run(ENOUGH);
+        (steps, plan) = simulation.run(REPAIR_SECONDS_MAX);
     }
     assert_eq!(
         plan,
@@ -161,7 +161,7 @@ fn converge(mut simulation: Simulation) {
             .unwrap();
         assert!(votes);
         assert_eq!(
-            simulation.working(peer.id).unwrap().running,
+            simulation.working_server(peer.id).unwrap().running,
             Some(flags::workload(simulation.service, listed))
         );
     }
@@ -169,12 +169,12 @@ fn converge(mut simulation: Simulation) {
 
 proptest! {
     #[test]
-    fn design_3_the_journal_converges_safely_after_any_history(head_start in 0..8u32, events in vec(event(), 0..80)) {
-        converge(live_through(Service::Journal, head_start, events));
+    fn the_journal_converges_safely_after_any_history(head_start in 0..8u32, events in vec(event(), 0..80)) {
+        converge(run_history(Service::Journal, head_start, events));
     }
 
     #[test]
-    fn design_3_etcd_converges_safely_after_any_history(head_start in 0..24u32, events in vec(event(), 0..80)) {
-        converge(live_through(Service::Etcd, head_start, events));
+    fn etcd_converges_safely_after_any_history(head_start in 0..24u32, events in vec(event(), 0..80)) {
+        converge(run_history(Service::Etcd, head_start, events));
     }
 }

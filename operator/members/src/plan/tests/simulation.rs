@@ -5,8 +5,8 @@
 mod observe;
 
 use crate::file::MembersFile;
-use crate::memory::Memory;
-use crate::step::{Change, Plan, Request, Step, Verb};
+use crate::memory::PlannerMemory;
+use crate::step::{Change, HostAction, Plan, Request, Step};
 use crate::world::Peer;
 use crate::{Service, flags};
 use redoubt_workload::{Kind, Workload};
@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 
 pub(super) const HOSTS: usize = 9;
 /// Members have one setting, `x`. With this value, they do not start.
-pub(super) const BAD: &str = "bad";
+pub(super) const FAILS_TO_START: &str = "bad";
 /// With this value of the setting `x`, members start but never answer.
-pub(super) const MUTE: &str = "mute";
+pub(super) const NEVER_RESPONDS: &str = "mute";
 
 pub(super) struct Simulation {
     pub(super) service: Service,
     pub(super) file: MembersFile,
-    pub(super) memory: Memory,
+    pub(super) memory: PlannerMemory,
     pub(super) servers: Vec<Server>,
     /// Hosts whose agent does not answer.
     pub(super) silent: BTreeSet<String>,
@@ -35,7 +35,7 @@ pub(super) struct Simulation {
     /// The true membership. The flag says whether the member is a voter.
     pub(super) members: Vec<(Peer, bool)>,
     /// The seconds until the named journals have applied the last membership change.
-    pub(super) unfinished: u32,
+    pub(super) catch_up_seconds: u32,
     /// The membership before a recovery.
     lost_members: Vec<(Peer, bool)>,
     cluster: u64,
@@ -59,7 +59,7 @@ pub(super) struct Server {
 pub(super) struct Disk {
     id: u64,
     pub(super) cluster: Option<u64>,
-    pub(super) knows: Vec<u64>,
+    pub(super) known_members: Vec<u64>,
     pub(super) is_corrupt: bool,
     /// The named journals whose copies never open.
     pub(super) broken: BTreeSet<char>,
@@ -82,7 +82,7 @@ impl Simulation {
         Simulation {
             service,
             file: file(service, words, "").unwrap(),
-            memory: Memory::default(),
+            memory: PlannerMemory::default(),
             servers: Vec::new(),
             silent: BTreeSet::new(),
             cut_off: BTreeSet::new(),
@@ -91,7 +91,7 @@ impl Simulation {
             has_instances: false,
             members: Vec::new(),
             lost_members: Vec::new(),
-            unfinished: 0,
+            catch_up_seconds: 0,
             cluster: 0,
             last_id: 0,
         }
@@ -101,7 +101,7 @@ impl Simulation {
     pub(super) fn run(&mut self, seconds: u32) -> (Vec<Step>, Plan) {
         let (mut steps, mut last) = (Vec::new(), Plan::Wait(String::new()));
         for _ in 0..seconds {
-            match self.plan(self.look()) {
+            match self.plan(self.observe_hosts()) {
                 Plan::Settled => return (steps, Plan::Settled),
                 Plan::Take { step, .. } => {
                     self.check_quorum_survives(&step);
@@ -121,15 +121,15 @@ impl Simulation {
         if !self.has_quorum(&self.voters()) {
             return;
         }
-        self.unfinished = self.unfinished.saturating_sub(1);
+        self.catch_up_seconds = self.catch_up_seconds.saturating_sub(1);
         let ids: Vec<_> = self.members.iter().map(|(peer, _)| peer.id).collect();
         for index in 0..self.servers.len() {
-            let answers = self.answers(&self.servers[index]);
+            let is_responding = self.is_responding(&self.servers[index]);
             let server = &mut self.servers[index];
             let Some(disk) = server
                 .disk
                 .as_mut()
-                .filter(|disk| answers && disk.cluster.is_some())
+                .filter(|disk| is_responding && disk.cluster.is_some())
             else {
                 continue;
             };
@@ -137,7 +137,7 @@ impl Simulation {
                 self.members.iter_mut().find(|(peer, _)| peer.id == disk.id),
                 self.service,
             ) {
-                (Some(_), Service::Journal) => disk.knows = ids.clone(),
+                (Some(_), Service::Journal) => disk.known_members = ids.clone(),
                 (Some((peer, _)), Service::Etcd) => peer.name = Some(server.workload.name.clone()),
                 (None, Service::Etcd) => server.running = None,
                 (None, Service::Journal) => {}
@@ -155,30 +155,30 @@ impl Simulation {
                     "{step} costs the quorum"
                 );
                 let Change::Remove(peer) = change else { return };
-                self.working(peer.id)
+                self.working_server(peer.id)
             }
             Request::Host {
                 host,
                 workload,
-                verb: Verb::Restart { .. },
+                verb: HostAction::Restart { .. },
             } => self.find(host, workload).map(|index| &self.servers[index]),
             _ => None,
         };
         let id = stopped
             .and_then(|server| server.disk.as_ref())
             .map(|disk| disk.id);
-        if id.is_some_and(|id| voters.contains(&id) && self.working(id).is_some()) {
+        if id.is_some_and(|id| voters.contains(&id) && self.working_server(id).is_some()) {
             assert!(
-                voters.iter().all(|id| self.working(*id).is_some()),
+                voters.iter().all(|id| self.working_server(*id).is_some()),
                 "{step} while a voter is down"
             );
-            assert_eq!(self.unfinished, 0, "{step} while named journals are behind");
+            assert_eq!(self.catch_up_seconds, 0, "{step} while named journals are behind");
         }
     }
 
     /// Carries out a step, which may be stale. It is interrupted after `requests` requests.
     pub(super) fn perform(&mut self, step: &Step, requests: usize) {
-        self.memory.attempt(self.service, step);
+        self.memory.record_attempt(self.service, step);
         let has_lease = self.service == Service::Etcd || self.has_quorum(&self.voters());
         match &*step.request {
             _ if requests == 0 || (step.needs_lease() && !has_lease) => {}
@@ -187,9 +187,9 @@ impl Simulation {
                     .iter()
                     .any(|hosts| hosts.contains(host));
                 if !fails {
-                    self.on_host(host, workload, verb);
+                    self.perform_on_host(host, workload, verb);
                 }
-                self.memory.outcome(step, !fails);
+                self.memory.record_outcome(step, !fails);
             }
             Request::Bootstrap { addresses, cluster } => {
                 self.bootstrap(addresses, cluster.is_none(), requests)
@@ -198,22 +198,22 @@ impl Simulation {
         }
     }
 
-    fn on_host(&mut self, host: &str, workload: &Workload, verb: &Verb) {
+    fn perform_on_host(&mut self, host: &str, workload: &Workload, verb: &HostAction) {
         match (verb, self.find(host, workload)) {
-            (Verb::Discard, Some(index)) => {
+            (HostAction::Discard, Some(index)) => {
                 let id = self.servers.remove(index).disk.map(|disk| disk.id);
                 assert!(
                     self.members.iter().all(|(peer, _)| Some(peer.id) != id),
                     "a member's data is discarded"
                 );
             }
-            (Verb::Restart { .. }, Some(index)) => {
+            (HostAction::Restart { .. }, Some(index)) => {
                 self.servers[index].running = None;
                 self.start(index);
             }
-            (Verb::Revive, Some(index)) => self.start(index),
+            (HostAction::Revive, Some(index)) => self.start(index),
             (_, Some(index)) => self.servers[index].workload = workload.clone(),
-            (Verb::Discard | Verb::Revive | Verb::Restart { .. }, None) => {}
+            (HostAction::Discard | HostAction::Revive | HostAction::Restart { .. }, None) => {}
             (_, None) => {
                 self.servers.push(Server {
                     host: host.to_owned(),
@@ -245,7 +245,7 @@ impl Simulation {
             .any(|other| self.address(other) == address);
         if server.running.is_some()
             || is_taken
-            || settings["x"] == BAD
+            || settings["x"] == FAILS_TO_START
             || server.disk.as_ref().is_some_and(|disk| disk.is_corrupt)
         {
             return;
@@ -274,7 +274,7 @@ impl Simulation {
             });
         }
         let server = &mut self.servers[index];
-        server.hangs = settings["x"] == MUTE;
+        server.hangs = settings["x"] == NEVER_RESPONDS;
         server.closed = server.disk.as_ref().unwrap().broken.clone();
         (server.running, server.incarnation) = (Some(workload), id);
     }
@@ -286,7 +286,7 @@ impl Simulation {
             .collect();
         let peers = || self.members.iter().map(|(peer, _)| peer);
         if urls != peers().map(|peer| peer.address.as_str()).collect()
-            || peers().all(|peer| self.working(peer.id).is_none())
+            || peers().all(|peer| self.working_server(peer.id).is_none())
         {
             return None;
         }
@@ -311,7 +311,7 @@ impl Simulation {
 
     fn bootstrap(&mut self, addresses: &[String], is_new: bool, requests: usize) {
         let peer = |address: &String| {
-            let mut answering = self.servers.iter().filter(|server| self.answers(server));
+            let mut answering = self.servers.iter().filter(|server| self.is_responding(server));
             let server =
                 answering.find(|server| self.address(server.running.as_ref().unwrap()) == *address)?;
             Some(Peer {
@@ -333,7 +333,7 @@ impl Simulation {
             .take(requests)
         {
             let disk = self.disk(peer.id).unwrap();
-            (disk.cluster, disk.knows) = (Some(cluster), voters.clone());
+            (disk.cluster, disk.known_members) = (Some(cluster), voters.clone());
         }
     }
 
@@ -364,7 +364,7 @@ impl Simulation {
             Change::Remove(old) => self.members.retain(|(peer, _)| peer.id != old.id),
         }
         if self.service == Service::Journal && before != self.voters() {
-            self.unfinished = 3;
+            self.catch_up_seconds = 3;
         }
     }
 
@@ -382,15 +382,15 @@ impl Simulation {
         2 * intact().count() > voters.len() && intact().any(|disk| disk.cluster.is_some())
     }
 
-    pub(super) fn working(&self, id: u64) -> Option<&Server> {
-        self.working_in(self.cluster, id)
+    pub(super) fn working_server(&self, id: u64) -> Option<&Server> {
+        self.working_server_in(self.cluster, id)
     }
 
-    fn working_in(&self, cluster: u64, id: u64) -> Option<&Server> {
-        let is_it = |disk: &Disk| disk.id == id && disk.cluster == Some(cluster);
+    fn working_server_in(&self, cluster: u64, id: u64) -> Option<&Server> {
+        let is_member_disk = |disk: &Disk| disk.id == id && disk.cluster == Some(cluster);
         self.servers
             .iter()
-            .find(|server| self.answers(server) && server.disk.as_ref().is_some_and(is_it))
+            .find(|server| self.is_responding(server) && server.disk.as_ref().is_some_and(is_member_disk))
     }
 
     fn voters(&self) -> Vec<u64> {
@@ -412,10 +412,10 @@ impl Simulation {
     }
 
     fn has_quorum(&self, voters: &[u64]) -> bool {
-        2 * voters.iter().filter_map(|id| self.working(*id)).count() > voters.len()
+        2 * voters.iter().filter_map(|id| self.working_server(*id)).count() > voters.len()
     }
 
-    fn answers(&self, server: &Server) -> bool {
+    fn is_responding(&self, server: &Server) -> bool {
         server.running.is_some() && !server.hangs && !self.cut_off.contains(&server.host)
     }
 

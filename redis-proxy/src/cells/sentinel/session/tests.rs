@@ -1,7 +1,7 @@
 //! Dialogues with one client. A space in a reply stands for CR LF. The system tests compare more commands with a stock Sentinel.
 
 use super::super::topology::tests::History;
-use super::super::view::{Address, Ports};
+use super::super::view::{Address, PortKind};
 use super::*;
 
 struct Dialogue {
@@ -17,13 +17,13 @@ impl Dialogue {
         }
     }
 
-    fn ask(&mut self, line: &str) -> String {
+    fn execute(&mut self, line: &str) -> String {
         let words = line.split(' ').filter(|word| !word.is_empty());
         let command: Vec<_> = words.map(|word| Bytes::from(word.to_owned())).collect();
         let context = Context {
             name: "m",
             id: "id",
-            view: &self.history.topology.view(Ports::Plain),
+            view: &self.history.topology.view(PortKind::Plain),
             now: self.history.now,
             started: self.history.now,
             clients: 1,
@@ -35,18 +35,18 @@ impl Dialogue {
 
     fn expect(&mut self, rows: &[(&str, &str)]) {
         for (line, reply) in rows {
-            assert_eq!(self.ask(line), *reply, "{line}");
+            assert_eq!(self.execute(line), *reply, "{line}");
         }
     }
 
     fn expect_parts(&mut self, rows: &[(&str, &str)]) {
         for (line, part) in rows {
-            let reply = self.ask(line);
+            let reply = self.execute(line);
             assert!(reply.contains(part), "{line}: {reply}");
         }
     }
 
-    fn hear(&self, channel: &'static str) -> String {
+    fn publish(&self, channel: &'static str) -> String {
         let (mut out, message) = (BytesMut::new(), "x".to_owned());
         self.session.publish(&Event { channel, message }, &mut out);
         text(&out).replace("\r\n", " ").trim_end().to_owned()
@@ -74,7 +74,7 @@ fn a_client_learns_where_its_master_is() {
     ]);
     let ipv6 = Address::parse("[::1]:6380").unwrap();
     assert_eq!(
-        (ipv6.words(), ipv6.to_string()),
+        (ipv6.host_and_port(), ipv6.to_string()),
         ("::1 6380".into(), "[::1]:6380".into())
     );
 }
@@ -91,7 +91,7 @@ fn flags_and_status_follow_the_master() {
         ("SENTINEL slaves m", " s_down,slave,disconnected "),
         ("SENTINEL ckquorum m", "-NOQUORUM silence"),
     ]);
-    dialogue.history.census.writer.released = true;
+    dialogue.history.report.writer.released = true;
     dialogue.history.poll(0);
     dialogue.history.poll(3);
     dialogue.expect_parts(&[
@@ -116,10 +116,10 @@ fn a_resp2_subscriber_may_only_ping_and_change_its_subscriptions() {
     ]);
     dialogue.expect_parts(&[("CLIENT ID", "-ERR Can't execute 'client|id'")]);
     assert_eq!(
-        dialogue.hear("+sdown"),
+        dialogue.publish("+sdown"),
         "*3 $7 message $6 +sdown $1 x *4 $8 pmessage $9 [-+]sdown $6 +sdown $1 x"
     );
-    assert_eq!(dialogue.hear("+slave"), "");
+    assert_eq!(dialogue.publish("+slave"), "");
     dialogue.expect(&[
         (
             "UNSUBSCRIBE",
@@ -146,11 +146,11 @@ fn a_resp3_subscriber_gets_pushes_and_may_send_any_command() {
         ("CLIENT GETNAME", "$3 app"),
         ("SENTINEL get-master-addr-by-name other", "_"),
     ]);
-    assert_eq!(dialogue.hear("+slave"), ">3 $7 message $6 +slave $1 x");
+    assert_eq!(dialogue.publish("+slave"), ">3 $7 message $6 +slave $1 x");
 }
 
 #[test]
-fn a_line_end_in_a_commands_name_forges_no_second_reply() {
+fn line_break_in_a_command_name_produces_no_second_reply() {
     let refusal = "-ERR unknown command 'x  +OK', with args beginning with:";
     Dialogue::new().expect(&[("x\r\n+OK", refusal)]);
 }

@@ -48,9 +48,9 @@ fn writer(epoch: u64, host: char) -> Writer {
 
 pub(in super::super) struct History {
     pub(in super::super) topology: Topology,
-    pub(in super::super) census: Census,
+    pub(in super::super) report: LeaderReport,
     pub(in super::super) now: BootTime,
-    ports: Ports,
+    ports: PortKind,
 }
 
 impl History {
@@ -58,13 +58,13 @@ impl History {
     pub(in super::super) fn new() -> History {
         let mut history = History {
             topology: Topology::new("a:3".to_owned()),
-            census: Census {
+            report: LeaderReport {
                 leader: NodeId::new(1).unwrap(),
                 writer: writer(1, 'a'),
                 cells: vec![(cell('a'), Duration::ZERO), (cell('b'), Duration::ZERO)],
             },
             now: BootTime::default(),
-            ports: Ports::Plain,
+            ports: PortKind::Plain,
         };
         let first = [
             "+slave slave b:2 b 2 @ m a 1",
@@ -75,10 +75,14 @@ impl History {
         history
     }
 
-    fn after(&mut self, seconds: u64, change: impl FnOnce(&mut Topology, &Census, BootTime)) -> Vec<String> {
+    fn events_after(
+        &mut self,
+        seconds: u64,
+        change: impl FnOnce(&mut Topology, &LeaderReport, BootTime),
+    ) -> Vec<String> {
         let old = self.topology.view(self.ports);
         self.now = self.now.plus(Duration::from_secs(seconds));
-        change(&mut self.topology, &self.census, self.now);
+        change(&mut self.topology, &self.report, self.now);
         let new = self.topology.view(self.ports);
         let events = between("m", &old, &new);
         assert!(
@@ -92,35 +96,37 @@ impl History {
     }
 
     pub(in super::super) fn poll(&mut self, seconds: u64) -> Vec<String> {
-        self.after(seconds, |topology, census, now| topology.hear_census(census, now))
+        self.events_after(seconds, |topology, census, now| {
+            topology.apply_report(census, now)
+        })
     }
 
     pub(in super::super) fn fail(&mut self, seconds: u64) -> Vec<String> {
-        self.after(seconds, |topology, _, now| {
-            topology.miss_census("silence".to_owned(), now, now)
+        self.events_after(seconds, |topology, _, now| {
+            topology.record_failed_poll("silence".to_owned(), now, now)
         })
     }
 
     fn push(&mut self, writer: Writer) -> Vec<String> {
-        self.after(0, |topology, _, now| topology.hear_writer(Some(&writer), now))
+        self.events_after(0, |topology, _, now| topology.set_writer(Some(&writer), now))
     }
 }
 
 const NOTHING: [&str; 0] = [];
 
 #[test]
-fn after_a_handover_the_former_master_is_a_replica_that_is_down_until_it_has_caught_up() {
+fn former_master_is_a_down_replica_until_it_catches_up() {
     let mut history = History::new();
-    history.census.cells[0].0.upstream = Some(Upstream {
+    history.report.cells[0].0.upstream = Some(Upstream {
         address: "a:9".to_owned(),
         is_tls: false,
         network: Default::default(),
         cell_host: String::new(),
         is_master: true,
     });
-    history.census.writer.released = true;
+    history.report.writer.released = true;
     assert_eq!(history.poll(1), NOTHING);
-    history.census.writer = Writer {
+    history.report.writer = Writer {
         session: None,
         ..writer(2, 'b')
     };
@@ -131,11 +137,11 @@ fn after_a_handover_the_former_master_is_a_replica_that_is_down_until_it_has_cau
         "+sdown slave a:2 a 2 @ m b 1",
     ];
     assert_eq!(history.push(writer(2, 'b')), switch);
-    history.census.writer = writer(1, 'a');
+    history.report.writer = writer(1, 'a');
     assert_eq!(history.poll(0), NOTHING, "the poll is older than the push");
-    history.census.writer = writer(2, 'b');
+    history.report.writer = writer(2, 'b');
     assert_eq!(history.poll(1), NOTHING, "the last report is a master's");
-    history.census.cells[0].0 = cell('a');
+    history.report.cells[0].0 = cell('a');
     assert_eq!(history.poll(1), ["-sdown slave a:2 a 2 @ m b 1"]);
 }
 
@@ -152,53 +158,53 @@ fn a_switch_without_replicas_has_an_event_that_node_redis_subscribes_to() {
 }
 
 #[test]
-fn a_silent_cell_is_down_until_it_returns_and_is_forgotten_after_a_minute() {
+fn silent_cell_is_marked_down_and_forgotten_after_a_minute() {
     let mut history = History::new();
     let peers = ["slave b:2 b 2 @ m a 1", "sentinel ID b 3 @ m a 1"];
-    history.census.cells[1].1 = REPORT_LIFE;
+    history.report.cells[1].1 = REPORT_AGE_MAX;
     assert_eq!(history.poll(1), peers.map(|peer| format!("+sdown {peer}")));
-    history.census.cells[1].1 = Duration::ZERO;
+    history.report.cells[1].1 = Duration::ZERO;
     assert_eq!(history.poll(1), peers.map(|peer| format!("-sdown {peer}")));
-    history.census.cells.pop();
+    history.report.cells.pop();
     assert_eq!(history.poll(59).len(), 2);
     assert_eq!(history.poll(1), NOTHING);
-    let view = history.topology.view(Ports::Plain);
+    let view = history.topology.view(PortKind::Plain);
     assert!(view.replicas.is_empty() && view.sentinels.is_empty());
 }
 
 #[test]
 fn a_standby_is_up_only_while_it_is_fit_and_offers_its_port() {
     let unfit: fn(&mut Cell) = |cell| cell.unfit = Cell::LOADING.to_owned();
-    for spoil in [unfit, |cell| cell.stale_reads.clear()] {
+    for make_unavailable in [unfit, |cell| cell.stale_reads.clear()] {
         let mut history = History::new();
         // Under a new leader, only a cell that has not reported keeps its state. A bad report counts at once.
-        history.census.leader = NodeId::new(2).unwrap();
+        history.report.leader = NodeId::new(2).unwrap();
         let mut third = Cell {
             sentinel: String::new(),
             ..cell('c')
         };
-        spoil(&mut third);
-        spoil(&mut history.census.cells[1].0);
-        history.census.cells.push((third, Duration::ZERO));
+        make_unavailable(&mut third);
+        make_unavailable(&mut history.report.cells[1].0);
+        history.report.cells.push((third, Duration::ZERO));
         assert_eq!(history.poll(1), ["+sdown slave b:2 b 2 @ m a 1"]);
-        history.census.cells[1].0 = cell('b');
+        history.report.cells[1].0 = cell('b');
         assert_eq!(history.poll(1), ["-sdown slave b:2 b 2 @ m a 1"]);
     }
 }
 
 #[test]
-fn a_lost_link_shows_at_once_and_counts_until_it_is_back_or_the_journal_knows_better() {
+fn lost_link_marks_its_cell_down_until_regained_or_expired() {
     let mut history = History::new();
     let port = Address::parse("b:3").unwrap();
     let events =
         |sign| ["slave b:2 b 2", "sentinel ID b 3"].map(|peer| format!("{sign}sdown {peer} @ m a 1"));
     assert_eq!(
-        history.after(0, |topology, _, now| topology.lose_link(&port, now)),
+        history.events_after(0, |topology, _, now| topology.lose_link(&port, now)),
         events('+')
     );
     assert_eq!(history.poll(1), NOTHING, "the cell's last report is still fresh");
     assert_eq!(
-        history.after(0, |topology, _, _| topology.regain_link(&port)),
+        history.events_after(0, |topology, _, _| topology.regain_link(&port)),
         events('-')
     );
     history.topology.lose_link(&port, history.now);
@@ -206,7 +212,7 @@ fn a_lost_link_shows_at_once_and_counts_until_it_is_back_or_the_journal_knows_be
 
     history.push(writer(2, 'b'));
     history.topology.lose_link(&port, history.now);
-    let view = history.topology.view(Ports::Plain);
+    let view = history.topology.view(PortKind::Plain);
     assert!(view.is_master_disconnected && !view.master.unwrap().is_down());
 }
 
@@ -214,9 +220,9 @@ fn a_lost_link_shows_at_once_and_counts_until_it_is_back_or_the_journal_knows_be
 fn an_election_publishes_nothing() {
     let mut history = History::new();
     assert_eq!([history.fail(1), history.fail(2)].concat(), NOTHING);
-    assert_eq!(history.topology.view(Ports::Plain).no_quorum, None);
-    history.census.leader = NodeId::new(2).unwrap();
-    history.census.cells.clear();
+    assert_eq!(history.topology.view(PortKind::Plain).no_quorum, None);
+    history.report.leader = NodeId::new(2).unwrap();
+    history.report.cells.clear();
     assert_eq!([history.poll(1), history.poll(2)].concat(), NOTHING);
     assert_eq!(history.poll(1).len(), 2, "cell b has had time to report");
 }
@@ -226,7 +232,7 @@ fn the_master_is_objectively_down_while_the_leader_knows_no_cell_that_serves() {
     let released: fn(&mut Writer) = |writer| writer.released = true;
     for end in [released, |writer| writer.lease_remaining = Some(Duration::ZERO)] {
         let mut history = History::new();
-        end(&mut history.census.writer);
+        end(&mut history.report.writer);
         assert_eq!([history.poll(1), history.poll(2)].concat(), NOTHING);
         assert_eq!(
             history.poll(1),
@@ -256,11 +262,11 @@ fn a_cell_that_reaches_no_quorum_calls_the_master_only_subjectively_down() {
 }
 
 #[test]
-fn a_tls_client_hears_only_tls_ports() {
+fn tls_client_sees_only_tls_ports() {
     let mut history = History::new();
-    history.ports = Ports::Tls;
-    history.census.cells[1].0.tls_address = "b:21".to_owned();
-    history.census.cells[1].1 = REPORT_LIFE;
+    history.ports = PortKind::Tls;
+    history.report.cells[1].0.tls_address = "b:21".to_owned();
+    history.report.cells[1].1 = REPORT_AGE_MAX;
     let down = [
         "+sdown slave b:12 b 12 @ m a 11",
         "+sdown sentinel ID b 13 @ m a 11",
@@ -268,39 +274,39 @@ fn a_tls_client_hears_only_tls_ports() {
     assert_eq!(history.poll(1), down);
     assert_eq!(history.push(writer(2, 'b'))[0], "+switch-master m a 11 b 21");
 
-    history.census.writer = writer(3, 'c');
+    history.report.writer = writer(3, 'c');
     history.poll(1);
     assert_eq!(
-        history.topology.view(Ports::Tls).master,
+        history.topology.view(PortKind::Tls).master,
         None,
         "cell c has not reported"
     );
-    history.census.cells.push((cell('c'), Duration::ZERO));
+    history.report.cells.push((cell('c'), Duration::ZERO));
     history.poll(1);
-    let master = history.topology.view(Ports::Tls).master.unwrap();
-    assert_eq!(master.address.words(), "c 11");
+    let master = history.topology.view(PortKind::Tls).master.unwrap();
+    assert_eq!(master.address.host_and_port(), "c 11");
 }
 
 #[test]
-fn a_plain_client_hears_nothing_of_a_cell_with_only_tls_ports() {
+fn plain_client_does_not_see_a_tls_only_cell() {
     let mut history = History::new();
     let third = Cell {
         sentinel: String::new(),
         stale_reads: String::new(),
         ..cell('c')
     };
-    history.census.cells.push((third, Duration::ZERO));
+    history.report.cells.push((third, Duration::ZERO));
     assert_eq!(history.poll(1), NOTHING);
-    let view = history.topology.view(Ports::Tls);
+    let view = history.topology.view(PortKind::Tls);
     assert_eq!((view.replicas.len(), view.sentinels.len()), (2, 2));
     let links = history.topology.sentinel_ports();
-    let links: Vec<_> = links.iter().map(|(port, _)| port.words()).collect();
+    let links: Vec<_> = links.iter().map(|(port, _)| port.host_and_port()).collect();
     assert_eq!(links, ["b 3", "c 13"]);
 }
 
 #[test]
 fn the_addresses_of_a_deleted_journal_are_forgotten() {
     let mut history = History::new();
-    history.topology.hear_writer(None, history.now);
-    assert_eq!(history.topology.view(Ports::Plain), View::default());
+    history.topology.set_writer(None, history.now);
+    assert_eq!(history.topology.view(PortKind::Plain), View::default());
 }

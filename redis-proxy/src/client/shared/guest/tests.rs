@@ -1,18 +1,18 @@
 use super::super::flights::tests::with_piece;
-use super::super::ready::Ready;
+use super::super::ready::ReadyList;
 use super::*;
-use crate::client::places::Places;
-use crate::client::seats::Seats;
-use crate::hold::{Early, Gate, Horizon, Round};
+use crate::client::places::ClientLimit;
+use crate::client::seats::ThreadLoads;
+use crate::hold::{FakeSession, Gate, ReleasePoint, Round};
 use proptest::prelude::*;
 use redoubt_resp::reply::Value;
 use redoubt_resp::stream::encode_command;
 use redoubt_types::Offset;
-use redoubt_types::limits::GUEST_ANSWER_BYTES_MAX;
+use redoubt_types::limits::SHARED_CLIENT_REPLY_BYTES_MAX;
 use std::time::Duration;
 
 /// A server that knows SET, GET, EVAL, BLPOP and QUIT.
-fn plain() -> Plain {
+fn plain() -> ShareableCommands {
     let command = |name: &'static str, flag: &'static str| {
         Value::Array(vec![
             Value::Bulk(name.into()),
@@ -20,7 +20,7 @@ fn plain() -> Plain {
             Value::Array(vec![Value::Simple(flag.into())]),
         ])
     };
-    Plain::of(&Value::Array(vec![
+    ShareableCommands::from_command_reply(&Value::Array(vec![
         command("set", "write"),
         command("get", "readonly"),
         command("eval", "noscript"),
@@ -30,26 +30,28 @@ fn plain() -> Plain {
     ]))
 }
 
-fn guest() -> Guest {
-    let slot = Slot { key: 0, id: 0 };
+fn client() -> SharedClient {
+    let slot = ClientKey { key: 0, id: 0 };
     let (conn, _) = tokio::io::duplex(1);
-    Guest {
+    SharedClient {
         slot,
         conn: Box::new(conn),
         peer: String::new(),
-        signal: Signal::new(0, Arc::<Ready>::default()),
+        waker_state: ClientWaker::new(0, Arc::<ReadyList>::default()),
         input: BytesMut::new(),
         outbox: Outbox::default(),
         unanswered: 0,
-        allowance: Allowance::default(),
+        in_flight_limit: InFlightLimit::default(),
         is_full: false,
         next: None,
-        then: Then::Stays,
+        after_replies: AfterReplies::Stays,
         deferred: false,
-        waits_since: None,
-        heard_at: None,
-        names: Names::default(),
-        permit: Places::new(1).take(Seats::new(1, 1).take()).unwrap(),
+        waiting_since: None,
+        last_read_at: None,
+        names: ClientNames::default(),
+        permit: ClientLimit::new(1)
+            .try_admit(ThreadLoads::new(1, 1).assign())
+            .unwrap(),
         scanner: RequestScanner::new(),
     }
 }
@@ -61,23 +63,25 @@ fn command(args: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Feeds `input` in pieces of `cut`. Returns each command for the server, and whether its reply is replaced.
-fn taken(input: &[u8], cut: usize) -> (Vec<(Bytes, bool)>, Then) {
-    taken_after_looks(input, cut, false)
+fn take_all(input: &[u8], cut: usize) -> (Vec<(Bytes, bool)>, AfterReplies) {
+    take_all_after_peeks(input, cut, false)
 }
 
-/// Like `taken`. If `looks`, it calls `look` before taking commands.
-fn taken_after_looks(input: &[u8], cut: usize, looks: bool) -> (Vec<(Bytes, bool)>, Then) {
-    let (mut guest, plain, mut out) = (guest(), plain(), Vec::new());
+/// Like `take_all`. If `peeks`, it calls `peek_command` before taking commands.
+fn take_all_after_peeks(input: &[u8], cut: usize, peeks: bool) -> (Vec<(Bytes, bool)>, AfterReplies) {
+    let (mut client, plain, mut out) = (client(), plain(), Vec::new());
     for piece in input.chunks(cut) {
-        guest.input.extend_from_slice(piece);
-        if looks {
-            guest.look(&plain);
+        client.input.extend_from_slice(piece);
+        if peeks {
+            client.peek_command(&plain);
         }
-        while let Taken::Command(bytes, instead, _) = guest.take(&plain, &Peers::default(), None, None) {
-            out.push((bytes, instead.is_some()));
+        while let ParseOutcome::Command(bytes, replacement, _) =
+            client.take_command(&plain, &Peers::default(), None, None)
+        {
+            out.push((bytes, replacement.is_some()));
         }
     }
-    (out, guest.then)
+    (out, client.after_replies)
 }
 
 /// Returns the arguments of `bytes`, if they are exactly one command that every server parses alike.
@@ -103,22 +107,22 @@ fn one_command(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 #[test]
-fn plain_commands_go_as_they_came() {
+fn plain_commands_are_forwarded_unchanged() {
     let (set, get) = (command(&[b"SET", b"k", b"v"]), command(&[b"get", b"k"]));
-    let (out, then) = taken(&[&set[..], &get[..]].concat(), 3);
+    let (out, after_replies) = take_all(&[&set[..], &get[..]].concat(), 3);
     assert_eq!(out, [(Bytes::from(set), false), (Bytes::from(get), false)]);
-    assert!(matches!(then, Then::Stays));
+    assert!(matches!(after_replies, AfterReplies::Stays));
 }
 
 #[test]
-fn what_is_refused_or_ends_the_client_is_answered_by_the_proxy() {
+fn proxy_answers_refused_commands_quit_and_protocol_errors() {
     for refused in [
         command(&[b"HPERSIST", b"h", b"FIELDS", b"1", b"f"]),
         command(&[b"EVAL", b"redis.set_repl(0)", b"0"]),
         command(&[b"QUIT"]),
         b"*1\r\n$-3\r\n".to_vec(),
     ] {
-        let (out, _) = taken(&refused, 1000);
+        let (out, _) = take_all(&refused, 1000);
         assert_eq!(
             out,
             [(Bytes::from_static(STAND_IN), true)],
@@ -129,71 +133,80 @@ fn what_is_refused_or_ends_the_client_is_answered_by_the_proxy() {
 }
 
 #[test]
-fn a_command_that_needs_its_own_connection_stops_its_client_before_it() {
+fn client_stops_before_a_command_that_needs_a_dedicated_connection() {
     for (first, rest) in [
         (command(&[b"BLPOP", b"l", b"0"]), "BLPOP"),
         (b"GET k\r\n".to_vec(), "GET"),
         (command(&[b"SET", b"k", &[b'x'; 100_000]]), "SET"),
     ] {
-        let (out, then) = taken(
+        let (out, after_replies) = take_all(
             &[command(&[b"GET", b"k"]), first, command(&[b"GET", b"k"])].concat(),
             1000,
         );
         assert_eq!(out.len(), 1);
         assert!(
-            matches!(then, Then::Moves(Some(head)) if head.is(0, rest)),
+            matches!(after_replies, AfterReplies::Moves(Some(head)) if head.is(0, rest)),
             "{rest}"
         );
     }
 }
 
 #[test]
-fn a_look_is_enough_to_know_that_a_client_moves() {
-    let (mut guest, plain) = (guest(), plain());
-    guest.input.extend_from_slice(&command(&[b"GET", b"k"]));
-    guest.input.extend_from_slice(&command(&[b"BLPOP", b"l", b"0"]));
-    guest.look(&plain);
-    guest.look(&plain);
-    assert!(matches!(guest.then, Then::Stays), "a plain command is before it");
+fn peek_detects_that_a_client_must_move() {
+    let (mut client, plain) = (client(), plain());
+    client.input.extend_from_slice(&command(&[b"GET", b"k"]));
+    client.input.extend_from_slice(&command(&[b"BLPOP", b"l", b"0"]));
+    client.peek_command(&plain);
+    client.peek_command(&plain);
+    assert!(
+        matches!(client.after_replies, AfterReplies::Stays),
+        "a plain command is before it"
+    );
     assert!(matches!(
-        guest.take(&plain, &Peers::default(), None, None),
-        Taken::Command(..)
+        client.take_command(&plain, &Peers::default(), None, None),
+        ParseOutcome::Command(..)
     ));
-    guest.look(&plain);
-    assert!(guest.may_go());
-    assert!(matches!(guest.then, Then::Moves(Some(head)) if head.is(0, "BLPOP")));
+    client.peek_command(&plain);
+    assert!(client.may_detach());
+    assert!(matches!(client.after_replies, AfterReplies::Moves(Some(head)) if head.is(0, "BLPOP")));
 }
 
 /// Releases the open batch.
-fn release(gate: &mut Gate, guest: &mut Guest) {
+fn release(gate: &mut Gate, client: &mut SharedClient) {
     let batch = gate.seal_now();
-    gate.fenced(batch, Offset::ZERO, BootTime::default(), Round::default())
+    gate.on_barrier_reply(batch, Offset::ZERO, BootTime::default(), Round::default())
         .unwrap();
-    guest.outbox.release(&gate.released(), &Early::default());
+    client.outbox.release(&gate.released(), &FakeSession::default());
 }
 
 #[test]
-fn who_gets_large_answers_moves_once_none_is_held_and_takes_the_rest_along() {
-    let horizon = Horizon::new(Offset::ZERO, BootTime::new(Duration::from_secs(1)));
-    let (mut guest, mut gate) = (guest(), Gate::before(horizon));
-    guest.unanswered = 2;
-    with_piece(gate.join(), &[b'x'; GUEST_ANSWER_BYTES_MAX], false, |piece| {
-        guest.receive(piece)
-    });
-    assert!(matches!(guest.then, Then::Stays));
-    with_piece(gate.join(), b"x", true, |piece| guest.receive(piece));
-    assert!(matches!(guest.then, Then::Moves(None)));
+fn client_with_large_replies_moves_once_all_are_released() {
+    let release_point = ReleasePoint::new(Offset::ZERO, BootTime::new(Duration::from_secs(1)));
+    let (mut client, mut gate) = (client(), Gate::before(release_point));
+    client.unanswered = 2;
+    with_piece(
+        gate.join(),
+        &[b'x'; SHARED_CLIENT_REPLY_BYTES_MAX],
+        false,
+        |piece| client.receive(piece),
+    );
+    assert!(matches!(client.after_replies, AfterReplies::Stays));
+    with_piece(gate.join(), b"x", true, |piece| client.receive(piece));
+    assert!(matches!(client.after_replies, AfterReplies::Moves(None)));
     assert!(matches!(
-        guest.take(&plain(), &Peers::default(), None, None),
-        Taken::Stopped
+        client.take_command(&plain(), &Peers::default(), None, None),
+        ParseOutcome::Stopped
     ));
-    release(&mut gate, &mut guest);
-    assert!(!guest.may_go(), "an answer is missing");
-    with_piece(gate.join(), b"+OK\r\n", true, |piece| guest.receive(piece));
-    assert!(!guest.may_go(), "an answer is held");
-    release(&mut gate, &mut guest);
-    assert!(guest.may_go());
-    assert_eq!(guest.outbox.take_released().len(), GUEST_ANSWER_BYTES_MAX + 6);
+    release(&mut gate, &mut client);
+    assert!(!client.may_detach(), "an answer is missing");
+    with_piece(gate.join(), b"+OK\r\n", true, |piece| client.receive(piece));
+    assert!(!client.may_detach(), "an answer is held");
+    release(&mut gate, &mut client);
+    assert!(client.may_detach());
+    assert_eq!(
+        client.outbox.take_released().len(),
+        SHARED_CLIENT_REPLY_BYTES_MAX + 6
+    );
 }
 
 /// Generates commands, some of them plain, with occasional corruption.
@@ -225,9 +238,9 @@ fn hostile() -> impl Strategy<Value = Vec<u8>> {
     )
         .prop_map(|(pieces, flip)| {
             let mut bytes = pieces.concat();
-            if let (Some((at, with)), false) = (flip, bytes.is_empty()) {
+            if let (Some((at, byte)), false) = (flip, bytes.is_empty()) {
                 let at = at.index(bytes.len());
-                bytes[at] = with;
+                bytes[at] = byte;
             }
             bytes
         })
@@ -238,14 +251,14 @@ proptest! {
     /// the bytes were split.
     #[test]
     fn a_hostile_neighbour_sends_nothing_but_whole_commands(input in hostile(), cut in 1usize..50) {
-        let (out, _) = taken(&input, cut);
+        let (out, _) = take_all(&input, cut);
         for (bytes, _) in &out {
             let args = one_command(bytes);
             prop_assert!(args.is_some(), "{}", bytes.escape_ascii());
             let name = args.unwrap()[0].to_ascii_lowercase();
             prop_assert!([&b"set"[..], b"get", b"eval", b"ping"].contains(&&name[..]), "{}", name.escape_ascii());
         }
-        prop_assert_eq!(&out, &taken(&input, usize::MAX).0);
-        prop_assert_eq!(out, taken_after_looks(&input, cut, true).0);
+        prop_assert_eq!(&out, &take_all(&input, usize::MAX).0);
+        prop_assert_eq!(out, take_all_after_peeks(&input, cut, true).0);
     }
 }

@@ -18,8 +18,8 @@ fn command(name: &str, flags: &[&str], subcommands: Vec<Value>) -> Value {
     Value::Array(fields)
 }
 
-fn plain() -> Plain {
-    Plain::of(&Value::Array(vec![
+fn plain() -> ShareableCommands {
+    ShareableCommands::from_command_reply(&Value::Array(vec![
         command("get", &["readonly", "fast"], vec![]),
         command("set", &["write", "denyoom"], vec![]),
         command("flushall", &["write"], vec![]),
@@ -52,13 +52,13 @@ fn plain() -> Plain {
     ]))
 }
 
-fn fit(words: &str) -> Fit {
+fn need(words: &str) -> ConnectionNeed {
     let args: Vec<Bytes> = words
         .split(' ')
         .map(|w| Bytes::copy_from_slice(w.as_bytes()))
         .collect();
     let arg_count = args.len();
-    plain().fit(&RequestHead { args, arg_count })
+    plain().connection_need(&RequestHead { args, arg_count })
 }
 
 #[test]
@@ -71,12 +71,12 @@ fn commands_that_touch_data_and_nothing_else_are_plain() {
         "PING",
         "SELECT 0",
     ] {
-        assert_eq!(fit(words), Fit::Plain, "{words}");
+        assert_eq!(need(words), ConnectionNeed::Plain, "{words}");
     }
 }
 
 #[test]
-fn what_blocks_or_leaves_something_or_is_not_known_needs_its_own() {
+fn blocking_stateful_and_unknown_commands_need_a_dedicated_connection() {
     for words in [
         "BLPOP l 0",
         "FLUSHALL ASYNC",
@@ -94,17 +94,17 @@ fn what_blocks_or_leaves_something_or_is_not_known_needs_its_own() {
         "NOSUCH",
         "QUIT now",
     ] {
-        assert_eq!(fit(words), Fit::Needs, "{words}");
+        assert_eq!(need(words), ConnectionNeed::Needs, "{words}");
     }
     let long = "x".repeat(100);
-    assert_eq!(fit(&long), Fit::Needs);
+    assert_eq!(need(&long), ConnectionNeed::Needs);
 }
 
 #[test]
-fn a_name_is_remembered_if_any_server_takes_it() {
-    assert_eq!(fit("CLIENT SETNAME me"), Fit::Names);
-    assert_eq!(fit("QUIT"), Fit::Quits);
+fn name_is_remembered_only_if_every_server_accepts_it() {
+    assert_eq!(need("CLIENT SETNAME me"), ConnectionNeed::Names);
+    assert_eq!(need("QUIT"), ConnectionNeed::Quits);
     for words in ["CLIENT SETNAME", "CLIENT SETNAME a b", "CLIENT SETNAME \u{1}"] {
-        assert_eq!(fit(words), Fit::Needs, "{words}");
+        assert_eq!(need(words), ConnectionNeed::Needs, "{words}");
     }
 }

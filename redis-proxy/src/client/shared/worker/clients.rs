@@ -2,16 +2,16 @@
 //!
 //! A client gets only replies that their batch's barrier has released. It is closed or moved once it has all its replies.
 
-use super::super::allowance::Allowance;
-use super::super::flights::{Flights, Slot};
-use super::super::guest::{Guest, Then};
-use super::super::plain::Plain;
-use super::super::ready::{Ready, Signal};
+use super::super::allowance::InFlightLimit;
+use super::super::flights::{ClientKey, Pipeline};
+use super::super::guest::{AfterReplies, SharedClient};
+use super::super::plain::ShareableCommands;
+use super::super::ready::{ClientWaker, ReadyList};
 use super::departures::Departures;
 use super::queue::SendQueue;
-use crate::client::arrival::Arrival;
+use crate::client::arrival::IncomingClient;
 use crate::client::budget::warn_of_eviction;
-use crate::client::thread_state::Common;
+use crate::client::thread_state::ThreadContext;
 use crate::hold::{EarlyRelease, Outbox, ReadKeys};
 use crate::session::Session;
 use redoubt_resp::request::RequestScanner;
@@ -39,17 +39,17 @@ impl EarlyRelease for Session {
 
 /// The clients of one worker.
 pub(super) struct ClientTable {
-    pub(super) common: Arc<Common>,
+    pub(super) common: Arc<ThreadContext>,
     session: Arc<Session>,
     pub(super) departures: Departures,
-    pub(super) guests: Slab<Guest>,
+    pub(super) clients: Slab<SharedClient>,
     next_id: u64,
-    ready: Arc<Ready>,
+    ready: Arc<ReadyList>,
     /// The keys of the clients to poll in this round.
     listed: Vec<usize>,
     pub(super) queue: SendQueue,
     /// The commands that may use the shared connection.
-    pub(super) plain: Arc<Plain>,
+    pub(super) plain: Arc<ShareableCommands>,
     /// The buffer for every read, so that an idle client needs none.
     pub(super) scratch: Box<[u8]>,
     /// The bytes owed to all clients.
@@ -59,12 +59,12 @@ pub(super) struct ClientTable {
 }
 
 impl ClientTable {
-    pub(super) fn new(common: Arc<Common>, session: Arc<Session>, departures: Departures) -> Self {
+    pub(super) fn new(common: Arc<ThreadContext>, session: Arc<Session>, departures: Departures) -> Self {
         ClientTable {
             common,
             session,
             departures,
-            guests: Slab::new(),
+            clients: Slab::new(),
             next_id: 0,
             ready: Arc::default(),
             listed: Vec::new(),
@@ -87,28 +87,28 @@ impl ClientTable {
     }
 
     /// Adds a client, and returns its key.
-    pub(super) fn insert(&mut self, arrival: Arrival) -> usize {
-        let entry = self.guests.vacant_entry();
-        let slot = Slot {
+    pub(super) fn insert(&mut self, arrival: IncomingClient) -> usize {
+        let entry = self.clients.vacant_entry();
+        let slot = ClientKey {
             key: entry.key(),
             id: self.next_id,
         };
         self.next_id += 1;
-        entry.insert(Guest {
+        entry.insert(SharedClient {
             slot,
             conn: arrival.conn,
             peer: arrival.peer,
-            signal: Signal::new(slot.key, Arc::clone(&self.ready)),
+            waker_state: ClientWaker::new(slot.key, Arc::clone(&self.ready)),
             input: arrival.input,
             outbox: Outbox::default(),
             unanswered: 0,
-            allowance: Allowance::default(),
+            in_flight_limit: InFlightLimit::default(),
             is_full: false,
             next: None,
-            then: Then::Stays,
+            after_replies: AfterReplies::Stays,
             deferred: false,
-            waits_since: None,
-            heard_at: None,
+            waiting_since: None,
+            last_read_at: None,
             names: arrival.names,
             permit: arrival.permit,
             scanner: RequestScanner::new(),
@@ -117,14 +117,14 @@ impl ClientTable {
     }
 
     /// Serves each client that is ready.
-    pub(super) fn serve_listed(&mut self, flights: &Flights) -> bool {
+    pub(super) fn serve_listed(&mut self, pipeline: &Pipeline) -> bool {
         let mut listed = std::mem::take(&mut self.listed);
         self.ready.take(&mut listed);
         for key in &listed {
-            if let Some(guest) = self.guests.get(*key) {
-                guest.signal.seen();
-                let slot = guest.slot;
-                self.serve(slot, flights);
+            if let Some(client) = self.clients.get(*key) {
+                client.waker_state.mark_polled();
+                let slot = client.slot;
+                self.serve(slot, pipeline);
             }
         }
         let any = !listed.is_empty();
@@ -134,100 +134,104 @@ impl ClientTable {
     }
 
     /// Writes a client's released replies. Then lists it for reading, or closes or moves it.
-    pub(super) fn serve(&mut self, slot: Slot, flights: &Flights) {
-        let Some(guest) = self.guests.get_mut(slot.key).filter(|g| g.slot == slot) else {
+    pub(super) fn serve(&mut self, slot: ClientKey, pipeline: &Pipeline) {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
             return;
         };
-        if guest.permit.charge.is_evicted() {
-            warn_of_eviction(&self.common.log, &guest.peer);
-            self.remove_guest(slot.key);
+        if client.permit.charge.is_evicted() {
+            warn_of_eviction(&self.common.log, &client.peer);
+            self.remove_client(slot.key);
             return;
         }
-        let waker = Waker::from(Arc::clone(&guest.signal));
+        let waker = Waker::from(Arc::clone(&client.waker_state));
         let cx = &mut Context::from_waker(&waker);
-        let released = flights.released();
+        let released = pipeline.released();
         loop {
-            let bytes = guest.outbox.release(&released, &*self.session);
+            let bytes = client.outbox.release(&released, &*self.session);
             if bytes.is_empty() {
-                guest.outbox.shrink(IDLE_BUFFER_BYTES_MAX);
+                client.outbox.shrink(IDLE_BUFFER_BYTES_MAX);
                 break;
             }
-            match Pin::new(&mut guest.conn).poll_write(cx, bytes) {
+            match Pin::new(&mut client.conn).poll_write(cx, bytes) {
                 Poll::Ready(Ok(n)) if n > 0 => {
-                    guest.outbox.written(n);
+                    client.outbox.written(n);
                     self.owed -= n;
                 }
                 Poll::Ready(_) => {
-                    self.remove_guest(slot.key);
+                    self.remove_client(slot.key);
                     return;
                 }
                 Poll::Pending => {
-                    if matches!(guest.then, Then::Stays) && guest.is_choked() {
+                    if matches!(client.after_replies, AfterReplies::Stays) && client.is_backlogged() {
                         // The client might not read until it has sent all its commands. Move it to a dedicated connection, where the server
                         // buffers its replies until then.
-                        guest.then = Then::Moves(None);
+                        client.after_replies = AfterReplies::Moves(None);
                     }
                     break;
                 }
             }
         }
-        guest.update_charge(&self.common.env);
-        match guest.then {
-            Then::Stays => self.defer(slot),
-            _ if guest.may_go() => self.let_go(slot),
+        client.update_charge(&self.common.env);
+        match client.after_replies {
+            AfterReplies::Stays => self.queue_for_reading(slot),
+            _ if client.may_detach() => self.close_or_move(slot),
             _ => {}
         }
     }
 
     /// Lists a client to be read as soon as possible.
-    pub(super) fn defer(&mut self, slot: Slot) {
-        self.queue.push(&mut self.guests[slot.key]);
+    pub(super) fn queue_for_reading(&mut self, slot: ClientKey) {
+        self.queue.push(&mut self.clients[slot.key]);
     }
 
-    /// Closes or moves a client: see [`Guest::may_go`].
-    pub(super) fn let_go(&mut self, slot: Slot) {
-        let guest = self.remove_guest(slot.key);
-        self.departures.start(guest, &self.plain);
+    /// Closes or moves a client: see [`SharedClient::may_detach`].
+    pub(super) fn close_or_move(&mut self, slot: ClientKey) {
+        let client = self.remove_client(slot.key);
+        self.departures.start(client, &self.plain);
     }
 
     /// Drops the clients whose replies were held, or whose commands have waited, for `deadline`.
     pub(super) fn drop_overdue(&mut self, deadline: Duration) {
         let now = self.common.env.now();
         let session = Arc::clone(&self.session);
-        let overdue = |since: BootTime| now >= session.counts_from(since).plus(deadline);
-        self.drop_guests(|guest| {
-            guest.outbox.held_since().is_some_and(overdue) || guest.waits_since.is_some_and(overdue)
+        let overdue = |since: BootTime| now >= session.deadline_start(since).plus(deadline);
+        self.drop_clients(|client| {
+            client.outbox.held_since().is_some_and(overdue) || client.waiting_since.is_some_and(overdue)
         });
     }
 
     /// Removes a client. Every client leaves this way, so that `owed` stays right.
-    pub(super) fn remove_guest(&mut self, key: usize) -> Guest {
-        let guest = self.guests.remove(key);
-        self.owed -= guest.outbox.len();
-        guest
+    pub(super) fn remove_client(&mut self, key: usize) -> SharedClient {
+        let client = self.clients.remove(key);
+        self.owed -= client.outbox.len();
+        client
     }
 
     /// Drops a client at once, if it is still there.
-    pub(super) fn drop_guest(&mut self, slot: Slot) {
-        if self.guests.get(slot.key).is_some_and(|g| g.slot == slot) {
-            self.remove_guest(slot.key);
+    pub(super) fn drop_client(&mut self, slot: ClientKey) {
+        if self.clients.get(slot.key).is_some_and(|g| g.slot == slot) {
+            self.remove_client(slot.key);
         }
     }
 
-    pub(super) fn drop_guests(&mut self, is_dropped: impl Fn(&Guest) -> bool) {
-        let dropped = self.guests.iter().filter(|(_, guest)| is_dropped(guest));
+    pub(super) fn drop_clients(&mut self, is_dropped: impl Fn(&SharedClient) -> bool) {
+        let dropped = self.clients.iter().filter(|(_, client)| is_dropped(client));
         for key in dropped.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.remove_guest(key);
+            self.remove_client(key);
         }
     }
 }
 
 /// Reads into a client's input. Returns the number of bytes: 0 when the client has closed, and `None` when its connection has failed.
-pub(super) fn read_into(guest: &mut Guest, scratch: &mut [u8], cx: &mut Context<'_>) -> Poll<Option<usize>> {
+pub(super) fn read_into(
+    client: &mut SharedClient,
+    scratch: &mut [u8],
+    cx: &mut Context<'_>,
+) -> Poll<Option<usize>> {
     let mut buffer = ReadBuf::new(scratch);
-    Pin::new(&mut guest.conn).poll_read(cx, &mut buffer).map(|read| {
+    Pin::new(&mut client.conn).poll_read(cx, &mut buffer).map(|read| {
         read.ok().map(|()| {
-            guest.input.extend_from_slice(buffer.filled());
+            client.input.extend_from_slice(buffer.filled());
             buffer.filled().len()
         })
     })

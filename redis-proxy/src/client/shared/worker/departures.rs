@@ -3,15 +3,15 @@
 //! Such a client is closed, or is served over a dedicated connection. From there it may return, to this worker or to the worker for the
 //! other RESP version.
 
-use super::super::guest::{Guest, Then};
-use super::super::plain::Plain;
+use super::super::guest::{AfterReplies, SharedClient};
+use super::super::plain::ShareableCommands;
 use super::spare::Spares;
-use crate::client::arrival::Arrival;
+use crate::client::arrival::IncomingClient;
 use crate::client::connection::linger;
-use crate::client::desk::Desk;
-use crate::client::own::{Moved, Moving, serve_own};
+use crate::client::desk::BusyClientState;
+use crate::client::own::{MovingClient, RequestPosition, serve_dedicated};
 use crate::client::protocol::Protocol;
-use crate::client::thread_state::Common;
+use crate::client::thread_state::ThreadContext;
 use crate::session::Session;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redoubt_env::Task;
@@ -21,67 +21,68 @@ use tokio::sync::mpsc;
 
 /// The clients that have left one worker's shared connection.
 pub(super) struct Departures {
-    common: Arc<Common>,
+    common: Arc<ThreadContext>,
     session: Arc<Session>,
     /// The RESP version of this worker's clients.
     protocol: Protocol,
     /// The channel to the worker for the other RESP version.
-    other: mpsc::Sender<Arrival>,
+    other: mpsc::Sender<IncomingClient>,
     /// The tasks of clients on dedicated connections. Each returns its client if that goes back to sharing.
-    away: FuturesUnordered<Task<Option<Arrival>>>,
+    dedicated_tasks: FuturesUnordered<Task<Option<IncomingClient>>>,
     /// The tasks that close clients, or pass them to the other worker.
-    ending: FuturesUnordered<Task<()>>,
+    closing_tasks: FuturesUnordered<Task<()>>,
     pub(super) spares: Spares,
 }
 
 impl Departures {
     pub(super) fn new(
-        common: Arc<Common>,
+        common: Arc<ThreadContext>,
         session: Arc<Session>,
         protocol: Protocol,
-        other: mpsc::Sender<Arrival>,
+        other: mpsc::Sender<IncomingClient>,
     ) -> Self {
         Departures {
             common,
             session,
             protocol,
             other,
-            away: FuturesUnordered::new(),
-            ending: FuturesUnordered::new(),
+            dedicated_tasks: FuturesUnordered::new(),
+            closing_tasks: FuturesUnordered::new(),
             spares: Spares::default(),
         }
     }
 
-    /// Starts the task that closes `guest`, or serves it over a dedicated connection.
-    pub(super) fn start(&mut self, mut guest: Guest, plain: &Arc<Plain>) {
+    /// Starts the task that closes `client`, or serves it over a dedicated connection.
+    pub(super) fn start(&mut self, mut client: SharedClient, plain: &Arc<ShareableCommands>) {
         let env = self.common.env.clone();
-        match guest.then {
-            Then::Moves(first) => {
-                let first = first.or(guest.next);
-                let moving = Moving {
+        match client.after_replies {
+            AfterReplies::Moves(first) => {
+                let first = first.or(client.next);
+                let moving = MovingClient {
                     spare: self.spares.take_spare(first.as_ref()),
-                    arrival: Arrival {
-                        conn: guest.conn,
-                        peer: guest.peer,
-                        input: guest.input,
-                        names: guest.names,
+                    arrival: IncomingClient {
+                        conn: client.conn,
+                        peer: client.peer,
+                        input: client.input,
+                        names: client.names,
                         protocol: self.protocol,
-                        permit: guest.permit,
+                        permit: client.permit,
                     },
-                    moved: Moved {
-                        scanner: guest.scanner,
+                    moved: RequestPosition {
+                        scanner: client.scanner,
                         first,
-                        plain: Arc::clone(plain),
-                        owed: guest.outbox.take_released(),
-                        desk: Desk::default(),
+                        shareable: Arc::clone(plain),
+                        unsent_replies: client.outbox.take_released(),
+                        busy_state: BusyClientState::default(),
                     },
                 };
                 let (common, session) = (Arc::clone(&self.common), Arc::clone(&self.session));
-                self.away.push(env.spawn(serve_own(common, session, moving)));
+                self.dedicated_tasks
+                    .push(env.spawn(serve_dedicated(common, session, moving)));
             }
-            Then::Stays | Then::Ends => {
-                let (conn, permit) = (guest.conn, guest.permit);
-                self.ending.push(self.common.env.spawn(async move {
+            AfterReplies::Stays | AfterReplies::Ends => {
+                let (conn, permit) = (client.conn, client.permit);
+                self.closing_tasks.push(self.common.env.spawn(async move {
                     linger(&env, conn).await;
                     drop(permit);
                 }));
@@ -91,13 +92,13 @@ impl Departures {
 
     /// Removes the finished tasks that closed a client, or passed one to the other worker.
     pub(super) fn remove_finished(&mut self, cx: &mut Context<'_>) {
-        while let Poll::Ready(Some(_)) = self.ending.poll_next_unpin(cx) {}
+        while let Poll::Ready(Some(_)) = self.closing_tasks.poll_next_unpin(cx) {}
     }
 
     /// Returns the next client that comes back from a dedicated connection, if there is one.
-    pub(super) fn next_returning(&mut self, cx: &mut Context<'_>) -> Option<Arrival> {
-        while let Poll::Ready(Some(back)) = self.away.poll_next_unpin(cx) {
-            if let Some(arrival) = back.flatten() {
+    pub(super) fn next_returning(&mut self, cx: &mut Context<'_>) -> Option<IncomingClient> {
+        while let Poll::Ready(Some(returned)) = self.dedicated_tasks.poll_next_unpin(cx) {
+            if let Some(arrival) = returned.flatten() {
                 return Some(arrival);
             }
         }
@@ -105,10 +106,10 @@ impl Departures {
     }
 
     /// Passes a client to the worker for the other RESP version.
-    pub(super) fn pass_to_other(&mut self, arrival: Arrival) {
+    pub(super) fn pass_to_other(&mut self, arrival: IncomingClient) {
         let other = self.other.clone();
         // If the other worker is gone, the session is over too.
         let handed = async move { drop(other.send(arrival).await) };
-        self.ending.push(self.common.env.spawn(handed));
+        self.closing_tasks.push(self.common.env.spawn(handed));
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! When the connection is lost, every client that waits for a reply on it is dropped.
 
-use super::super::flights::{Arrived, Flights, OutOfStep};
+use super::super::flights::{OutOfStep, Pipeline, Received};
 use super::super::link::Link;
 use super::clients::ClientTable;
 use crate::client::protocol::Protocol;
-use crate::client::thread_state::Common;
-use crate::hold::{BatchId, Horizon};
+use crate::client::thread_state::ThreadContext;
+use crate::hold::{BatchId, ReleasePoint};
 use crate::session::{EndReason, Mark, Session};
-use crate::upstream::fence::{Meaning, Patience, meaning_of};
+use crate::upstream::fence::{BarrierResult, BarrierTimeout, barrier_result_of};
 use bytes::{Buf, BytesMut};
 use redoubt_env::{Env, planted};
 use redoubt_resp::reply::Value;
@@ -20,11 +20,11 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The reply to a barrier.
-struct Fence {
-    flight: BatchId,
-    answer: Value,
+struct BarrierReply {
+    batch: BatchId,
+    reply: Value,
     /// How much had been forwarded when the barrier was sent.
-    asked: Mark,
+    mark: Mark,
 }
 
 /// A worker's connection to the server, with the pipeline batches that were sent on it.
@@ -34,33 +34,38 @@ pub(super) struct SharedConnection {
     /// The RESP version of this worker's clients.
     pub(super) protocol: Protocol,
     pub(super) link: Link,
-    pub(super) flights: Flights,
+    pub(super) pipeline: Pipeline,
     /// The bytes that the server has not taken yet.
     pub(super) outbound: BytesMut,
-    patience: Patience,
+    patience: BarrierTimeout,
 }
 
 impl SharedConnection {
-    /// Creates the connection's state. [`SharedConnection::make_link`] opens the connection.
-    pub(super) fn new(common: &Common, session: Arc<Session>, protocol: Protocol, horizon: Horizon) -> Self {
+    /// Creates the connection's state. [`SharedConnection::open_link`] opens the connection.
+    pub(super) fn new(
+        common: &ThreadContext,
+        session: Arc<Session>,
+        protocol: Protocol,
+        release_point: ReleasePoint,
+    ) -> Self {
         SharedConnection {
             env: common.env.clone(),
             session,
             protocol,
-            link: Link::Unasked,
-            flights: Flights::new(horizon),
+            link: Link::Unopened,
+            pipeline: Pipeline::new(release_point),
             outbound: BytesMut::new(),
-            patience: Patience::new(common.options.fence_failing_max),
+            patience: BarrierTimeout::new(common.options.fence_failing_max),
         }
     }
 
     /// Opens the connection, or reads it and processes the server's replies.
     pub(super) fn read_link(&mut self, cx: &mut Context<'_>, clients: &mut ClientTable) -> bool {
-        if let Poll::Ready((plain, keyed)) = self.link.poll_made(cx) {
+        if let Poll::Ready((plain, keyed)) = self.link.poll_opened(cx) {
             clients.plain = plain;
             self.session.clean.set_keyed(keyed);
-            if self.flights.wants_fence() {
-                self.send_fence();
+            if self.pipeline.wants_barrier() {
+                self.send_barrier();
             }
             return true;
         }
@@ -78,77 +83,86 @@ impl SharedConnection {
         }
         // Read the clock after receiving: H14 counts from this time.
         let now = self.env.now();
-        let (mut fences, mut may_go_on) = (Vec::new(), Vec::new());
-        let guests = &mut clients.guests;
-        let taken = self
-            .flights
-            .received(buffer.filled(), now, |arrived| match arrived {
-                Arrived::Reply(piece) => {
-                    let slot = piece.slot();
-                    if let Some(guest) = guests.get_mut(slot.key).filter(|g| g.slot == slot) {
-                        guest.receive(piece);
-                        guest.update_charge(&self.env);
-                        clients.owed += piece.bytes.len();
-                        if guest.is_full && guest.has_room() {
-                            guest.is_full = false;
-                            may_go_on.push(slot);
-                        }
+        let (mut barriers, mut unblocked) = (Vec::new(), Vec::new());
+        let shared_clients = &mut clients.clients;
+        let result = self.pipeline.received(buffer.filled(), now, |item| match item {
+            Received::Reply(piece) => {
+                let slot = piece.slot();
+                if let Some(client) = shared_clients.get_mut(slot.key).filter(|g| g.slot == slot) {
+                    client.receive(piece);
+                    client.update_charge(&self.env);
+                    clients.owed += piece.bytes.len();
+                    if client.is_full && client.has_space() {
+                        client.is_full = false;
+                        unblocked.push(slot);
                     }
                 }
-                Arrived::Fence(flight, answer, asked) => fences.push(Fence {
-                    flight,
-                    answer,
-                    asked,
-                }),
-            });
-        for slot in may_go_on {
-            clients.defer(slot);
+            }
+            Received::Barrier(batch, reply, mark) => barriers.push(BarrierReply { batch, reply, mark }),
+        });
+        for slot in unblocked {
+            clients.queue_for_reading(slot);
         }
-        if let Err(error) = taken {
-            return self.fall_out_of_step(&error, now, clients);
+        if let Err(error) = result {
+            return self.handle_mismatched_replies(&error, now, clients);
         }
-        fences
+        barriers
             .into_iter()
-            .all(|fence| self.take_fence(&fence, now, clients))
+            .all(|barrier| self.handle_barrier_reply(&barrier, now, clients))
     }
 
     /// Processes the reply to a barrier. Returns false if that has ended the session.
-    fn take_fence(&mut self, fence: &Fence, now: BootTime, clients: &mut ClientTable) -> bool {
-        let meaning = match planted::held("pause_before_fence") {
+    fn handle_barrier_reply(
+        &mut self,
+        barrier: &BarrierReply,
+        now: BootTime,
+        clients: &mut ClientTable,
+    ) -> bool {
+        let barrier_result = match planted::held("pause_before_fence") {
             // Act as if the server were unreachable, so that the barrier is repeated.
-            true => Meaning::NotYet,
-            false => meaning_of(&self.session, &fence.answer),
+            true => BarrierResult::NoReply,
+            false => barrier_result_of(&self.session, &barrier.reply),
         };
-        meaning.record(&self.session, fence.asked, now);
-        if let Meaning::Busy(_) = meaning {
+        barrier_result.record(&self.session, barrier.mark, now);
+        if let BarrierResult::Busy(_) = barrier_result {
             // Replies that depend on no data may leave.
-            for slot in self.flights.slots_until(fence.flight) {
-                clients.serve(slot, &self.flights);
+            for slot in self.pipeline.slots_until(barrier.batch) {
+                clients.serve(slot, &self.pipeline);
             }
         }
-        let fenced = match self.patience.point(meaning, now) {
-            Ok(Some(point)) => {
-                self.session.pressure.written(point, fence.asked.passed);
+        let recorded = match self.patience.offset_of(barrier_result, now) {
+            Ok(Some(offset)) => {
+                self.session
+                    .pressure
+                    .on_barrier_offset(offset, barrier.mark.passed);
                 let round = self.session.hold.begin_round();
-                let fenced = self.flights.fenced(fence.flight, point, now, round);
-                self.session.hold.note_fence(now);
-                fenced.map_err(|e| EndReason::ServerChanged(e.to_string()))
+                let recorded = self.pipeline.record_barrier(barrier.batch, offset, now, round);
+                self.session.hold.note_barrier_reply(now);
+                recorded.map_err(|e| EndReason::ServerChanged(e.to_string()))
             }
             Ok(None) => Ok(()),
             Err(reason) => Err(reason),
         };
-        fenced.map_err(|reason| self.session.end(reason)).is_ok()
+        recorded.map_err(|reason| self.session.end(reason)).is_ok()
     }
 
     /// Handles replies that no longer match their commands. All replies since the last barrier are discarded.
-    fn fall_out_of_step(&mut self, error: &OutOfStep, now: BootTime, clients: &mut ClientTable) -> bool {
+    fn handle_mismatched_replies(
+        &mut self,
+        error: &OutOfStep,
+        now: BootTime,
+        clients: &mut ClientTable,
+    ) -> bool {
         tracing::warn!(%error, "the connection that clients share is out of step");
-        for slot in self.flights.distrust() {
-            clients.drop_guest(slot);
+        for slot in self.pipeline.discard_since_barrier() {
+            clients.drop_client(slot);
         }
         self.lose_link("it is out of step", clients);
         // Don't wait for ever for a server that never answers a barrier properly.
-        match self.patience.point(Meaning::Failed(error.to_string()), now) {
+        match self
+            .patience
+            .offset_of(BarrierResult::Failed(error.to_string()), now)
+        {
             Ok(_) => true,
             Err(reason) => {
                 self.session.end(reason);
@@ -160,25 +174,25 @@ impl SharedConnection {
     /// Drops the clients whose commands have an unknown outcome, and starts opening another connection.
     fn lose_link(&mut self, why: &str, clients: &mut ClientTable) {
         tracing::info!(why, "the connection that clients share is lost");
-        self.flights.cut();
+        self.pipeline.connection_lost();
         self.outbound.clear();
-        clients.drop_guests(|guest| guest.unanswered > 0);
+        clients.drop_clients(|client| client.unanswered > 0);
         // Drop the spares too. An administrator kills this connection after giving the user `default` a password, and older connections
         // would still work without that password.
         clients.departures.spares.clear();
-        self.make_link();
+        self.open_link();
     }
 
     /// Starts opening a connection.
-    pub(super) fn make_link(&mut self) {
+    pub(super) fn open_link(&mut self) {
         let (session, env) = (Arc::clone(&self.session), self.env.clone());
-        self.link = Link::make(session, self.protocol, env);
+        self.link = Link::open(session, self.protocol, env);
     }
 
     /// Ends a batch, or repeats the barrier of a completed one.
-    pub(super) fn send_fence(&mut self) {
-        let asked = self.session.mark(self.env.now());
-        self.flights.seal(asked, &mut self.outbound);
+    pub(super) fn send_barrier(&mut self) {
+        let mark = self.session.mark(self.env.now());
+        self.pipeline.seal(mark, &mut self.outbound);
     }
 
     pub(super) fn write_link(&mut self, cx: &mut Context<'_>) -> bool {

@@ -2,8 +2,8 @@
 
 use super::clients::ClientTable;
 use super::receive::SharedConnection;
-use super::timer::poll_pause;
-use crate::hold::{Horizon, Round};
+use super::timer::poll_timer;
+use crate::hold::{ReleasePoint, Round};
 use crate::session::Session;
 use crate::watched::Watched;
 use redoubt_env::{Env, Timer};
@@ -14,22 +14,22 @@ use std::task::Context;
 /// Watches the values that a worker's held replies wait for.
 pub(super) struct ReplyReleaser {
     env: Env,
-    pub(super) horizon: Watched<Horizon>,
+    pub(super) release_point: Watched<ReleasePoint>,
     indexed: Watched<Offset>,
     /// The last round of invalidations that all caching clients have received.
     heard: Watched<Round>,
     /// The timer for repeating a barrier.
-    again: Option<Timer>,
+    retry_timer: Option<Timer>,
 }
 
 impl ReplyReleaser {
     pub(super) fn new(session: &Session, env: Env) -> Self {
         ReplyReleaser {
             env,
-            horizon: Watched::new(session.hold.horizon()),
+            release_point: Watched::new(session.hold.release_point()),
             indexed: Watched::new(session.clean.indexed()),
-            heard: Watched::new(session.hold.heard()),
-            again: None,
+            heard: Watched::new(session.hold.confirmed_round()),
+            retry_timer: None,
         }
     }
 
@@ -40,31 +40,34 @@ impl ReplyReleaser {
         server: &mut SharedConnection,
         clients: &mut ClientTable,
     ) -> bool {
-        if server.flights.is_holding() {
+        if server.pipeline.is_holding() {
             server
-                .flights
-                .follow(self.horizon.get(), self.indexed.get(), self.heard.get());
+                .pipeline
+                .apply_progress(self.release_point.get(), self.indexed.get(), self.heard.get());
         }
         let mut progress = false;
-        while let Some(slot) = server.flights.next_released() {
-            clients.serve(slot, &server.flights);
+        while let Some(slot) = server.pipeline.next_released() {
+            clients.serve(slot, &server.pipeline);
             progress = true;
         }
         // A worker that holds no replies need not wake for commits.
-        if server.flights.is_holding() {
-            self.horizon.wake_on_change(cx);
+        if server.pipeline.is_holding() {
+            self.release_point.wake_on_change(cx);
             self.heard.wake_on_change(cx);
         }
-        if server.flights.wants_index() {
+        if server.pipeline.wants_index() {
             self.indexed.wake_on_change(cx);
         }
-        if server.flights.wants_fence() && server.flights.in_the_air() == 0 && server.link.takes_more() {
-            if poll_pause(cx, &mut self.again, &self.env, UPSTREAM_RETRY_PAUSE) {
-                server.send_fence();
+        if server.pipeline.wants_barrier()
+            && server.pipeline.batches_in_flight() == 0
+            && server.link.accepts_commands()
+        {
+            if poll_timer(cx, &mut self.retry_timer, &self.env, UPSTREAM_RETRY_PAUSE) {
+                server.send_barrier();
                 return true;
             }
         } else {
-            self.again = None;
+            self.retry_timer = None;
         }
         progress
     }

@@ -19,25 +19,25 @@ use std::task::{Context, Poll, Waker};
 pub(super) struct Spares {
     spares: Vec<Proven>,
     /// The task that opens the next spare.
-    sparing: Option<Task<Option<Proven>>>,
+    spare_task: Option<Task<Option<Proven>>>,
 }
 
 impl Spares {
     /// Closes all spares, including the one that is being opened.
     pub(super) fn clear(&mut self) {
         self.spares.clear();
-        self.sparing = None;
+        self.spare_task = None;
     }
 
     /// Takes a spare for a client whose next command is `first`, if one is available to it.
     pub(super) fn take_spare(&mut self, first: Option<&RequestHead>) -> Option<Proven> {
         // The server may have closed some spares since the last check.
-        self.watch_spares(&mut Context::from_waker(Waker::noop()));
-        let for_anyone = self.spares.len() > 1 || first.is_some_and(ends_a_script);
-        if for_anyone { self.spares.pop() } else { None }
+        self.drop_closed_spares(&mut Context::from_waker(Waker::noop()));
+        let may_take = self.spares.len() > 1 || first.is_some_and(kills_script);
+        if may_take { self.spares.pop() } else { None }
     }
 
-    fn watch_spares(&mut self, cx: &mut Context<'_>) {
+    fn drop_closed_spares(&mut self, cx: &mut Context<'_>) {
         self.spares.retain_mut(|spare| spare.control.poll_is_idle(cx));
     }
 
@@ -49,11 +49,11 @@ impl Spares {
         env: &Env,
         has_had_clients: bool,
     ) {
-        self.watch_spares(cx);
+        self.drop_closed_spares(cx);
         if !has_had_clients || self.spares.len() >= SPARES_MAX {
             return;
         }
-        let sparing = self.sparing.get_or_insert_with(|| {
+        let spare_task = self.spare_task.get_or_insert_with(|| {
             let (session, task_env) = (Arc::clone(session), env.clone());
             env.spawn(async move {
                 match prove_for_client(&session, &task_env).await {
@@ -66,9 +66,9 @@ impl Spares {
                 }
             })
         });
-        if let Poll::Ready(made) = Pin::new(sparing).poll(cx) {
-            self.sparing = None;
-            self.spares.extend(made.flatten());
+        if let Poll::Ready(proven) = Pin::new(spare_task).poll(cx) {
+            self.spare_task = None;
+            self.spares.extend(proven.flatten());
             // Poll again, to watch the new spare or to retry.
             cx.waker().wake_by_ref();
         }
@@ -76,6 +76,6 @@ impl Spares {
 }
 
 /// Whether the command kills the running script. A busy server accepts such a command.
-fn ends_a_script(head: &RequestHead) -> bool {
+fn kills_script(head: &RequestHead) -> bool {
     (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
 }

@@ -5,16 +5,16 @@ use std::task::Context;
 use std::time::Duration;
 
 /// Whether `timer` has expired. Starts it with `pause` if it is not running.
-pub(super) fn poll_pause(
+pub(super) fn poll_timer(
     cx: &mut Context<'_>,
     timer: &mut Option<Timer>,
     env: &Env,
     pause: Duration,
 ) -> bool {
     let waiting = timer.get_or_insert_with(|| env.timer(pause));
-    let over = waiting.as_mut().poll(cx).is_ready();
-    if over {
+    let has_expired = waiting.as_mut().poll(cx).is_ready();
+    if has_expired {
         *timer = None;
     }
-    over
+    has_expired
 }

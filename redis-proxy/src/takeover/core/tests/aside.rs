@@ -3,9 +3,9 @@
 use super::*;
 
 #[test]
-fn what_only_a_former_master_holds_is_counted_from_where_its_history_leaves_the_journals() {
+fn a_former_masters_extra_bytes_count_from_where_the_histories_diverge() {
     // The journal: replid 1 up to 100, then replid 2 up to 200.
-    let journal = past(record(2, 50, 100), &[(1, 0), (2, 100)], 200);
+    let journal = last_writer(record(2, 50, 100), &[(1, 0), (2, 100)], 200);
     let cases = [
         (
             master(50, 2, Some((1, 100)), 230),
@@ -34,7 +34,7 @@ fn what_only_a_former_master_holds_is_counted_from_where_its_history_leaves_the_
             "nothing tells, and it was never promoted",
         ),
     ];
-    for (look, bytes, what) in cases {
-        assert_eq!(look.beyond(&journal), bytes, "{what}");
+    for (state, bytes, case) in cases {
+        assert_eq!(state.beyond(&journal), bytes, "{case}");
     }
 }

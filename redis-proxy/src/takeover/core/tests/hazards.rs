@@ -6,16 +6,19 @@ use super::*;
 fn about_to_be_fed() -> Vec<(Event, &'static str)> {
     vec![
         (Event::Started, "look"),
-        (looked(replica(50, 2, 500)), "acquire"),
-        (granted(2, past(record(1, 40, 0), &[(1, 0), (2, 0)], 500)), "look"),
-        (looked(replica(50, 2, 400)), "prepare"),
+        (inspected(replica(50, 2, 500)), "acquire"),
+        (
+            granted(2, last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500)),
+            "look",
+        ),
+        (inspected(replica(50, 2, 400)), "prepare"),
         (Event::Done, "wait"),
         (Event::Done, "look"),
     ]
 }
 
 #[test]
-fn h16_what_is_not_there_is_not_promoted() {
+fn h16_a_replica_without_all_data_is_not_promoted() {
     let mut loading_failed = replica(50, 2, 500);
     loading_failed.replication.link_up = false;
     let mut syncing = replica(50, 2, 500);
@@ -24,40 +27,40 @@ fn h16_what_is_not_there_is_not_promoted() {
     loading.server.loading = true;
     let mut unapplied = replica(50, 2, 500);
     unapplied.replication.slave_repl_offset = Some(Offset::new(450));
-    for look in [loading_failed, syncing, loading, unapplied, replica(50, 2, 499)] {
+    for state in [loading_failed, syncing, loading, unapplied, replica(50, 2, 499)] {
         let mut core = core();
-        play(&mut core, about_to_be_fed());
-        play(&mut core, vec![(looked(look), "wait"), (Event::Done, "look")]);
-        play(
+        run_table(&mut core, about_to_be_fed());
+        run_table(&mut core, vec![(inspected(state), "wait"), (Event::Done, "look")]);
+        run_table(
             &mut core,
-            vec![(looked(replica(50, 2, 500)), "record session 2 at 500")],
+            vec![(inspected(replica(50, 2, 500)), "record session 2 at 500")],
         );
     }
     // This server is at the tail, but does not have the last replid, which began there.
-    play(
+    run_table(
         &mut core(),
         vec![
             (Event::Started, "look"),
-            (looked(replica(50, 1, 500)), "acquire"),
+            (inspected(replica(50, 1, 500)), "acquire"),
             (
-                granted(2, past(record(1, 40, 500), &[(1, 0), (2, 500)], 500)),
+                granted(2, last_writer(record(1, 40, 500), &[(1, 0), (2, 500)], 500)),
                 "look",
             ),
-            (looked(replica(50, 1, 500)), "prepare"),
+            (inspected(replica(50, 1, 500)), "prepare"),
             (Event::Done, "wait"),
             (Event::Done, "look"),
-            (looked(replica(50, 2, 500)), "record session 2 at 500"),
+            (inspected(replica(50, 2, 500)), "record session 2 at 500"),
         ],
     );
     // Each of these servers has changed since the takeover began.
-    for (look, action) in [
+    for (state, action) in [
         (replica(51, 2, 500), "begin again"),
         (replica(50, 2, 501), "release 2"),
         (master(50, 3, Some((2, 500)), 500), "begin again"),
     ] {
         let mut core = core();
-        play(&mut core, about_to_be_fed());
-        play(&mut core, vec![(looked(look), action)]);
+        run_table(&mut core, about_to_be_fed());
+        run_table(&mut core, vec![(inspected(state), action)]);
         assert!(!core.holds_epoch());
     }
 }
@@ -65,11 +68,11 @@ fn h16_what_is_not_there_is_not_promoted() {
 #[test]
 fn h16_the_check_is_made_again_right_before_the_promotion() {
     let mut core = core();
-    play(&mut core, about_to_be_fed());
-    play(
+    run_table(&mut core, about_to_be_fed());
+    run_table(
         &mut core,
         vec![
-            (looked(replica(50, 2, 500)), "record session 2 at 500"),
+            (inspected(replica(50, 2, 500)), "record session 2 at 500"),
             (Event::Done, "promote 2 at 500"),
             (Event::NotPromoted("its link went down".into()), "begin again"),
             (Event::Done, "look"),
@@ -78,19 +81,19 @@ fn h16_the_check_is_made_again_right_before_the_promotion() {
 }
 
 #[test]
-fn h16_an_overlap_that_differs_is_refused_and_the_epoch_given_back() {
+fn h16_a_differing_overlap_is_refused_and_the_lease_released() {
     let mut core = core();
-    play(&mut core, first_start()[..7].to_vec());
-    play(
+    run_table(&mut core, first_start()[..7].to_vec());
+    run_table(
         &mut core,
         vec![
             (Event::CaptureDiffers("byte 3".into()), "release 1"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
             // The server stays refused, even after it was fed more bytes following another cell's takeover.
-            (looked(replica(50, 2, 500)), "refused"),
+            (inspected(replica(50, 2, 500)), "refused"),
             (Event::Done, "look"),
-            (looked(replica(51, 2, 500)), "acquire"),
+            (inspected(replica(51, 2, 500)), "acquire"),
         ],
     );
 }
@@ -98,51 +101,51 @@ fn h16_an_overlap_that_differs_is_refused_and_the_epoch_given_back() {
 #[test]
 fn h17_a_replica_that_skipped_commands_is_not_promoted() {
     let mut core = core();
-    play(&mut core, about_to_be_fed());
+    run_table(&mut core, about_to_be_fed());
     let mut skipped = replica(50, 2, 500);
     skipped.server.unexpected_error_replies = Some(3);
-    play(
+    run_table(
         &mut core,
         vec![
-            (looked(skipped), "release 2"),
+            (inspected(skipped), "release 2"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
             // No further epoch is acquired for the same process, even if it now reports no skipped commands.
-            (looked(replica(50, 2, 500)), "refused"),
+            (inspected(replica(50, 2, 500)), "refused"),
             (Event::Done, "look"),
-            (looked(replica(51, 2, 500)), "acquire"),
+            (inspected(replica(51, 2, 500)), "acquire"),
         ],
     );
 }
 
 #[test]
-fn h17_a_replica_that_is_not_what_the_last_master_was_is_not_promoted() {
-    let kinds: [fn(&mut Look); 4] = [
-        |look| look.server.version = (7, 0, 14),
-        |look| look.settings.databases = 4,
-        |look| look.settings.read_only = false,
-        |look| look.settings.ignores_maxmemory = false,
+fn h17_a_replica_incompatible_with_the_last_master_is_not_promoted() {
+    let kinds: [fn(&mut ServerState); 4] = [
+        |state| state.server.version = (7, 0, 14),
+        |state| state.settings.databases = 4,
+        |state| state.settings.read_only = false,
+        |state| state.settings.ignores_maxmemory = false,
     ];
     for differs in kinds {
         let mut core = core();
         let other = |offset| {
-            let mut look = replica(50, 2, offset);
-            differs(&mut look);
-            looked(look)
+            let mut state = replica(50, 2, offset);
+            differs(&mut state);
+            inspected(state)
         };
         let mut last = record(1, 40, 0);
         last.as_mut().unwrap().server = "redis 7.0.15, 16 databases".into();
         let events = vec![
             (Event::Started, "look"),
             (other(500), "acquire"),
-            (granted(2, past(last, &[(1, 0), (2, 0)], 500)), "look"),
+            (granted(2, last_writer(last, &[(1, 0), (2, 0)], 500)), "look"),
             (other(500), "prepare"),
             (Event::Done, "release 2"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
             (other(500), "refused"),
         ];
-        play(&mut core, events);
+        run_table(&mut core, events);
     }
 }
 
@@ -153,13 +156,13 @@ fn h17_an_older_master_of_the_journals_history_is_not_even_fed() {
     stale.server.version = (7, 0, 14);
     let events = vec![
         (Event::Started, "look"),
-        (looked(stale), "describe"),
+        (inspected(stale), "describe"),
         (
-            described(past(record(1, 40, 0), &[(1, 0), (2, 300)], 500)),
+            described(last_writer(record(1, 40, 0), &[(1, 0), (2, 300)], 500)),
             "refused",
         ),
     ];
-    play(&mut core, events);
+    run_table(&mut core, events);
 }
 
 /// Commands that were skipped before this takeover count too, because the server has been a replica since its start.
@@ -167,76 +170,82 @@ fn h17_an_older_master_of_the_journals_history_is_not_even_fed() {
 fn h17_commands_that_were_skipped_long_ago_count_too() {
     let mut core = core();
     let skipped = |offset| {
-        let mut look = replica(50, 2, offset);
-        look.server.unexpected_error_replies = Some(40);
-        look
+        let mut state = replica(50, 2, offset);
+        state.server.unexpected_error_replies = Some(40);
+        state
     };
     let events = vec![
         (Event::Started, "look"),
-        (looked(skipped(500)), "acquire"),
-        (granted(2, past(record(1, 40, 0), &[(1, 0), (2, 0)], 500)), "look"),
-        (looked(skipped(500)), "prepare"),
+        (inspected(skipped(500)), "acquire"),
+        (
+            granted(2, last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500)),
+            "look",
+        ),
+        (inspected(skipped(500)), "prepare"),
         (Event::Done, "release 2"),
         (Event::Done, "refused"),
     ];
-    play(&mut core, events);
+    run_table(&mut core, events);
 }
 
 #[test]
-fn h18_an_epoch_that_leads_nowhere_is_given_back() {
+fn h18_a_stalled_replica_releases_the_lease() {
     let mut core = core();
-    play(&mut core, about_to_be_fed());
+    run_table(&mut core, about_to_be_fed());
     let later = |s| Moment {
         now: BootTime::new(Duration::from_secs(s)),
         wall: WallTime::default(),
     };
     assert_eq!(
-        brief(&core.step(looked(replica(50, 2, 450)), later(10))),
+        summarize(&core.step(inspected(replica(50, 2, 450)), later(10))),
         "wait",
         "it moves"
     );
     core.step(Event::Done, later(12));
-    assert_eq!(brief(&core.step(looked(replica(50, 2, 450)), later(12))), "wait");
+    assert_eq!(
+        summarize(&core.step(inspected(replica(50, 2, 450)), later(12))),
+        "wait"
+    );
     core.step(Event::Done, later(13));
     assert_eq!(
-        brief(&core.step(looked(replica(50, 2, 450)), later(13))),
+        summarize(&core.step(inspected(replica(50, 2, 450)), later(13))),
         "release 2"
     );
     assert!(!core.holds_epoch());
     // The cell leaves the lease to other cells until its server's offset advances.
-    let journal = || described(past(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
-    play(
+    let journal = || described(last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
+    run_table(
         &mut core,
         vec![
             (Event::Done, "begin again"),
             (Event::Done, "look"),
-            (looked(replica(50, 2, 450)), "describe"),
+            (inspected(replica(50, 2, 450)), "describe"),
             (journal(), "refused"),
             (Event::Done, "look"),
-            (looked(replica(50, 2, 451)), "describe"),
+            (inspected(replica(50, 2, 451)), "describe"),
             (journal(), "acquire"),
         ],
     );
 }
 
 #[test]
-fn h26_a_cell_whose_replay_feeds_another_journal_gives_the_lease_back_and_leaves_it_to_others() {
-    let journal = || described(past(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
+fn h26_a_cell_fed_from_another_journal_releases_the_lease() {
+    let journal = || described(last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
     // Another journal has other replids. The cluster from before a recovery has the same replids, but more bytes.
     for (replid, offset) in [(9, 100), (2, 600), (1, 1)] {
         let mut core = core();
-        play(&mut core, about_to_be_fed());
-        play(
+        run_table(&mut core, about_to_be_fed());
+        run_table(
             &mut core,
             vec![
-                (looked(replica(50, replid, offset)), "release 2"),
+                (inspected(replica(50, replid, offset)), "release 2"),
                 (Event::Done, "begin again"),
                 (Event::Done, "look"),
-                (looked(replica(50, replid, offset + 14)), "describe"),
+                (inspected(replica(50, replid, offset + 14)), "describe"),
                 (journal(), "refused"),
                 (Event::Done, "look"),
                 // The replay was corrected.
-                (looked(replica(50, 2, 300)), "describe"),
+                (inspected(replica(50, 2, 300)), "describe"),
                 (journal(), "acquire"),
             ],
         );
@@ -244,11 +253,11 @@ fn h26_a_cell_whose_replay_feeds_another_journal_gives_the_lease_back_and_leaves
 }
 
 #[test]
-fn h10_a_new_cell_waits_for_the_last_ones_clock() {
+fn h10_a_new_cell_waits_for_the_previous_writers_clock() {
     let mut core = core();
-    play(&mut core, about_to_be_fed());
+    run_table(&mut core, about_to_be_fed());
     let grant = |e, wall_ms| {
-        let Event::Granted(mut g) = granted(e, past(record(1, 40, 0), &[(1, 0), (2, 0)], 500)) else {
+        let Event::Granted(mut g) = granted(e, last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500)) else {
             panic!()
         };
         (g.previous_wall, g.previous_lease) = (WallTime::from_ms(wall_ms), Duration::from_secs(3));
@@ -256,8 +265,8 @@ fn h10_a_new_cell_waits_for_the_last_ones_clock() {
     };
     // The table's clock stands at 1,000,000 ms. The last writer's was 500 ms ahead, and its lease is 3 s.
     let mut core = Takeover::new(REPLAY.to_owned());
-    let fed = || looked(replica(50, 2, 500));
-    play(
+    let fed = || inspected(replica(50, 2, 500));
+    run_table(
         &mut core,
         vec![
             (Event::Started, "look"),
@@ -291,16 +300,17 @@ fn h10_a_new_cell_waits_for_the_last_ones_clock() {
 }
 
 #[test]
-fn h10_an_own_epoch_that_came_to_nothing_does_not_hide_whose_clock_was_last() {
+fn h10_an_unserved_epoch_does_not_skip_the_clock_wait() {
     let grant = |e| {
-        let Event::Granted(mut g) = granted(e, past(record(1, 40, 500), &[(1, 0), (2, 0)], 500)) else {
+        let Event::Granted(mut g) = granted(e, last_writer(record(1, 40, 500), &[(1, 0), (2, 0)], 500))
+        else {
             panic!()
         };
         (g.previous_wall, g.previous_lease) = (WallTime::from_ms(1_000_500), Duration::from_secs(3));
         Event::Granted(g)
     };
-    let fed = || looked(replica(50, 2, 500));
-    play(
+    let fed = || inspected(replica(50, 2, 500));
+    run_table(
         &mut Takeover::new(REPLAY.to_owned()),
         vec![
             (Event::Started, "look"),
@@ -325,18 +335,18 @@ fn h10_an_own_epoch_that_came_to_nothing_does_not_hide_whose_clock_was_last() {
         ],
     );
     // The cell also waits when it resumes a master that was promoted but never served. Another cell may have been the last to serve.
-    play(
+    run_table(
         &mut Takeover::new(REPLAY.to_owned()),
         vec![
             (Event::Started, "look"),
-            (looked(master(40, 3, Some((2, 500)), 514)), "describe"),
+            (inspected(master(40, 3, Some((2, 500)), 514)), "describe"),
             (
-                described(past(record(1, 40, 500), &[(1, 0), (2, 0)], 500)),
+                described(last_writer(record(1, 40, 500), &[(1, 0), (2, 0)], 500)),
                 "acquire",
             ),
             (grant(2), "look"),
             (
-                looked(master(40, 3, Some((2, 500)), 514)),
+                inspected(master(40, 3, Some((2, 500)), 514)),
                 "capture 2 at 500 overlap 26",
             ),
             (Event::Captured(id(3)), "record session 2 at 500"),
@@ -353,11 +363,11 @@ fn h10_an_own_epoch_that_came_to_nothing_does_not_hide_whose_clock_was_last() {
 fn catches_the_planted_bugs_of_the_takeover() {
     for (test, bug) in [
         (
-            "hazards::h16_what_is_not_there_is_not_promoted",
+            "hazards::h16_a_replica_without_all_data_is_not_promoted",
             "h16_promote_without_link",
         ),
         (
-            "hazards::h16_an_overlap_that_differs_is_refused_and_the_epoch_given_back",
+            "hazards::h16_a_differing_overlap_is_refused_and_the_lease_released",
             "poison_is_forgotten",
         ),
         (
@@ -365,15 +375,15 @@ fn catches_the_planted_bugs_of_the_takeover() {
             "resume_stale_record",
         ),
         (
-            "the_first_start_of_an_empty_cluster_is_the_one_way",
+            "the_first_start_of_an_empty_cluster_takes_every_step",
             "serve_before_lineage",
         ),
         (
-            "the_first_start_of_an_empty_cluster_is_the_one_way",
+            "the_first_start_of_an_empty_cluster_takes_every_step",
             "record_after_noone",
         ),
         (
-            "the_first_start_of_an_empty_cluster_is_the_one_way",
+            "the_first_start_of_an_empty_cluster_takes_every_step",
             "h13_no_backlog",
         ),
     ] {
@@ -383,16 +393,16 @@ fn catches_the_planted_bugs_of_the_takeover() {
 
 /// A server that is being adopted has writes that exist nowhere else. The takeover may only resume it, and must change no other server.
 #[test]
-fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_place() {
-    let adopted = || past(None, &[(1, 0)], 500);
-    let server = || looked(master(50, 1, None, 520));
-    let of_the_server = || {
+fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
+    let adopted = || last_writer(None, &[(1, 0)], 500);
+    let server = || inspected(master(50, 1, None, 520));
+    let replica_of_adopted = || {
         let mut replica = replica(70, 1, 520);
         replica.replication.master_port = Some(6379);
         replica
     };
     let mut core = core();
-    play(
+    run_table(
         &mut core,
         vec![
             (Event::Started, "look"),
@@ -420,24 +430,24 @@ fn h22_until_an_adopted_server_is_served_it_is_never_fed_and_nobody_takes_its_pl
             ),
             (Event::Done, "look"),
             // The server was restarted, and has its old replid as the second one.
-            (looked(master(51, 9, Some((1, 530)), 530)), "describe"),
+            (inspected(master(51, 9, Some((1, 530)), 530)), "describe"),
             (described(adopted()), "refused"),
             (Event::Done, "look"),
             // A replica that has been fed all of the journal.
-            (looked(replica(60, 1, 500)), "acquire"),
+            (inspected(replica(60, 1, 500)), "acquire"),
             (granted(3, adopted()), "look"),
-            (looked(replica(60, 1, 500)), "release 3"),
+            (inspected(replica(60, 1, 500)), "release 3"),
             (Event::Done, "refused"),
             (Event::Done, "look"),
             // The server is further ahead of the journal than the amount that a failover may lose.
-            (looked(master(50, 1, None, 500 + (1 << 26))), "describe"),
+            (inspected(master(50, 1, None, 500 + (1 << 26))), "describe"),
             (described(adopted()), "refused"),
             (Event::Done, "look"),
-            (looked(of_the_server()), "describe"),
+            (inspected(replica_of_adopted()), "describe"),
             (described(adopted()), "refused"),
         ],
     );
-    play(
+    run_table(
         &mut super::core(),
         vec![
             (Event::Started, "look"),

@@ -3,15 +3,15 @@
 use super::{HOSTS, Server, Simulation};
 use crate::plan::Planner;
 use crate::step::Plan;
-use crate::world::{Answer, Health, Member, Peer, Process, Report, Roster, World};
+use crate::world::{Health, Member, MemberResponse, Observation, Peer, Process, Roster, ServiceReport};
 use crate::{Service, flags};
 use redoubt_workload::{Container, Status};
 use std::time::Duration;
 
 impl Simulation {
     /// Returns the hosts' part of an observation.
-    pub(crate) fn look(&self) -> World {
-        let answers = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
+    pub(crate) fn observe_hosts(&self) -> Observation {
+        let is_responding = |host: &String| !self.silent.contains(host) && !self.cut_off.contains(host);
         let process = |server: &Server| {
             let (address, client) = flags::addresses(self.service, &server.workload).unwrap();
             Process {
@@ -40,53 +40,55 @@ impl Simulation {
             }
         };
         let hosts = (1..=HOSTS).map(|n| format!("h{n}"));
-        World {
+        Observation {
             service: self.service,
-            hosts: hosts.map(|host| (host.clone(), answers(&host))).collect(),
+            hosts: hosts.map(|host| (host.clone(), is_responding(&host))).collect(),
             processes: self
                 .servers
                 .iter()
-                .filter(|server| answers(&server.host))
+                .filter(|server| is_responding(&server.host))
                 .map(process)
                 .collect(),
             has_instances: self.has_instances,
-            report: Report::default(),
+            report: ServiceReport::default(),
         }
     }
 
-    /// Adds the service's current report to `world`, an observation of the hosts, and returns the plan.
-    pub(crate) fn plan(&mut self, mut world: World) -> Plan {
+    /// Adds the service's current report to `observed`, an observation of the hosts, and returns the plan.
+    pub(crate) fn plan(&mut self, mut observed: Observation) -> Plan {
         let has_quorum = self.service == Service::Journal && self.has_quorum(&self.voters());
-        let is_reached = |server: &&Server| self.answers(server) && !self.firewalled.contains(&server.host);
+        let is_reached =
+            |server: &&Server| self.is_responding(server) && !self.firewalled.contains(&server.host);
         for server in self.servers.iter().filter(is_reached) {
             let (disk, address) = (
                 server.disk.as_ref().unwrap(),
                 self.address(server.running.as_ref().unwrap()),
             );
-            let answer = Answer {
+            let response = MemberResponse {
                 id: disk.id,
                 address: address.clone(),
                 cluster: disk.cluster.map(|id| id.to_string()),
-                knows: disk.knows.clone(),
+                known_members: disk.known_members.clone(),
             };
             let is_confirmed = match disk.cluster {
                 Some(cluster) if cluster == self.cluster => has_quorum && self.voters().contains(&disk.id),
                 other => other.is_some_and(|cluster| self.roster(cluster, &self.lost_members).is_some()),
             };
-            world
+            observed
                 .report
                 .quorums
-                .extend(answer.cluster.clone().filter(|_| is_confirmed));
-            world.report.answers.insert(address, answer);
+                .extend(response.cluster.clone().filter(|_| is_confirmed));
+            observed.report.responses.insert(address, response);
         }
-        world.report.roster = self
+        observed.report.roster = self
             .roster(self.cluster, &self.members)
             .or_else(|| self.roster(self.cluster.checked_sub(1)?, &self.lost_members));
-        self.memory.follow(Some(&self.file), &mut world);
-        self.memory.observe(&self.file, &world, Duration::from_secs(1));
+        self.memory.track_cluster(Some(&self.file), &mut observed);
+        self.memory
+            .record_observation(&self.file, &observed, Duration::from_secs(1));
         let planner = Planner {
             file: &self.file,
-            world: &world,
+            observed: &observed,
             memory: &self.memory,
             nonce: self.last_id,
         };
@@ -95,10 +97,10 @@ impl Simulation {
 
     /// Returns a cluster's roster, if the cluster has a quorum and the operator reaches its leader. The first working voter is the leader.
     fn roster(&self, cluster: u64, members: &[(Peer, bool)]) -> Option<Roster> {
-        let working = |peer: &Peer| self.working_in(cluster, peer.id);
+        let working = |peer: &Peer| self.working_server_in(cluster, peer.id);
         let voters = || members.iter().filter(|(_, votes)| *votes);
-        let up: Vec<_> = voters().filter_map(|(peer, _)| working(peer)).collect();
-        if 2 * up.len() <= voters().count() || self.firewalled.contains(&up[0].host) {
+        let working_voters: Vec<_> = voters().filter_map(|(peer, _)| working(peer)).collect();
+        if 2 * working_voters.len() <= voters().count() || self.firewalled.contains(&working_voters[0].host) {
             return None;
         }
         let member = |(peer, votes): &(Peer, bool)| {
@@ -107,25 +109,26 @@ impl Simulation {
             Member {
                 peer: peer.clone(),
                 client: None,
-                votes: *votes,
+                is_voter: *votes,
                 health: match working(peer) {
-                    Some(server) if server.lags => Health::Doubtful,
-                    Some(_) => Health::Well,
+                    Some(server) if server.lags => Health::Uncertain,
+                    Some(_) => Health::Healthy,
                     None => Health::Down,
                 },
-                closed: closed
+                failed_copies: closed
                     .map(|name| (name.to_string(), "a copy has failed".to_owned()))
                     .collect(),
             }
         };
         let members: Vec<_> = members.iter().map(member).collect();
-        let behind = (self.unfinished > 0).then(|| ("z".to_owned(), "a named journal is behind".to_owned()));
+        let lagging_journal =
+            (self.catch_up_seconds > 0).then(|| ("z".to_owned(), "a named journal is behind".to_owned()));
         Some(Roster {
             cluster: cluster.to_string(),
-            unfinished: members
+            lagging_journals: members
                 .iter()
-                .flat_map(|member| member.closed.clone())
-                .chain(behind)
+                .flat_map(|member| member.failed_copies.clone())
+                .chain(lagging_journal)
                 .collect(),
             members,
         })

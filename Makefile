@@ -152,7 +152,7 @@ sentinel-clients: servers nextest test-build
 	mvn --quiet --batch-mode --file tests/clients/java/pom.xml \
 		org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$(abspath $(CLIENTS))/java"
 	SENTINEL_CLIENTS='go/sentinel.go go/sentinel.go,tls java/Sentinel.java' \
-		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(sentinel::libraries::)'
+		$(NEXTEST) run --workspace --tests $(PLANTED) --ignore-default-filter -E 'test(failover::sentinel::libraries::)'
 
 # Proptest saves a failing case in the crate's proptest-regressions, and tries it first from then on.
 nightly:
@@ -164,42 +164,42 @@ release:
 
 # The output ends with a table of the compared commands.
 compare: servers release
-	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test promises -- --exact --nocapture --test-threads=1 \
-		same_as_redis::a_random_program_is_answered_as_by_a_plain_server \
-		same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server
+	COMPARE_COMMANDS=$(COMPARE_COMMANDS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
+		proxy::same_as_redis::a_random_program_is_answered_as_by_a_plain_server \
+		proxy::same_as_redis::while_a_script_runs_every_command_is_answered_as_by_a_plain_server
 
 # Three modes: dedicated connections, shared connections, and shared connections with clean reads.
 hunt: servers release
-	HUNT_READS=$(HUNT_READS) $(LONG_RUN) --test promises -- --nocapture --test-threads=1 ever_sees_what_the_journal_does_not_hold
+	HUNT_READS=$(HUNT_READS) $(LONG_RUN) --test system -- --nocapture --test-threads=1 see_only_committed_writes
 
 # The output ends with a table of the outages.
 outages: servers release
-	OUTAGE_ROUNDS=$(OUTAGE_ROUNDS) $(LONG_RUN) --test promises -- --exact --nocapture \
-		outages::service_resumes_after_each_fault_and_no_write_is_lost
+	OUTAGE_ROUNDS=$(OUTAGE_ROUNDS) $(LONG_RUN) --test system -- --exact --nocapture \
+		failover::outages::service_resumes_after_each_fault_and_no_write_is_lost
 
 # Creates network namespaces, so it needs root.
 hosts: servers networks release
-	HOSTS_ROUNDS=$(HOSTS_ROUNDS) $(LONG_RUN) --test promises -- --exact --nocapture \
-		hosts::host_faults_cause_no_lost_write_and_no_stale_read
+	HOSTS_ROUNDS=$(HOSTS_ROUNDS) $(LONG_RUN) --test system -- --exact --nocapture \
+		privileged::hosts::host_faults_cause_no_lost_write_and_no_stale_read
 
 client-mode: servers release
-	CLIENT_MODE_KILLS=$(CLIENT_MODE_KILLS) $(LONG_RUN) --test promises -- --exact --nocapture \
+	CLIENT_MODE_KILLS=$(CLIENT_MODE_KILLS) $(LONG_RUN) --test system -- --exact --nocapture \
 		client_mode::a_target_equals_the_master_however_often_replay_is_killed
 
 # The first test takes three minutes, and the second a quarter of an hour.
 folds: servers release
-	FOLDS=$(FOLDS) FOLD_KILLS=$(FOLD_KILLS) $(LONG_RUN) --test promises -- --exact --nocapture --test-threads=1 \
-		fold::a_compacted_journal_stays_bounded_and_equals_a_full_replay \
-		fold::kills_during_compaction_lose_nothing_and_leave_no_files_behind
+	FOLDS=$(FOLDS) FOLD_KILLS=$(FOLD_KILLS) $(LONG_RUN) --test system -- --exact --nocapture --test-threads=1 \
+		bases::compaction::a_compacted_journal_stays_bounded_and_equals_a_full_replay \
+		bases::compaction::kills_during_compaction_lose_nothing_and_leave_no_files_behind
 
 adoption: servers release
-	ADOPT_KEYS=$(ADOPT_KEYS) $(LONG_RUN) --test promises -- --exact --nocapture \
-		adopt::h22_a_server_is_adopted_under_writes_and_is_not_durable_before
+	ADOPT_KEYS=$(ADOPT_KEYS) $(LONG_RUN) --test system -- --exact --nocapture \
+		proxy::adopt::h22_a_server_is_adopted_under_writes_and_is_not_durable_before
 
 # The test holds several connections for each journal.
 journals: servers release
 	ulimit -n "$$(ulimit -Hn)"; \
-	JOURNALS=$(JOURNALS) JOURNALS_ROUNDS=$(JOURNALS_ROUNDS) $(LONG_RUN) --test promises -- --nocapture journals::chaos::
+	JOURNALS=$(JOURNALS) JOURNALS_ROUNDS=$(JOURNALS_ROUNDS) $(LONG_RUN) --test system -- --nocapture journal::named::chaos::
 
 # The operator's long runs need root.
 operator: servers networks release
@@ -217,24 +217,24 @@ kubernetes: servers networks schemas release
 
 # Both build the programs of another commit, once, in $(TARGET)/releases. The other tests need neither those nor the history.
 upgrade: servers
-	$(CARGO) build --workspace --bins --test promises $(PLANTED)
+	$(CARGO) build --workspace --bins --test system $(PLANTED)
 	release=$$(CARGO="$(CARGO)" tests/released/build $(FROM) $(TARGET)/releases) && \
 	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
-		$(CARGO) test --workspace $(PLANTED) --test promises -- --nocapture --test-threads=1 upgrade::
+		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture --test-threads=1 releases::upgrade::
 
 record-release: clients
 	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \
 	$(CLIENTS)/python/bin/python -B tests/released/releases.py record \
 		"$$(git log -1 --format=%cs-%h --abbrev=7 $(RELEASE))" "$$release/source" "$$release/bin"
 
-# Runs each target for FUZZ_SECONDS. Failing inputs go to fuzz/artifacts, and inputs that reach new code go to fuzz/corpus. The project
+# Runs each target for FUZZ_SECONDS. In tests/fuzz, failing inputs go to artifacts/, and inputs that reach new code go to corpus/. The project
 # has no unsafe code, so it needs no sanitizer. The coverage flags are unstable, so they need RUSTC_BOOTSTRAP.
 fuzz: cxx
 	@$(FETCH) cargo-fuzz
 	@export RUSTC_BOOTSTRAP=1; \
 	for target in $(FUZZ_TARGETS); do \
 		log=$(TARGET)/fuzz-$$target.log; \
-		if $(CARGO) fuzz run --fuzz-dir fuzz --sanitizer none $$target -- \
+		if $(CARGO) fuzz run --fuzz-dir tests/fuzz --sanitizer none $$target -- \
 			-max_total_time=$(FUZZ_SECONDS) -max_len=40000 -timeout=30 >$$log 2>&1; \
 		then echo "fuzz $$target: $$(grep '^Done' $$log)"; \
 		else tail -60 $$log; echo "fuzz $$target failed" >&2; exit 1; fi; \
@@ -347,11 +347,11 @@ debian:
 # Helm, and the schema checkers for the chart and the compose file.
 schemas:
 	@$(call install,python3-venv)
-	@set -e; cmp -s tests/tests/deploy/requirements.txt $(TOOLS)/schemas/requirements.txt || { \
+	@set -e; cmp -s tests/system/privileged/deploy/requirements.txt $(TOOLS)/schemas/requirements.txt || { \
 		rm -rf $(TOOLS)/schemas; \
 		python3 -m venv $(TOOLS)/schemas; \
-		$(TOOLS)/schemas/bin/pip install --quiet --disable-pip-version-check -r tests/tests/deploy/requirements.txt; \
-		cp tests/tests/deploy/requirements.txt $(TOOLS)/schemas/; \
+		$(TOOLS)/schemas/bin/pip install --quiet --disable-pip-version-check -r tests/system/privileged/deploy/requirements.txt; \
+		cp tests/system/privileged/deploy/requirements.txt $(TOOLS)/schemas/; \
 	}
 	@$(FETCH) helm
 

@@ -3,7 +3,7 @@
 use crate::args::{Archived, Journal};
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::{verify as checks, wall};
+use crate::{timestamp, verify as checks};
 use redoubt_archive::{Archive, ArchiveError, Contents, ENDPOINT, Gap, JournalArchive, serve};
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -92,7 +92,7 @@ impl From<&Base> for BaseView {
         BaseView {
             offset: base.at().get(),
             txid: base.groups,
-            time: wall::format(base.captured),
+            time: timestamp::format(base.captured),
             keys: base.keys,
             bytes: base.bytes,
             server: base.server.clone(),
@@ -116,7 +116,7 @@ pub(crate) async fn list(archive_args: Archived) -> Result<(), Failure> {
         from: found.beginning.at.get(),
         to: found.last.end.at.get(),
         txid: found.last.end.groups,
-        time: wall::format(found.last.captured),
+        time: timestamp::format(found.last.captured),
         server: found.last.session.as_ref().map(|session| session.server.clone()),
         gaps: found.last.gaps.iter().map(GapView::from).collect(),
         bases: found.bases.iter().map(BaseView::from).collect(),

@@ -14,13 +14,13 @@ pub(crate) use recover::Recover;
 
 use crate::duration;
 use crate::output::Output;
-use crate::wall;
+use crate::timestamp;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Parser, Subcommand};
 use redoubt_client::parse_address;
 use redoubt_env::net::UNIX;
 use redoubt_replay::Moment;
-use redoubt_replay::sink::{Endpoint, EndpointError};
+use redoubt_replay::client_mode::{Endpoint, EndpointError};
 use redoubt_security::ClusterTls;
 use redoubt_types::{ClusterId, JournalName, Offset, Txid, WallTime};
 use std::ffi::OsString;
@@ -71,10 +71,10 @@ pub(crate) enum Command {
         #[arg(long, value_name = "OFFSET", value_parser = offset, conflicts_with = "since")]
         from: Option<Offset>,
         /// Print only commands captured at or after this time in UTC, such as 2026-11-23T09:00:00Z.
-        #[arg(long, value_name = "TIME", value_parser = wall::parse)]
+        #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
         since: Option<WallTime>,
         /// Print only commands captured at or before this time, then exit.
-        #[arg(long, value_name = "TIME", value_parser = wall::parse, conflicts_with = "follow")]
+        #[arg(long, value_name = "TIME", value_parser = timestamp::parse, conflicts_with = "follow")]
         until: Option<WallTime>,
         /// Keep printing new commands as they are written.
         #[arg(long)]
@@ -259,7 +259,7 @@ pub(crate) struct To {
     #[arg(long, value_name = "TXID", value_parser = txid)]
     to_txid: Option<Txid>,
     /// Up to this time in UTC, such as 2026-11-23T09:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = wall::parse)]
+    #[arg(long, value_name = "TIME", value_parser = timestamp::parse)]
     to_time: Option<WallTime>,
 }
 

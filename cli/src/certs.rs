@@ -2,7 +2,7 @@
 
 use crate::args::Certs;
 use crate::failure::Failure;
-use crate::{output, plain_files};
+use crate::{output, small_files};
 use redoubt_env::Env;
 use redoubt_env::files::write_private;
 use redoubt_security::{Authority, AuthorityError, Caller, ClusterTls, Pem, Role, Subject};
@@ -166,7 +166,7 @@ fn check_directory(env: &Env, dir: &Path, subject: &Subject) -> Result<(), Failu
         )));
     }
     let path = dir.join(name).join(CERT);
-    let existing = plain_files::read(env.files().as_ref(), &path).and_then(|pem| Caller::of_pem(&pem));
+    let existing = small_files::read(env.files().as_ref(), &path).and_then(|pem| Caller::of_pem(&pem));
     match existing {
         Ok(existing) if existing.all_roles().any(|other| other != *role) => Err(Failure::failed(format!(
             "{} is kept, since {existing}: choose another name for the {role}",
@@ -181,7 +181,7 @@ fn read(env: &Env, path: &Path) -> Result<String, Failure> {
 }
 
 fn read_text(env: &Env, path: &Path) -> io::Result<String> {
-    let bytes = plain_files::read(env.files().as_ref(), path)?;
+    let bytes = small_files::read(env.files().as_ref(), path)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -4,7 +4,7 @@ mod actions;
 
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::{plain_files, wall};
+use crate::{small_files, timestamp};
 use actions::Actions;
 use redoubt_client::{Client, ClientError, EventKind, JournalEvent};
 use redoubt_env::Env;
@@ -74,14 +74,14 @@ fn line(journal: Option<String>, event: &JournalEvent, output: Output) -> String
             let journal = journal.map_or_else(String::new, |name| format!("  journal {name}"));
             format!(
                 "{}{journal}  epoch {epoch}  offset {}  {message}",
-                wall::format(event.at),
+                timestamp::format(event.at),
                 event.offset
             )
         }
         Output::Json => serde_json::to_string(&EventView {
             journal,
             number: event.number,
-            time: wall::format(event.at),
+            time: timestamp::format(event.at),
             epoch,
             offset: event.offset.get(),
             event: name,
@@ -130,7 +130,7 @@ pub(crate) async fn run(
 /// warning.
 fn may_be_admin(env: &Env, tls: &ClusterTls, client: &Client) -> bool {
     tls.cluster_cert.as_ref().is_none_or(|path| {
-        let caller = plain_files::read(env.files().as_ref(), path).and_then(|pem| Caller::of_pem(&pem));
+        let caller = small_files::read(env.files().as_ref(), path).and_then(|pem| Caller::of_pem(&pem));
         caller.map_or(true, |caller| {
             caller.may_in(Role::Admin, client.journal().as_str())
         })

@@ -23,16 +23,16 @@ mod journal;
 mod member;
 mod operator;
 mod output;
-mod plain_files;
 mod quote;
 mod rebuild;
 mod recover;
 mod redis;
 mod restore;
+mod small_files;
 mod status;
 mod tail;
+mod timestamp;
 mod verify;
-mod wall;
 
 use args::{ArchiveCommand, Args, Command, Destination, DevCommand, Journal, Source};
 use failure::Failure;

@@ -5,7 +5,7 @@
 
 use crate::failure::Failure;
 use crate::restore::moment_failure;
-use crate::{output, redis, wall};
+use crate::{output, redis, timestamp};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_replay::{Moment, Progress, RebuildError, rebuild};
@@ -41,7 +41,7 @@ pub(crate) async fn run(env: &Env, client: Client, into: String, moment: Moment)
                     "{into} equals the journal up to offset {} (replid {}{}): {} keys",
                     report.at,
                     report.replid,
-                    wall::format_as_suffix(report.captured),
+                    timestamp::format_as_suffix(report.captured),
                     report.keys
                 ));
                 Ok(())

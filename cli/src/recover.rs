@@ -6,13 +6,13 @@ mod named;
 use crate::args::Recover;
 use crate::failure::Failure;
 use crate::output::{self, Output};
+use crate::timestamp;
 use crate::verify::{print_json, progress_bar, set_progress};
-use crate::wall;
 use futures_util::future::join_all;
 use named::NamedJournal;
 use redoubt_client::{Client, ClientConfig};
 use redoubt_env::Env;
-use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
+use redoubt_journal::recover::{Survivor, SurvivorError, furthest};
 use redoubt_journal::storage::{OpenError, Salvage};
 use redoubt_types::{JournalName, NodeId};
 use serde::Serialize;
@@ -93,7 +93,7 @@ impl DirectoryView {
             committed_tail: s.committed.tail.get(),
             tail: s.position.tail.get(),
             txid: s.position.groups,
-            captured: s.captured.map(wall::format),
+            captured: s.captured.map(timestamp::format),
             last_minute: LastMinute {
                 bytes: s.pace.bytes,
                 transactions: s.pace.groups,
@@ -451,6 +451,6 @@ fn describe_loss(survivor: &Survivor) -> String {
             write_rate.groups / s
         ),
     };
-    let since = survivor.captured.map_or("that".to_owned(), wall::format);
+    let since = survivor.captured.map_or("that".to_owned(), timestamp::format);
     format!("What the lost nodes acknowledged after {since} is lost. Nobody can say how much that was{rate}")
 }

@@ -2,11 +2,12 @@
 
 use crate::args::{Export, Merge, Scratch};
 use crate::failure::Failure;
-use crate::{output, wall};
+use crate::{output, timestamp};
 use redoubt_client::{Client, ClientError};
 use redoubt_env::Env;
 use redoubt_env::net::tls::{ClientFiles, Identity};
-use redoubt_replay::sink::{Endpoint, Existing, Filter, GiveError, Given, Recipient};
+use redoubt_replay::client_mode::{Endpoint, Filter};
+use redoubt_replay::restore::into_live::{Existing, GiveError, Given, Recipient};
 use redoubt_replay::{
     Moment, MomentError, RestoreError, RestoreReport, ScratchConfig, restore, restore_into,
 };
@@ -58,7 +59,7 @@ pub(crate) async fn into_live_server(
     let into = match &merge.password_file {
         None => into,
         Some(file) => {
-            let read = crate::plain_files::read(env.files().as_ref(), file);
+            let read = crate::small_files::read(env.files().as_ref(), file);
             let text = read.map_err(|e| Failure::io(format_args!("read {}", file.display()), &e))?;
             let text = String::from_utf8_lossy(&text);
             into.with_password(text.lines().next().unwrap_or_default().to_owned())
@@ -133,7 +134,7 @@ pub(crate) fn moment_failure(error: &MomentError) -> Failure {
         }
         MomentError::Journal(_) => Failure::unavailable(error.to_string()),
         MomentError::BeforeAdoption { captured, .. } | MomentError::BeforeFirstWrite { captured, .. } => {
-            Failure::failed(format!("{error} ({})", wall::format(*captured)))
+            Failure::failed(format!("{error} ({})", timestamp::format(*captured)))
         }
         _ => Failure::failed(error.to_string()),
     }
@@ -178,7 +179,7 @@ pub(crate) async fn export(
     let manifest = format!("file {base} seq 1 type b\nfile {incr_file} seq 1 type i\n");
     // Write the manifest last, because a server loads nothing without it.
     for (name, text) in [(incr_file, ""), ("appendonly.aof.manifest", &manifest)] {
-        crate::plain_files::write_new(env.files().as_ref(), &path.join(name), text.as_bytes())
+        crate::small_files::write_new(env.files().as_ref(), &path.join(name), text.as_bytes())
             .map_err(|e| io("write into", e))?;
     }
     env.files().sync_dir(&path).map_err(|e| io("write into", e))?;
@@ -206,7 +207,7 @@ fn describe_dataset(report: &RestoreReport) -> String {
         "the dataset up to offset {} (transaction {}{}): {} keys, {} bytes of RDB by {}",
         report.at,
         report.groups,
-        wall::format_as_suffix(report.captured),
+        timestamp::format_as_suffix(report.captured),
         report.keys,
         report.bytes,
         report.server

@@ -1,13 +1,13 @@
-//! The fuzz target for the decoders of commands and checkpoints (`fuzz/`).
+//! The fuzz target for the decoders of commands and checkpoints (`tests/fuzz/`).
 //!
 //! It shares the name `values` and its corpus with a target of the storage, which makes the seeds. Decoders ignore checksums during fuzzing.
 
-use crate::append::Command;
+use crate::admission::Command;
 use crate::raft::fuzz_checkpoint;
 use bytes::Bytes;
 use target::Target;
 
-#[path = "../../fuzz/target.rs"]
+#[path = "../../tests/fuzz/target.rs"]
 pub mod target;
 
 /// All fuzz targets of this crate.

@@ -1,18 +1,24 @@
 //! One node of the journal.
 //!
-//! An append arrives at [`server`]. [`raft`] replicates it, and [`storage`] stores it on a majority of the disks. [`append`] admits it in
+//! An append arrives at [`server`]. [`raft`] replicates it, and [`storage`] stores it on a majority of the disks. [`admission`] admits it in
 //! log order, and [`tail`] streams it to readers.
 
-pub mod append;
+pub mod admission;
 pub mod base;
 mod budget;
-pub mod catalog;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod host;
 pub mod raft;
+pub mod recover;
+pub mod repair;
 pub mod server;
+pub mod space;
 pub mod tail;
 pub mod verify;
+
+mod compat;
+pub use compat::*;
 
 pub use redoubt_journal_storage as storage;
 pub use redoubt_journal_storage::workers;

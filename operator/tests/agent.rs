@@ -3,7 +3,7 @@
 
 mod crashes;
 mod harness;
-#[path = "../../tests/tests/packages/machine.rs"]
+#[path = "../../tests/system/privileged/packages/machine.rs"]
 mod machine;
 mod port;
 mod processes;

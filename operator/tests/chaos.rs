@@ -5,12 +5,13 @@
 
 mod address;
 mod declared;
+mod deployment;
 mod fault;
 mod load;
-mod world;
 
 use crate::lab::{Event, HOSTS, Lab, WAIT_TIMEOUT, number_from_env};
 use address::Delays;
+use deployment::{Deployment, NODES};
 use load::Load;
 use redoubt_client::Client;
 use redoubt_env::Env;
@@ -18,7 +19,6 @@ use redoubt_store::Reader;
 use redoubt_tests::{Random, client_config, eventually};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
-use world::{Deployment, NODES};
 
 #[tokio::test]
 async fn the_declared_state_returns_after_random_faults_and_no_write_is_lost() {

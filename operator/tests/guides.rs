@@ -1,10 +1,10 @@
 //! Runs every command in the manual's pages about the operator, exactly as it is written there. Needs root.
 //!
 //! Each page has a script of the same name in `guides/scripts/`, which runs the page's commands and checks their effects.
-//! `tests/tests/manual/shell.sh` and `guides/cluster.sh` define the functions that the scripts call. A test fails if its script leaves out
+//! `tests/system/manual/shell.sh` and `guides/cluster.sh` define the functions that the scripts call. A test fails if its script leaves out
 //! any command other than `make`.
 
-#[path = "../../tests/tests/manual/page.rs"]
+#[path = "../../tests/system/manual/page.rs"]
 #[expect(dead_code, reason = "the manual's own tests use the rest")]
 mod page;
 
@@ -43,7 +43,7 @@ pub(crate) fn run_guide(path: &str) {
     let status = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "unshare", "--net", "--pid", "--kill-child"])
         .args(["--mount-proc", "--propagation", "private", "bash", "-c"])
-        .arg(r#"source "$REPOSITORY/tests/tests/manual/shell.sh""#)
+        .arg(r#"source "$REPOSITORY/tests/system/manual/shell.sh""#)
         // `shell.sh` looks for `cluster.sh` and `scripts/` in the directory of `$0`.
         .arg(root().join("tests/guides/shell"))
         // No setting or credential of the caller reaches the page's commands.

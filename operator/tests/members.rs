@@ -1,4 +1,4 @@
-//! Tests the members file with real journal nodes and a real etcd. The planner's table-driven tests are in `operator/members`.
+//! Tests the members file with real journal nodes and a real etcd. The planner's table-driven tests are in `operator/lib/members`.
 
 mod edits;
 mod service;

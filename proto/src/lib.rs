@@ -28,6 +28,9 @@ pub const ADMIN_USER_AGENT: &str = "redoubt-admin";
 mod codec;
 mod convert;
 
+mod compat;
+pub use compat::*;
+
 pub use codec::{PreallocatingCodec, PreallocatingEncoder};
 pub use convert::{
     InvalidField, base, base_from, base_name, base_name_from, cluster_id, epoch, holder, lineage_from,

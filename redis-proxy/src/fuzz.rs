@@ -1,20 +1,20 @@
-//! The `cargo fuzz` target that feeds arbitrary client bytes to the request path (`fuzz/`).
+//! The `cargo fuzz` target that feeds arbitrary client bytes to the request path (`tests/fuzz/`).
 //!
 //! A separate scanner reads the output as a server would. For every way to split the input, the output must contain exactly the allowed
 //! commands, and no refused command.
 
-use crate::client::inspect::{CommandAction, inspect, names_set_repl};
-use crate::client::peers::Peers;
-use crate::client::requests::{ProtocolError, Requests};
-use crate::client::wait::Wait;
-use crate::pause::PauseRequest;
+use crate::forward::dedicated::requests::{ProtocolError, Requests};
+use crate::inspect::pause::PauseRequest;
+use crate::inspect::protected_connections::Peers;
+use crate::inspect::wait::Wait;
+use crate::inspect::{CommandAction, inspect, names_set_repl};
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;
 use redoubt_types::limits::REQUEST_HOLD_BYTES_MAX;
 use target::Target;
 
-#[path = "../../fuzz/target.rs"]
+#[path = "../../tests/fuzz/target.rs"]
 pub mod target;
 
 /// All fuzz targets of this crate.

@@ -3,17 +3,16 @@
 //!
 //! A write passes these modules in order:
 //!
-//! 1. [`client`] and [`upstream`] forward the command to the server.
+//! 1. [`accept`] and [`upstream`] forward the command to the server.
 //! 2. [`capture`] reads its effects from the replication link.
 //! 3. [`append`] sends them to the journal.
 //! 4. [`hold`] keeps the reply until they are committed.
 //!
-//! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`cells`]
-//! tracks which cell serves, and so where a client is sent. `commands` parses the server's command table. [`pressure`] limits how much
-//! clients may send, and [`pause`] implements `CLIENT PAUSE`.
+//! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
+//! tracks which cell serves, and so where a client is sent. `command_table` parses the server's command table. [`forward::backpressure`] limits how much
+//! clients may send, and [`inspect::pause`] implements `CLIENT PAUSE`.
 
-pub mod client;
-mod commands;
+pub mod accept;
 pub mod upstream;
 
 pub mod capture;
@@ -26,29 +25,26 @@ pub mod takeover;
 
 pub mod adopt;
 
-pub mod cells;
+pub mod standby;
 
 pub mod session;
 
-pub mod pressure;
-
-pub mod pause;
-
 pub mod config;
 
+pub mod forward;
+pub mod inspect;
 mod metrics;
+pub mod rewrite;
 mod watched;
+
+mod compat;
+pub use compat::*;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 
-use cells::health::Health;
-use cells::peer::PeerPort;
-use cells::reader_ports::ReaderPorts;
-use cells::sentinel::Sentinel;
-use cells::stale::StaleReads;
-use client::Options;
-use client::places::ClientLimit;
+use accept::Options;
+use accept::client_limit::ClientLimit;
 use config::Config;
 use metrics::MetricSources;
 use redoubt_client::{Client, ClientConfig};
@@ -60,6 +56,11 @@ use redoubt_security::Reloads;
 use redoubt_security::limits::{Limited, PortOptions, Protocol};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 use session::Session;
+use standby::health::Health;
+use standby::peer_tls::PeerPort;
+use standby::reader_ports::ReaderPorts;
+use standby::sentinel::Sentinel;
+use standby::stale_reads::StaleReads;
 use std::io;
 use std::sync::Arc;
 use takeover::Cell;
@@ -118,7 +119,7 @@ async fn run_until(
         .map(|at| PeerPort::new(&env, at, &config.cluster_tls, config.journal.clone()))
         .transpose();
     let peer_port = peer_port.map_err(|e| Error::Config(format!("--peer-listen: {e}")))?;
-    let listener = client::front::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
+    let listener = accept::listeners::listen(&config, tls.as_ref(), peer_port.as_ref(), &env)
         .await
         .map_err(|(address, source)| Error::Listen { address, source })?;
     let readers = ReaderPorts::open(&env, &config, tls.as_ref()).await?;
@@ -235,7 +236,7 @@ async fn run_until(
         Some(place) => Some(serve_metrics(&env, place, metric_sources.clone(), health).await?),
     };
     let (drain, draining) = watch::channel(false);
-    let mut clients = env.spawn(client::serve(
+    let mut clients = env.spawn(accept::serve(
         listener,
         (current_session, cells.writer_location),
         options,

@@ -1,8 +1,8 @@
 //! Builds the proxy's metrics page. docs/metrics.md lists the metrics.
 
-use crate::cells::warnings::Warnings;
-use crate::client::places::ClientLimit;
+use crate::accept::client_limit::ClientLimit;
 use crate::session::Session;
+use crate::standby::warnings::Warnings;
 use redoubt_env::Env;
 use redoubt_metrics::Page;
 use redoubt_types::JournalName;

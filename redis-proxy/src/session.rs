@@ -3,11 +3,11 @@
 //! When any of the three changes, the session ends, and its held replies are never released. A broken capture link is not such a change.
 //! The session knows no socket. Clients, the barrier task and capture share the session, and check whether it has ended.
 
-use crate::client::peers::Peers;
-use crate::client::presence::ClientCount;
+use crate::accept::client_count::ClientCount;
+use crate::forward::backpressure::{Mark as Passed, Pressure};
 use crate::hold::{CleanReads, Hold, ServerCommands};
-use crate::pause::Pause;
-use crate::pressure::{Mark as Passed, Pressure};
+use crate::inspect::pause::Pause;
+use crate::inspect::protected_connections::Peers;
 use crate::upstream::Upstream;
 use redoubt_types::{BootTime, Epoch, ReplId, RunId};
 use std::fmt;

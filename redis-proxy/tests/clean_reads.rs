@@ -1,6 +1,6 @@
 //! Tests which reads may leave before a commit, and which must wait (H21).
 
-use crate::lab::{Client, Lab, LabOptions};
+use crate::fake_journal::{Client, Lab, LabOptions};
 use redoubt_env::planted::assert_catches;
 use redoubt_types::Offset;
 use std::time::Duration;

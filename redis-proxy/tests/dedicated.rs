@@ -5,11 +5,11 @@
     dead_code,
     reason = "clean reads, which the program `shared` tests, need the rest"
 )]
-mod lab;
+mod fake_journal;
 mod large;
 mod path;
 
-use lab::{Lab, LabOptions, TIMEOUT};
+use fake_journal::{Lab, LabOptions, TIMEOUT};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! process, so no other test may run in that process.
 #![expect(clippy::unwrap_used, reason = "helpers of a test: a failure is the test's")]
 
-use crate::lab::{Lab, TIMEOUT};
+use crate::fake_journal::{Lab, TIMEOUT};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const MB: usize = 1024 * 1024;

@@ -3,11 +3,11 @@
 
 mod clean_reads;
 #[allow(dead_code, reason = "the program `dedicated` uses the rest")]
-mod lab;
+mod fake_journal;
 mod path;
 mod unread;
 
-use lab::{Client, Lab, LabOptions, QUIET_PERIOD, TIMEOUT};
+use fake_journal::{Client, Lab, LabOptions, QUIET_PERIOD, TIMEOUT};
 use redoubt_env::planted::assert_catches;
 use redoubt_proxy::upstream::Control;
 use redoubt_types::limits::SPARES_MAX;

@@ -1,6 +1,6 @@
 //! Tests how much memory unread replies take on a shared connection.
 
-use crate::lab::{Lab, LabOptions, TIMEOUT};
+use crate::fake_journal::{Lab, LabOptions, TIMEOUT};
 use redoubt_types::limits::{SHARED_CLIENT_IN_FLIGHT_INITIAL, SHARED_CLIENT_IN_FLIGHT_MAX};
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Reads and verifies the journal, and replays it in order into stock redis-servers as their master. In client mode ([`sink`]) it writes as
+//! Reads and verifies the journal, and replays it in order into stock redis-servers as their master. In client mode ([`client_mode`]) it writes as
 //! an ordinary client to a server that does not accept REPLICAOF.
 //!
 //! A stock server whose `REPLICAOF` names this program gets the journal byte for byte over the normal replication protocol. Journal offsets
@@ -8,30 +8,32 @@
 //! A replica receives only bytes that the client library has verified. The replay never adds bytes of its own to a stream that has begun.
 //! It never answers a PSYNC from one node's view alone. It promotes no server except the target of a rebuild.
 //!
-//! In data-path order: `source` reads the journal, `master` serves replicas, [`sink`] implements client mode, and [`rebuild`] makes one
+//! In data-path order: `source` reads the journal, `master` serves replicas, [`client_mode`] implements client mode, and [`rebuild`] makes one
 //! empty server equal to the journal and then detaches it.
 
+pub mod client_mode;
+mod compact;
 mod config;
 mod error;
 mod feed;
-mod fold;
 mod keyspace;
 mod master;
 mod metrics;
-mod moment;
 mod rebuild;
-mod restore;
+pub mod restore;
 mod scratch;
 mod server;
-pub mod sink;
 mod source;
+
+mod compat;
+pub use compat::*;
 
 pub use config::{Access, CompactionConfig, Config, ScratchConfig};
 pub use error::Error;
 pub use feed::Progress;
 pub use master::Replay;
-pub use moment::MomentError;
 pub use rebuild::{RebuildError, RebuildReport, Unfit, rebuild};
+pub use restore::point::MomentError;
 pub use restore::{RestoreError, RestoreReport, restore, restore_into};
 pub use source::{HistoryError, Moment};
 

@@ -1,14 +1,12 @@
 //! The program `redoubt-replay`: flags, log and signals around [`redoubt_replay::run`].
 
-mod archiving;
-mod folding;
-mod into;
-mod secure;
+mod flags;
 
-use archiving::ArchiveFlags;
 use clap::Parser;
-use folding::CompactionFlags;
-use into::ClientModeFlags;
+use flags::archive::ArchiveFlags;
+use flags::client_mode::ClientModeFlags;
+use flags::compact::CompactionFlags;
+use flags::tls::TlsFlags;
 use redoubt_client::{parse_listed_address, refuse_url};
 use redoubt_config::{Program, Service};
 use redoubt_env::{Env, ServiceState, raise_open_files};
@@ -17,7 +15,6 @@ use redoubt_replay::{Access, Config, run};
 use redoubt_security::limits::{CONNECTION_RATE_MAX, PortOptions};
 use redoubt_security::{ClusterTls, PortRoles, Reloads};
 use redoubt_types::{ClusterId, JournalName};
-use secure::TlsFlags;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};

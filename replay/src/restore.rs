@@ -3,10 +3,13 @@
 //! Like a base, the RDB is made by a scratch server over a replica link (H20). So it includes the keys that have expired since that moment,
 //! with their expiry times. A replica that loads it keeps those keys until its master deletes them, and a master drops them at once.
 
+pub mod into_live;
+pub(crate) mod point;
+
 use crate::config::{REBUILD_CONFIRM_DEADLINE, ScratchConfig};
-use crate::moment::{MomentError, RestorePoint, resolve};
+use crate::restore::into_live::{GiveError, Given, Recipient, dataset_name, restore_live};
+use crate::restore::point::{MomentError, RestorePoint, resolve};
 use crate::scratch::{RdbContent, Scratch, ScratchError, remove_orphans};
-use crate::sink::{GiveError, Given, Recipient, dataset_name, restore_live};
 use crate::source::{Moment, StreamPosition};
 use redoubt_client::Client;
 use redoubt_env::Env;

@@ -8,7 +8,7 @@
 
 mod base;
 mod common;
-mod fold;
+mod compaction;
 mod guards;
 mod program;
 mod psync;

@@ -1,4 +1,4 @@
-"""redis-py's Sentinel client. tests/tests/sentinel/libraries.rs describes the arguments and the lines."""
+"""redis-py's Sentinel client. tests/system/failover/sentinel/libraries.rs describes the arguments and the lines."""
 
 import os
 import sys

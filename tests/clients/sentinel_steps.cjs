@@ -1,4 +1,4 @@
-// The part that the Sentinel programs for Node.js share. tests/tests/sentinel/libraries.rs describes the arguments and the lines.
+// The part that the Sentinel programs for Node.js share. tests/system/failover/sentinel/libraries.rs describes the arguments and the lines.
 const readline = require("node:readline");
 const { setTimeout: sleep } = require("node:timers/promises");
 

@@ -19,6 +19,7 @@ from pathlib import Path
 PROGRAMS = ("redoubt", "redoubt-journal", "redoubt-proxy", "redoubt-replay")
 # Earlier releases lack these.
 LATER_PROGRAMS = ("redoubt-agent", "redoubt-operator")
+CRATE_FOLDERS = (".", "journal", "lib", "operator", "operator/lib")
 ADDRESS = "127.0.0.1:1"
 # The type of a flag is the subset of these values that it accepts.
 SAMPLES = (
@@ -77,7 +78,7 @@ class Command:
 def facts(bin_dir, source_dir):
     for program in (*PROGRAMS, *(name for name in LATER_PROGRAMS if Path(bin_dir, name).exists())):
         yield from facts_of(Command(bin_dir, program))
-    for crate in sorted([*Path(source_dir).iterdir(), *Path(source_dir).glob("operator/*")]):
+    for crate in sorted(crate for folder in CRATE_FOLDERS for crate in Path(source_dir, folder).glob("*")):
         if crate.name not in ("tests", "benches", "fuzz"):
             yield from (f"reads {crate.relative_to(source_dir)}: {variable}" for variable in _read_directly(crate))
 

@@ -8,7 +8,7 @@ use super::layout::ComponentSpec;
 use super::paths::Paths;
 use super::proc;
 use super::programs::CommandLine;
-use crate::plain_files;
+use crate::small_files;
 use redoubt_env::Env;
 use redoubt_security::ClusterTls;
 use std::collections::BTreeMap;
@@ -76,7 +76,7 @@ impl Children {
         // directory.
         if let Some(identity) = proc::identify(files, pid, &program) {
             let record = serde_json::to_vec(&identity).unwrap_or_default();
-            plain_files::replace(files, &paths.pid(&component.name), &record)?;
+            small_files::replace(files, &paths.pid(&component.name), &record)?;
         }
         Ok(pid)
     }
@@ -124,7 +124,7 @@ impl Children {
 fn open_log(path: &Path, env: &Env, command_line: &CommandLine) -> io::Result<std::fs::File> {
     let mut log = OpenOptions::new().create(true).append(true).open(path)?;
     let args: Vec<_> = command_line.args.iter().map(|a| a.to_string_lossy()).collect();
-    let now = crate::wall::format(env.wall());
+    let now = crate::timestamp::format(env.wall());
     writeln!(
         log,
         "--- {now} redoubt dev up starts {} {}",

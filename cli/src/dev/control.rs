@@ -5,7 +5,7 @@
 
 use super::paths::Paths;
 use crate::failure::Failure;
-use crate::plain_files;
+use crate::small_files;
 use redoubt_env::{Env, Task};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -87,7 +87,7 @@ impl Control {
     /// # Errors
     /// When the socket can't be created.
     pub(crate) fn listen(env: &Env, paths: &Paths) -> io::Result<Control> {
-        plain_files::remove(env.files().as_ref(), &paths.dir().join(FILE))?;
+        small_files::remove(env.files().as_ref(), &paths.dir().join(FILE))?;
         let dir = open_dir(paths)?;
         let listener = UnixListener::bind(socket_in(&dir))?;
         let (sender, requests) = mpsc::channel(REQUESTS_MAX);
@@ -106,7 +106,7 @@ impl Control {
 
 /// Removes the socket's file, if it exists.
 pub(crate) fn remove(env: &Env, paths: &Paths) {
-    drop(plain_files::remove(env.files().as_ref(), &paths.dir().join(FILE)));
+    drop(small_files::remove(env.files().as_ref(), &paths.dir().join(FILE)));
 }
 
 /// Accepts clients and reads their requests one at a time. This is enough, because clients are few and each read has a time limit.

@@ -8,9 +8,9 @@
 //! - Components stop in the order of [`ComponentKind::SHUTDOWN_ORDER`], each kind only after the previous kind is gone. Every wait has a time limit.
 //! - cluster.json is published only between the first time that the cluster is healthy and the start of the shutdown.
 
-mod words;
+mod actions;
 
-pub(crate) use words::{Action, Event, Notice, RestartPolicy, Ticket};
+pub(crate) use actions::{Action, Event, Notice, RestartPolicy, Ticket};
 
 use super::layout::{ComponentKind, ComponentSpec};
 use redoubt_types::BootTime;

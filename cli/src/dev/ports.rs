@@ -3,7 +3,7 @@
 use super::layout::ComponentSpec;
 use super::proc;
 use crate::failure::Failure;
-use crate::plain_files;
+use crate::small_files;
 use redoubt_env::Env;
 use redoubt_env::files::Files;
 use std::io;
@@ -45,7 +45,7 @@ async fn check_one(env: &Env, name: &str, port: u16) -> Result<(), Failure> {
 /// Returns a warning if a port lies in the system's ephemeral range. An outgoing connection could take that port while the component is
 /// down.
 pub(crate) fn ephemeral_range_warning(files: &dyn Files, parts: &[ComponentSpec]) -> Option<String> {
-    let range = plain_files::read(files, Path::new("/proc/sys/net/ipv4/ip_local_port_range")).ok()?;
+    let range = small_files::read(files, Path::new("/proc/sys/net/ipv4/ip_local_port_range")).ok()?;
     let range = String::from_utf8_lossy(&range);
     let mut ends = range.split_ascii_whitespace().map(str::parse::<u16>);
     let (first, last) = (ends.next()?.ok()?, ends.next()?.ok()?);
@@ -62,7 +62,7 @@ pub(crate) fn ephemeral_range_warning(files: &dyn Files, parts: &[ComponentSpec]
 /// Returns the process that listens on `port`, as `process PID (COMMAND LINE)`.
 fn holder(files: &dyn Files, port: u16) -> Option<String> {
     let socket = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
-        let content = plain_files::read(files, Path::new(table)).ok()?;
+        let content = small_files::read(files, Path::new(table)).ok()?;
         listening_inode(&String::from_utf8_lossy(&content), port)
     })?;
     let link = format!("socket:[{socket}]");

@@ -3,7 +3,7 @@
 //! It decides whether a process is the same one that was started earlier. Pids are reused, so it also compares the start time, the
 //! machine's boot id and the program.
 
-use crate::plain_files;
+use crate::small_files;
 use redoubt_env::files::Files;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde::{Deserialize, Serialize};
@@ -64,7 +64,7 @@ fn proc_file(pid: u32, name: &str) -> PathBuf {
 }
 
 fn stat(files: &dyn Files, pid: u32) -> Option<Stat> {
-    let content = plain_files::read(files, &proc_file(pid, "stat")).ok()?;
+    let content = small_files::read(files, &proc_file(pid, "stat")).ok()?;
     let stat = parse_stat(&String::from_utf8_lossy(&content))?;
     // A zombie has exited, and only waits for its parent to reap it.
     (!matches!(stat.state, 'Z' | 'X')).then_some(stat)
@@ -73,7 +73,7 @@ fn stat(files: &dyn Files, pid: u32) -> Option<Stat> {
 /// Returns the arguments of a process, starting with the program, or none if the process doesn't exist. A server may have replaced them
 /// with a title, which is then split at spaces.
 pub(crate) fn arguments(files: &dyn Files, pid: u32) -> Vec<String> {
-    let content = plain_files::read(files, &proc_file(pid, "cmdline")).unwrap_or_default();
+    let content = small_files::read(files, &proc_file(pid, "cmdline")).unwrap_or_default();
     let text = String::from_utf8_lossy(&content);
     let text = text.trim_end_matches('\0');
     let split_at = if text.contains('\0') { '\0' } else { ' ' };
@@ -95,7 +95,7 @@ pub(crate) fn pids(files: &dyn Files) -> Vec<u32> {
 }
 
 fn boot_id(files: &dyn Files) -> String {
-    let content = plain_files::read(files, Path::new("/proc/sys/kernel/random/boot_id")).unwrap_or_default();
+    let content = small_files::read(files, Path::new("/proc/sys/kernel/random/boot_id")).unwrap_or_default();
     String::from_utf8_lossy(&content).trim().to_owned()
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn is_dying(files: &dyn Files, pid: u32) -> bool {
     let Some(stat) = stat(files, pid) else {
         return true;
     };
-    let status = plain_files::read(files, &proc_file(pid, "status")).unwrap_or_default();
+    let status = small_files::read(files, &proc_file(pid, "status")).unwrap_or_default();
     stat.flags & EXITING != 0 || kill_is_pending(&String::from_utf8_lossy(&status))
 }
 

@@ -3,7 +3,7 @@
 use super::health::{Health, HealthChecker};
 use crate::failure::Failure;
 use crate::output;
-use crate::plain_files;
+use crate::small_files;
 use crate::{bootstrap, duration, journal};
 use futures_util::future::try_join_all;
 use redoubt_env::Env;
@@ -160,7 +160,7 @@ impl Progress {
 
 /// Returns the last lines of a log, indented, or a sentence that says why it can't be read.
 pub(crate) fn last_lines(files: &dyn Files, path: &Path) -> String {
-    let text = match plain_files::read_end(files, path, LOG_BYTES) {
+    let text = match small_files::read_end(files, path, LOG_BYTES) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(e) => return format!("    (it can't be read: {e})"),
     };

@@ -3,22 +3,22 @@
 //! One task owns all state. Its loop handles children, control requests, signals and timers, so no two decisions overlap. Slow work
 //! (bootstrap, health checks) runs in other tasks, which only send messages to the loop.
 
-use super::busy;
 use super::children::Children;
 use super::cluster::{Cluster, Component};
 use super::control::{Client, Control, ControlResponse, Request};
 use super::core::{Action, Core, Event, RestartPolicy, Ticket};
 use super::health::{Health, HealthChecker};
+use super::kill_scripts;
 use super::layout::{ComponentSpec, find};
+use super::output::DevOutput;
 use super::paths::Paths;
 use super::programs::Programs;
 use super::signals::Signals;
 use super::starting::{self, TaskEvent};
 use super::up::remove_cluster_file;
-use super::voice::DevOutput;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::plain_files;
+use crate::small_files;
 use redoubt_env::{Env, Task, planted};
 use redoubt_types::BootTime;
 use std::collections::{BTreeMap, VecDeque};
@@ -157,7 +157,7 @@ impl Supervisor {
             Wakeup::Exited(part, how) => {
                 let record = self.setup.paths.pid(&self.setup.parts[part].name);
                 // A failure is harmless, because a later run recognizes a stale pid file.
-                drop(plain_files::remove(self.env.files().as_ref(), &record));
+                drop(small_files::remove(self.env.files().as_ref(), &record));
                 self.handle(Event::Exited {
                     part,
                     exit_reason: how,
@@ -309,7 +309,8 @@ impl Supervisor {
     fn end_busy_script(&mut self, part: usize) {
         let part = &self.setup.parts[part];
         if part.kind.is_server() && !planted::on("busy_servers_are_waited_for") {
-            let script_killers = busy::end_busy_script(self.env.clone(), part.name.clone(), part.address());
+            let script_killers =
+                kill_scripts::end_busy_script(self.env.clone(), part.name.clone(), part.address());
             self.script_killers.push(self.env.spawn(script_killers));
         }
     }
@@ -342,7 +343,7 @@ impl Supervisor {
     fn publish(&self) {
         let path = self.setup.paths.cluster();
         let content = self.cluster().to_json() + "\n";
-        if let Err(e) = plain_files::replace(self.env.files().as_ref(), &path, content.as_bytes()) {
+        if let Err(e) = small_files::replace(self.env.files().as_ref(), &path, content.as_bytes()) {
             self.dev_output
                 .note(&format!("can't write {}: {e}", path.display()));
         }

@@ -14,11 +14,11 @@ use super::paths::Paths;
 use super::programs::Programs;
 use super::signals::Signals;
 use super::supervisor::{Setup, Supervisor};
-use super::{leftovers, ports};
+use super::{orphans, ports};
 use crate::certs;
 use crate::failure::Failure;
 use crate::output::{self, Output};
-use crate::plain_files;
+use crate::small_files;
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files, Mode};
 use serde::{Deserialize, Serialize};
@@ -120,8 +120,8 @@ async fn run_with_lock(
             &e,
         )
     })?;
-    let orphans = leftovers::find(files, paths)?;
-    leftovers::stop_all(env, paths, &orphans, |line| output::note(&line)).await?;
+    let orphans = orphans::find(files, paths)?;
+    orphans::stop_all(env, paths, &orphans, |line| output::note(&line)).await?;
     ports::check_free(env, &parts).await?;
     if let Some(warning) = ports::ephemeral_range_warning(files, &parts) {
         output::note(&format!("note: {warning}"));
@@ -160,7 +160,7 @@ pub(crate) fn lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure
         if e.kind() != io::ErrorKind::WouldBlock {
             return Failure::io(format_args!("lock {dir}"), &e);
         }
-        let holder = plain_files::read(files, &paths.lock()).unwrap_or_default();
+        let holder = small_files::read(files, &paths.lock()).unwrap_or_default();
         let holder = String::from_utf8_lossy(&holder).trim().to_owned();
         let holder = if holder.is_empty() { "another process".to_owned() } else { format!("process {holder}") };
         Failure::failed(format!(
@@ -182,14 +182,14 @@ pub(crate) fn lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure
 /// When the file exists and can't be removed.
 pub(crate) fn remove_cluster_file(files: &dyn Files, paths: &Paths) -> Result<(), Failure> {
     let path = paths.cluster();
-    plain_files::remove(files, &path).map_err(|e| Failure::io(format_args!("remove {}", path.display()), &e))
+    small_files::remove(files, &path).map_err(|e| Failure::io(format_args!("remove {}", path.display()), &e))
 }
 
 /// Returns the layout that DIR was created with. For a new DIR, records and returns the requested layout.
 fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Options) -> Result<Layout, Failure> {
     let path = paths.layout();
     let failed = |e: io::Error| Failure::io(format_args!("use {}", path.display()), &e);
-    let stored = match plain_files::read(files, &path) {
+    let stored = match small_files::read(files, &path) {
         Ok(content) => Some(serde_json::from_slice::<StoredLayout>(&content).map_err(|e| failed(e.into()))?),
         Err(e) if e.kind() == io::ErrorKind::NotFound => None,
         Err(e) => return Err(failed(e)),
@@ -201,7 +201,7 @@ fn load_or_store_layout(files: &dyn Files, paths: &Paths, options: &Options) -> 
         journals: layout.journals(),
     };
     if stored.is_none() {
-        plain_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
+        small_files::replace(files, &path, &serde_json::to_vec(&current).unwrap_or_default())
             .map_err(failed)?;
     }
     Ok(layout)

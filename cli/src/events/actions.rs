@@ -1,7 +1,7 @@
 //! Prints the administrators' actions between the journal's events.
 
 use crate::output::{self, Output};
-use crate::{failure, wall};
+use crate::{failure, timestamp};
 use redoubt_client::{AdminAction, AuditReader, Client};
 use redoubt_env::Env;
 use redoubt_types::{JournalName, WallTime};
@@ -102,7 +102,7 @@ impl Actions {
             outcome,
             ..
         } = action;
-        let time = wall::format(action.at);
+        let time = timestamp::format(action.at);
         match self.output {
             Output::Table => {
                 let journal = self

@@ -7,7 +7,7 @@ use super::{DirectoryView, describe_loss, directory_failure, print, read, refuse
 use crate::failure::Failure;
 use crate::output;
 use redoubt_env::Env;
-use redoubt_journal::raft::{Survivor, SurvivorError, furthest};
+use redoubt_journal::recover::{Survivor, SurvivorError, furthest};
 use redoubt_journal::storage::OpenError;
 use redoubt_journal::verify::NamedCopy;
 use redoubt_types::JournalName;

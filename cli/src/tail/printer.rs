@@ -5,7 +5,7 @@
 
 use crate::output::Output;
 use crate::quote::quote;
-use crate::wall;
+use crate::timestamp;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, BytesMut};
@@ -204,7 +204,7 @@ impl Printer {
         CommandView {
             txid: self.txid.get(),
             offset: at.get(),
-            time: wall::format(captured),
+            time: timestamp::format(captured),
             epoch: epoch.get(),
             db: self.db,
             args,
@@ -263,7 +263,7 @@ impl Printer {
 }
 
 fn write_head(txid: Txid, at: Offset, captured: WallTime, out: &mut String) {
-    out.push_str(&format!("{txid} {at} {}", wall::format(captured)));
+    out.push_str(&format!("{txid} {at} {}", timestamp::format(captured)));
 }
 
 /// Returns the available arguments of an incomplete command. Each is shortened for display, and paired with its full length.

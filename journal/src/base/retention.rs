@@ -74,7 +74,7 @@ impl Retention {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::shelf::tests::base_of;
+    use crate::base::directory::tests::base_of;
 
     /// Returns a base of size `bytes` at offset `at`, captured at `at` milliseconds.
     fn base(at: u64, bytes: u64) -> Base {

@@ -1,6 +1,6 @@
 //! The async interface to the bases. Workers run the blocking jobs, one at a time.
 
-use super::shelf::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
+use super::directory::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
 use crate::workers::RecurringJob;
 use bytes::Bytes;
 use redoubt_env::Env;

@@ -15,8 +15,8 @@ use super::types::{
     LogId, StoredMembership, log_id_from_wire, log_id_to_disk, log_id_to_wire, membership_from_wire,
     membership_to_wire,
 };
-use crate::append::{Admission, AdmissionState, Command, Event, EventKind, Seek, WriterState};
-use crate::catalog::Catalog;
+use crate::admission::{Admission, AdmissionState, Command, Event, EventKind, Seek, WriterState};
+use crate::host::catalog::Catalog;
 use crate::storage::{Metadata, RecordKind, Storage};
 use prost::Message;
 use redoubt_env::planted;
@@ -55,11 +55,11 @@ impl Default for CheckpointEvery {
 
 /// The state after one entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Checkpoint {
-    pub(super) applied: LogId,
-    pub(super) membership: StoredMembership,
-    pub(super) admission_state: AdmissionState,
-    pub(super) catalog: Arc<Catalog>,
+pub(crate) struct Checkpoint {
+    pub(crate) applied: LogId,
+    pub(crate) membership: StoredMembership,
+    pub(crate) admission_state: AdmissionState,
+    pub(crate) catalog: Arc<Catalog>,
 }
 
 fn version_of(message: &v1::Checkpoint) -> u8 {
@@ -84,14 +84,14 @@ fn index_of(key: &[u8]) -> Option<u64> {
 
 impl Checkpoint {
     /// Saves the checkpoint in the metadata of `storage`.
-    pub(super) fn save(&self, storage: &Storage) {
+    pub(crate) fn save(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.keep(key(index), self.encode());
         storage.keep(key_by_tail(self.admission_state.tail, index), Vec::new());
     }
 
     /// Returns the newest checkpoint that a start may use. `committed` is the commit that the log itself records.
-    pub(super) fn newest(storage: &Storage, committed: Option<LogId>, cluster: ClusterId) -> Option<Self> {
+    pub(crate) fn newest(storage: &Storage, committed: Option<LogId>, cluster: ClusterId) -> Option<Self> {
         let max_index = if planted::on("h08_checkpoint_beyond_committed") {
             u64::MAX
         } else {
@@ -101,7 +101,7 @@ impl Checkpoint {
     }
 
     /// Returns the newest checkpoint before `seek`.
-    pub(super) fn before(storage: &Storage, seek: Seek, cluster: ClusterId) -> Option<Self> {
+    pub(crate) fn before(storage: &Storage, seek: Seek, cluster: ClusterId) -> Option<Self> {
         let max_index = match seek {
             Seek::Log(index) => index.checked_sub(1)?,
             Seek::Offset(offset) => {
@@ -119,7 +119,7 @@ impl Checkpoint {
     }
 
     /// Removes this checkpoint and all earlier ones, once the log begins after it.
-    pub(super) fn remove_up_to(&self, storage: &Storage) {
+    pub(crate) fn remove_up_to(&self, storage: &Storage) {
         let index = self.applied.index;
         storage.forget_between(key(0), key(index));
         storage.forget_between(
@@ -129,7 +129,7 @@ impl Checkpoint {
     }
 
     /// Returns the newest checkpoint in `metadata`, of any cluster and unverified. Use it only to find peers to ask.
-    pub(super) fn last_in(metadata: &dyn Metadata) -> Option<Self> {
+    pub(crate) fn last_in(metadata: &dyn Metadata) -> Option<Self> {
         let (_, value) = metadata.last_between(&key(0), &key(u64::MAX)).ok()??;
         Self::decode(&value)
     }
@@ -159,7 +159,7 @@ impl Checkpoint {
         self.applied.index == index && self.admission_state.cluster == cluster && in_log
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let s = &self.admission_state;
         let membership = self.membership.membership();
         let message = v1::Checkpoint {
@@ -202,7 +202,7 @@ impl Checkpoint {
     }
 
     /// Decodes a checkpoint. Returns `None` if the bytes are damaged or have another version.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let (bytes, crc) = bytes.split_last_chunk::<4>()?;
         if crc32fast::hash(bytes) != u32::from_le_bytes(*crc) && !crate::ignores_checksums() {
             return None;
@@ -328,8 +328,8 @@ fn event_from_wire(event: v1::JournalEvent) -> Option<Event> {
 const GENESIS_READ_BYTES: u64 = 4096;
 
 /// Returns the cluster id with which the log began. It comes from `beginning`, or else from the log's `Genesis` entry. The log's
-/// checkpoints keep this id, even after a recovery has given the cluster a new id (`survivor.rs`).
-pub(super) async fn original_cluster_id(
+/// checkpoints keep this id, even after a recovery has given the cluster a new id (`recover.rs`).
+pub(crate) async fn original_cluster_id(
     beginning: Option<&Checkpoint>,
     storage: &Storage,
 ) -> Option<ClusterId> {

@@ -142,14 +142,14 @@ pub enum ProposeError {
     NotReady(String),
 }
 
-pub(super) fn open_metadata(config: &NodeConfig) -> Arc<dyn Metadata> {
+pub(crate) fn open_metadata(config: &NodeConfig) -> Arc<dyn Metadata> {
     match config.metadata {
         MetadataStore::Memory => Arc::new(MapMetadata::default()),
         MetadataStore::Sled => Arc::new(SledMetadata::new(&config.dir.join("metadata"))),
     }
 }
 
-pub(super) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openraft::ConfigError> {
+pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openraft::ConfigError> {
     let ms = |d: Duration| d.as_millis() as u64;
     Config {
         cluster_name: cluster.to_owned(),
@@ -161,7 +161,7 @@ pub(super) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
             ms(ELECTION_TIMEOUT_MIN)
         },
         election_timeout_max: ms(ELECTION_TIMEOUT_MAX),
-        // Named journals share one heartbeat instead of openraft's ticker (`pulse.rs`).
+        // Named journals share one heartbeat instead of openraft's ticker (`election/heartbeat.rs`).
         enable_tick: !is_named,
         max_payload_entries: RAFT_BATCH_ENTRIES_MAX,
         max_append_entries: Some(RAFT_BATCH_ENTRIES_MAX),

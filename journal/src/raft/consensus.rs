@@ -1,9 +1,9 @@
 //! Holds a copy's identity, its state machine and its handle of Raft, and answers questions about them. The copy's jobs share this state.
 
-use super::addresses::book::{AddressTable, Addresses};
 use super::config::ProposeError;
-use super::envelope::check_envelope;
-use super::machine::{JournalState, Progress, StateMachine};
+use super::members::address_table::{AddressTable, Addresses};
+use super::state_machine::{JournalState, Progress, StateMachine};
+use super::transport::envelope::check_envelope;
 use super::types::{Peer, TypeConfig, membership_to_wire};
 use crate::storage::{Identity, SeedMember};
 use openraft::ServerState;
@@ -15,55 +15,55 @@ use redoubt_types::NodeId;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
-pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 /// One copy's part in its journal's Raft group.
 pub(crate) struct Consensus {
-    pub(super) env: Env,
-    pub(super) machine: StateMachine,
+    pub(crate) env: Env,
+    pub(crate) machine: StateMachine,
     /// The journal's number in the catalog.
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// A random number that identifies this run of the node.
-    pub(super) process_nonce: u64,
-    pub(super) identity: Mutex<Identity>,
+    pub(crate) process_nonce: u64,
+    pub(crate) identity: Mutex<Identity>,
     /// The members' current addresses.
-    pub(super) addresses: Addresses,
+    pub(crate) addresses: Addresses,
     /// `None` until the copy belongs to a cluster.
-    pub(super) raft: watch::Sender<Option<Raft>>,
+    pub(crate) raft: watch::Sender<Option<Raft>>,
 }
 
 impl Consensus {
     /// Its identity.
-    pub(super) fn identity(&self) -> MutexGuard<'_, Identity> {
+    pub(crate) fn identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks the journal's state on this node. Never hold the guard across an await.
-    pub(super) fn state(&self) -> MutexGuard<'_, JournalState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, JournalState> {
         self.machine.state()
     }
 
     /// Subscribes to the changes of the tail and the lineage on this node.
-    pub(super) fn progress(&self) -> watch::Receiver<Progress> {
+    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
         self.machine.progress()
     }
 
     /// Locks the table of the members' current addresses.
-    pub(super) fn book(&self) -> MutexGuard<'_, AddressTable> {
+    pub(crate) fn book(&self) -> MutexGuard<'_, AddressTable> {
         self.addresses.table()
     }
 
     /// Returns a member's current address.
-    pub(super) fn address_of(&self, id: u64, peer: &Peer) -> String {
+    pub(crate) fn address_of(&self, id: u64, peer: &Peer) -> String {
         self.book().address_of(id, &peer.address)
     }
 
-    pub(super) fn raft(&self) -> Result<Raft, ProposeError> {
+    pub(crate) fn raft(&self) -> Result<Raft, ProposeError> {
         self.raft.borrow().clone().ok_or(ProposeError::NotBootstrapped)
     }
 
     /// Returns Raft if a peer's request names this cluster and this node id.
-    pub(super) fn raft_if_addressed(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
+    pub(crate) fn raft_if_addressed(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
         {
             let identity = self.identity();
             let cluster = identity
@@ -77,7 +77,7 @@ impl Consensus {
     }
 
     /// `host:port` of the leader, if this node knows of one.
-    pub(super) fn leader(&self) -> Option<String> {
+    pub(crate) fn leader(&self) -> Option<String> {
         let raft = self.raft().ok()?;
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -87,7 +87,7 @@ impl Consensus {
     }
 
     /// Returns `leader`, `follower`, `candidate`, `learner`, `stopped` or `not bootstrapped`.
-    pub(super) fn role(&self) -> &'static str {
+    pub(crate) fn role(&self) -> &'static str {
         let Ok(raft) = self.raft() else {
             return "not bootstrapped";
         };
@@ -101,7 +101,7 @@ impl Consensus {
     }
 
     /// Returns the members by node id, with their current addresses.
-    pub(super) fn members(&self) -> Vec<(NodeId, Peer)> {
+    pub(crate) fn members(&self) -> Vec<(NodeId, Peer)> {
         let Ok(raft) = self.raft() else { return Vec::new() };
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -116,14 +116,14 @@ impl Consensus {
     }
 
     /// Returns the members except this node.
-    pub(super) fn other_members(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
+    pub(crate) fn other_members(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
         let me = self.identity().node;
         self.members().into_iter().filter(move |(id, _)| *id != me)
     }
 
     /// Returns Raft and the term, if this node leads and has applied an entry of its own term. Only then does its state include everything
     /// that earlier leaders acknowledged, so only then may it decide on a proposal (H1).
-    pub(super) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
+    pub(crate) fn leading(&self) -> Result<(Raft, u64), ProposeError> {
         let raft = self.raft()?;
         let term = {
             let leader = raft.as_leader().map_err(|f| not_leader_error(&f))?;
@@ -203,7 +203,7 @@ impl Consensus {
     }
 }
 
-pub(super) fn not_leader_error(f: &ForwardToLeader<TypeConfig>) -> ProposeError {
+pub(crate) fn not_leader_error(f: &ForwardToLeader<TypeConfig>) -> ProposeError {
     match &f.leader_node {
         Some(peer) => ProposeError::NotLeader {
             leader: Some(peer.address.clone()),

@@ -1,7 +1,7 @@
 //! Implements openraft's log storage on the editlogs. The storage worker writes the vote and the log in order, and openraft sees only the
 //! completions.
 
-use super::machine::StateMachine;
+use super::state_machine::StateMachine;
 use super::types::{
     Entry, LogId, TypeConfig, Vote, entry_from_disk, entry_to_disk, log_id_from_disk, log_id_to_disk,
     new_vote, vote_to_disk,
@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 /// The log as openraft sees it; clones share it.
 #[derive(Clone)]
-pub(super) struct LogStore {
+pub(crate) struct LogStore {
     storage: Storage,
     vote: Arc<Mutex<Option<Vote>>>,
     committed: Option<LogId>,
@@ -26,7 +26,7 @@ pub(super) struct LogStore {
 }
 
 impl LogStore {
-    pub(super) fn new(storage: Storage, recovered: &Recovered, machine: StateMachine) -> Self {
+    pub(crate) fn new(storage: Storage, recovered: &Recovered, machine: StateMachine) -> Self {
         let vote = recovered.vote.map(|v| new_vote(v.term, v.node, v.committed));
         let committed = recovered.committed.as_ref().map(log_id_from_disk);
         LogStore {

@@ -1,9 +1,9 @@
 //! The part of opening a journal that blocks on the disk.
 
 use super::config::{NodeConfig, NodeError, open_metadata};
-use super::outlook::DiskNeeds;
-use super::peers::Peers;
+use super::transport::connections::Peers;
 use crate::base::BaseStore;
+use crate::space::budget::DiskNeeds;
 use crate::storage::{Metadata, Recovered, Storage};
 use redoubt_env::Env;
 use redoubt_types::JournalName;
@@ -30,9 +30,9 @@ pub(crate) struct CopyConfig {
 
 /// A copy's directory, locked and recovered.
 pub(crate) struct OpenDirectory {
-    pub(super) storage: Storage,
-    pub(super) recovered: Recovered,
-    pub(super) bases: BaseStore,
+    pub(crate) storage: Storage,
+    pub(crate) recovered: Recovered,
+    pub(crate) bases: BaseStore,
 }
 
 impl CopyConfig {
@@ -45,7 +45,7 @@ impl CopyConfig {
         }
     }
 
-    pub(super) fn metadata(&self) -> Arc<dyn Metadata> {
+    pub(crate) fn metadata(&self) -> Arc<dyn Metadata> {
         self.named
             .as_ref()
             .map_or_else(|| open_metadata(&self.config), |named| named.metadata.clone())

@@ -2,11 +2,11 @@
 
 use super::config::ProposeError;
 use super::consensus::{Consensus, Raft, not_leader_error};
-use super::machine::JournalState;
-use super::outlook::DiskSpace;
-use super::pulse::Heartbeats;
+use super::election::heartbeat::Heartbeats;
+use super::state_machine::JournalState;
 use super::types::{EncodedCommand, Peer, StoredMembership, TypeConfig};
-use crate::append::{AdmissionOutcome, Command};
+use crate::admission::{AdmissionOutcome, Command};
+use crate::space::budget::DiskSpace;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// A pending proposal. It resolves when this node has applied the entry.
-pub struct PendingProposal(pub(super) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
+pub struct PendingProposal(pub(crate) oneshot::Receiver<ClientWriteResult<TypeConfig>>);
 
 impl PendingProposal {
     /// Waits for the outcome.
@@ -35,11 +35,11 @@ impl PendingProposal {
 }
 
 /// Proposes commands and membership changes, if this node leads and the disks have space.
-pub(super) struct Proposer {
-    pub(super) env: Env,
-    pub(super) consensus: Arc<Consensus>,
-    pub(super) space: Arc<DiskSpace>,
-    pub(super) heartbeats: Arc<Heartbeats>,
+pub(crate) struct Proposer {
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) heartbeats: Arc<Heartbeats>,
 }
 
 impl Proposer {
@@ -47,7 +47,7 @@ impl Proposer {
     ///
     /// # Errors
     /// When this node may not propose. Nothing was proposed in that case.
-    pub(super) async fn propose(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
+    pub(crate) async fn propose(&self, command: &Command) -> Result<PendingProposal, ProposeError> {
         if matches!(command, Command::Append(_)) {
             self.space.quota.throttle().await;
         }
@@ -74,7 +74,7 @@ impl Proposer {
     ///
     /// # Errors
     /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Proposer::propose`] and [`PendingProposal::verdict`].
-    pub(super) async fn propose_if<R>(
+    pub(crate) async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
     ) -> Result<Result<AdmissionOutcome, R>, ProposeError> {
@@ -93,7 +93,7 @@ impl Proposer {
     }
 
     /// Changes the membership if it still equals `seen`. With `retain`, removed voters stay as learners.
-    pub(super) async fn write_members(
+    pub(crate) async fn write_members(
         &self,
         raft: &Raft,
         seen: &StoredMembership,

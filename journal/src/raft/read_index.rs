@@ -12,11 +12,11 @@
 //! earlier request also settles later requests that carry no entries. openraft would thus count a voter that has since followed another
 //! leader (H8).
 
-use super::calls::Transport;
 use super::config::ProposeError;
 use super::consensus::{Consensus, Raft};
+use super::transport::calls::Transport;
 use super::types::{LogId, Membership, TypeConfig, Vote, has_joint_majority, log_id_from_wire};
-use crate::append::Refused;
+use crate::admission::Refused;
 use crate::storage::Storage;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::RaftState;
@@ -70,7 +70,7 @@ struct ReadIndex {
 ///
 /// # Errors
 /// When Raft has ended.
-pub(super) async fn read_raft_state<T: Send + 'static>(
+pub(crate) async fn read_raft_state<T: Send + 'static>(
     raft: &Raft,
     read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
 ) -> Result<T, String> {
@@ -84,10 +84,10 @@ pub(super) async fn read_raft_state<T: Send + 'static>(
 
 /// Confirms with a quorum that this node has applied every acknowledged entry.
 pub(crate) struct QuorumReads {
-    pub(super) env: Env,
-    pub(super) consensus: Arc<Consensus>,
-    pub(super) transport: Transport,
-    pub(super) storage: Storage,
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) transport: Transport,
+    pub(crate) storage: Storage,
 }
 
 impl QuorumReads {
@@ -95,7 +95,7 @@ impl QuorumReads {
     ///
     /// # Errors
     /// When no quorum confirms within [`RPC_DEADLINE`].
-    pub(super) async fn confirm(&self) -> Result<(), ProposeError> {
+    pub(crate) async fn confirm(&self) -> Result<(), ProposeError> {
         let request = self.env.timeout(RPC_DEADLINE, async {
             let read = if self.consensus.raft()?.is_leader() {
                 self.read_index_as_leader().await
@@ -125,7 +125,7 @@ impl QuorumReads {
     /// # Errors
     /// The outer error: this node does not lead, or no quorum confirms within [`RPC_DEADLINE`]. The inner error: another epoch was granted,
     /// or this one was released.
-    pub(super) async fn confirm_writer(
+    pub(crate) async fn confirm_writer(
         &self,
         epoch: Epoch,
         holder: HolderId,
@@ -155,7 +155,7 @@ impl QuorumReads {
     ///
     /// # Errors
     /// When this node does not lead, or no quorum confirms that it does.
-    pub(super) async fn read_index_as_leader(&self) -> Result<LogId, ProposeError> {
+    pub(crate) async fn read_index_as_leader(&self) -> Result<LogId, ProposeError> {
         let raft = self.consensus.raft()?;
         let read_index = read_raft_state(&raft, |state| ReadIndex {
             vote: *state.vote_ref(),
@@ -206,7 +206,7 @@ impl QuorumReads {
     ///
     /// # Errors
     /// When this node does not lead, loses the leadership, or can't commit within [`RPC_DEADLINE`].
-    pub(super) async fn whole_log_as_leader(&self) -> Result<LogId, ProposeError> {
+    pub(crate) async fn whole_log_as_leader(&self) -> Result<LogId, ProposeError> {
         let raft = self.consensus.raft()?;
         let term = read_raft_state(&raft, |state| state.vote_ref().leader_id.term).await;
         let term = term.map_err(ProposeError::NotReady)?;

@@ -1,6 +1,6 @@
 //! Defines this journal's openraft types, and converts them to and from their disk and wire forms.
 
-use crate::append::AdmissionOutcome;
+use crate::admission::AdmissionOutcome;
 use crate::storage;
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -13,11 +13,11 @@ use std::fmt;
 use std::io;
 
 /// openraft's async runtime. No other code names it.
-pub(super) type Runtime = openraft_rt_tokio::TokioRuntime;
+pub(crate) type Runtime = openraft_rt_tokio::TokioRuntime;
 
-/// An application entry: an encoded [`crate::append::Command`]. It reaches the disk and the peers without being encoded again.
+/// An application entry: an encoded [`crate::admission::Command`]. It reaches the disk and the peers without being encoded again.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) struct EncodedCommand(pub(super) Bytes);
+pub(crate) struct EncodedCommand(pub(crate) Bytes);
 
 impl fmt::Debug for EncodedCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -42,7 +42,7 @@ pub struct Peer {
 
 openraft::declare_raft_types!(
     /// The journal's configuration of openraft.
-    pub(super) TypeConfig:
+    pub(crate) TypeConfig:
         D = EncodedCommand,
         R = AdmissionOutcome,
         NodeId = u64,
@@ -53,31 +53,31 @@ openraft::declare_raft_types!(
 );
 
 /// Whether `counts` holds for a majority of each of `configs`. There are two sets while the membership changes.
-pub(super) fn has_joint_majority(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
+pub(crate) fn has_joint_majority(configs: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) -> bool {
     configs
         .iter()
         .all(|voters| 2 * voters.iter().filter(|id| counts(**id)).count() > voters.len())
 }
 
-pub(super) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
-pub(super) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-pub(super) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub(super) type Membership = openraft::Membership<u64, Peer>;
-pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
+pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub(crate) type Membership = openraft::Membership<u64, Peer>;
+pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 type CommittedLeaderId = openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>;
 
-pub(super) fn log_id(term: u64, index: u64) -> LogId {
+pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId {
         leader_id: CommittedLeaderId::new(term),
         index,
     }
 }
 
-pub(super) fn log_id_from_disk(id: &storage::LogId) -> LogId {
+pub(crate) fn log_id_from_disk(id: &storage::LogId) -> LogId {
     log_id(id.term, id.index)
 }
 
-pub(super) fn log_id_to_disk(id: &LogId) -> storage::LogId {
+pub(crate) fn log_id_to_disk(id: &LogId) -> storage::LogId {
     storage::LogId {
         term: id.leader_id.term,
         leader: 0,
@@ -85,25 +85,25 @@ pub(super) fn log_id_to_disk(id: &LogId) -> storage::LogId {
     }
 }
 
-pub(super) fn log_id_from_wire(id: &v1::RaftLogId) -> LogId {
+pub(crate) fn log_id_from_wire(id: &v1::RaftLogId) -> LogId {
     log_id(id.term, id.index)
 }
 
-pub(super) fn log_id_to_wire(id: &LogId) -> v1::RaftLogId {
+pub(crate) fn log_id_to_wire(id: &LogId) -> v1::RaftLogId {
     v1::RaftLogId {
         term: id.leader_id.term,
         index: id.index,
     }
 }
 
-pub(super) fn new_vote(term: u64, node: u64, committed: bool) -> Vote {
+pub(crate) fn new_vote(term: u64, node: u64, committed: bool) -> Vote {
     Vote {
         leader_id: leader_id_std::LeaderId::new(term, node),
         committed,
     }
 }
 
-pub(super) fn vote_to_disk(vote: &Vote) -> storage::Vote {
+pub(crate) fn vote_to_disk(vote: &Vote) -> storage::Vote {
     storage::Vote {
         term: vote.leader_id.term,
         node: vote.leader_id.voted_for,
@@ -111,7 +111,7 @@ pub(super) fn vote_to_disk(vote: &Vote) -> storage::Vote {
     }
 }
 
-pub(super) fn vote_to_wire(vote: &Vote) -> v1::RaftVoteState {
+pub(crate) fn vote_to_wire(vote: &Vote) -> v1::RaftVoteState {
     v1::RaftVoteState {
         term: vote.leader_id.term,
         node: vote.leader_id.voted_for,
@@ -119,11 +119,11 @@ pub(super) fn vote_to_wire(vote: &Vote) -> v1::RaftVoteState {
     }
 }
 
-pub(super) fn vote_from_wire(vote: &v1::RaftVoteState) -> Vote {
+pub(crate) fn vote_from_wire(vote: &v1::RaftVoteState) -> Vote {
     new_vote(vote.term, vote.node, vote.committed)
 }
 
-pub(super) fn membership_to_wire(membership: &Membership) -> v1::RaftMembership {
+pub(crate) fn membership_to_wire(membership: &Membership) -> v1::RaftMembership {
     let configs = membership.get_joint_config().iter();
     v1::RaftMembership {
         configs: configs
@@ -142,7 +142,7 @@ pub(super) fn membership_to_wire(membership: &Membership) -> v1::RaftMembership 
     }
 }
 
-pub(super) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Membership> {
+pub(crate) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Membership> {
     let configs: Vec<BTreeSet<u64>> = message
         .configs
         .into_iter()
@@ -188,7 +188,7 @@ fn decode_entry(id: LogId, kind: storage::RecordKind, payload: Bytes) -> io::Res
     Ok(Entry { log_id: id, payload })
 }
 
-pub(super) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
+pub(crate) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
     let (kind, payload) = kind_and_payload(entry);
     storage::LogRecord {
         id: log_id_to_disk(&entry.log_id),
@@ -197,7 +197,7 @@ pub(super) fn entry_to_disk(entry: &Entry) -> storage::LogRecord {
     }
 }
 
-pub(super) fn entry_from_disk(record: storage::LogRecord) -> io::Result<Entry> {
+pub(crate) fn entry_from_disk(record: storage::LogRecord) -> io::Result<Entry> {
     decode_entry(log_id_from_disk(&record.id), record.kind, record.payload)
 }
 
@@ -207,14 +207,14 @@ const WIRE_MEMBERSHIP: u32 = 2;
 
 /// Returns a blank entry of term 1, for tests.
 #[cfg(test)]
-pub(super) fn blank(index: u64) -> Entry {
+pub(crate) fn blank(index: u64) -> Entry {
     Entry {
         log_id: log_id(1, index),
         payload: EntryPayload::Blank,
     }
 }
 
-pub(super) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
+pub(crate) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
     let (kind, payload) = kind_and_payload(entry);
     let kind = match kind {
         storage::RecordKind::Blank => WIRE_BLANK,
@@ -228,7 +228,7 @@ pub(super) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
     }
 }
 
-pub(super) fn entry_from_wire(entry: v1::RaftEntry) -> io::Result<Entry> {
+pub(crate) fn entry_from_wire(entry: v1::RaftEntry) -> io::Result<Entry> {
     let id = entry
         .id
         .as_ref()

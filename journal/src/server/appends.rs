@@ -1,8 +1,8 @@
 //! Serves a writer's stream of appends.
 
-use super::answer::{invalid, proposal_refusal, unexpected_outcome};
 use super::request::check;
-use crate::append::{AdmissionOutcome, AppendEntry, Command};
+use super::responses::{invalid, proposal_refusal, unexpected_outcome};
+use crate::admission::{AdmissionOutcome, AppendEntry, Command};
 use crate::raft::{JournalCopy, PendingProposal};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, replid, v1};
@@ -17,7 +17,7 @@ use tonic::Status;
 const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Sends one response for each request, in order.
-pub(super) fn serve_appends(
+pub(crate) fn serve_appends(
     node: Arc<JournalCopy>,
     mut requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {

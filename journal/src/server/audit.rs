@@ -5,9 +5,9 @@
 
 mod history;
 
-pub(super) use history::Outcome;
+pub(crate) use history::Outcome;
 
-use super::gate::{Access, OPERATOR_JOURNAL};
+use super::authorize::{Access, OPERATOR_JOURNAL};
 use super::request::meant;
 use history::{Entry, History, Kind};
 use redoubt_env::Env;
@@ -21,20 +21,20 @@ const TEXT_CHARS_MAX: usize = 300;
 /// The target of the log lines. `redoubt_config` enables it at every `log-level`.
 const LOG_TARGET: &str = "redoubt_journal::audit";
 
-pub(super) struct AuditLog {
+pub(crate) struct AuditLog {
     env: Env,
     run: u64,
     history: Mutex<History>,
 }
 
 /// A request that is being served. Dropping it records the request, so a caller can't avoid the record by disconnecting.
-pub(super) struct PendingAction<'a> {
+pub(crate) struct PendingAction<'a> {
     log: &'a AuditLog,
     entry: Option<Entry>,
 }
 
 impl AuditLog {
-    pub(super) fn new(env: &Env) -> Self {
+    pub(crate) fn new(env: &Env) -> Self {
         AuditLog {
             env: env.clone(),
             run: env.random_nonzero(),
@@ -43,7 +43,7 @@ impl AuditLog {
     }
 
     /// Begins the record of a request that only an admin may make.
-    pub(super) fn begin<T>(
+    pub(crate) fn begin<T>(
         &self,
         request: &Request<T>,
         journal: &str,
@@ -68,7 +68,7 @@ impl AuditLog {
     }
 
     /// Begins the record of a request that creates or deletes `journal`, or sets its quota.
-    pub(super) fn begin_in_catalog<T>(
+    pub(crate) fn begin_in_catalog<T>(
         &self,
         request: &Request<T>,
         journal: &str,
@@ -78,7 +78,7 @@ impl AuditLog {
     }
 
     /// Begins the record of a request that cells make too. It records nothing unless an administrator makes the request.
-    pub(super) fn begin_if_admin<T>(
+    pub(crate) fn begin_if_admin<T>(
         &self,
         request: &Request<T>,
         journal: &str,
@@ -92,7 +92,7 @@ impl AuditLog {
 
     /// Like [`AuditLog::begin_if_admin`], for a request that the operator routinely makes to its own journal. The operator has an admin's
     /// certificate, so for that journal only requests from the command line are recorded.
-    pub(super) fn begin_unless_routine<T>(
+    pub(crate) fn begin_unless_routine<T>(
         &self,
         request: &Request<T>,
         journal: &str,
@@ -105,7 +105,7 @@ impl AuditLog {
     }
 
     /// Records that an administrator starts to read data.
-    pub(super) fn record_read<T>(
+    pub(crate) fn record_read<T>(
         &self,
         request: &Request<T>,
         journal: &str,
@@ -117,7 +117,7 @@ impl AuditLog {
     }
 
     /// Returns the actions that the request asks for and that its caller may see.
-    pub(super) fn list(&self, request: &v1::ListActionsRequest, access: &Access) -> v1::ListActionsResponse {
+    pub(crate) fn list(&self, request: &v1::ListActionsRequest, access: &Access) -> v1::ListActionsResponse {
         let (journal, history) = (meant(&request.journal), self.history());
         let is_listed = |entry: &&Entry| {
             let is_in_catalog = entry.kind == Kind::Catalog && journal == JournalName::DEFAULT;
@@ -164,14 +164,14 @@ impl PendingAction<'_> {
         self
     }
 
-    pub(super) fn end(mut self, outcome: Outcome) {
+    pub(crate) fn end(mut self, outcome: Outcome) {
         if let Some(entry) = &mut self.entry {
             entry.outcome = outcome;
         }
     }
 
     /// Records the request as done, or as refused.
-    pub(super) fn end_with_response(self, refused: Option<&v1::Refusal>) {
+    pub(crate) fn end_with_response(self, refused: Option<&v1::Refusal>) {
         let Some(refused) = refused else {
             return self.end(Outcome::Done);
         };
@@ -185,7 +185,7 @@ impl PendingAction<'_> {
     }
 
     /// Records nothing.
-    pub(super) fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.entry = None;
     }
 }

@@ -1,12 +1,13 @@
 //! Serves the calls that read, upload and commit bases, and those that schedule compaction.
 
-use super::answer::{admission_refusal, invalid, proposal_refusal, refusal};
 use super::replicas::ReplicaReports;
 use super::request::check;
-use crate::append::{AdmissionOutcome, Adopt, NewBase};
+use super::responses::{admission_refusal, invalid, proposal_refusal, refusal};
+use crate::admission::{AdmissionOutcome, Adopt, NewBase};
+use crate::base::commit::BaseCommand;
 use crate::base::{CompactionState, Incoming, Offer, PutError, ReadBaseError};
 use crate::budget::Account;
-use crate::raft::{BaseCommand, JournalCopy};
+use crate::raft::JournalCopy;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, v1};
 use redoubt_types::limits::BASE_CHUNK_BYTES;
@@ -21,12 +22,12 @@ use v1::put_base_response::Outcome;
 /// The maximum length of a message or a replay's name.
 const TEXT_BYTES_MAX: usize = 1024;
 /// The maximum number of divergent replicas in a replay's report.
-pub(super) const DIFFERING_MAX: usize = 64;
+pub(crate) const DIFFERING_MAX: usize = 64;
 /// The number of responses that are queued for the sender of a base.
 const RESPONSE_QUEUE_MAX: usize = 16;
 
-pub(super) type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
-pub(super) type PutBaseStream = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
+pub(crate) type GetBaseStream = BoxStream<'static, Result<v1::GetBaseResponse, Status>>;
+pub(crate) type PutBaseStream = BoxStream<'static, Result<v1::PutBaseResponse, Status>>;
 type NextPart = Result<Option<v1::put_base_request::Part>, v1::Refusal>;
 
 fn read_refusal(e: &ReadBaseError) -> v1::Refusal {
@@ -48,7 +49,7 @@ fn put_refusal(e: &PutError) -> v1::Refusal {
 }
 
 /// Streams a base's RDB from the requested byte on.
-pub(super) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseRequest) -> GetBaseStream {
+pub(crate) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseRequest) -> GetBaseStream {
     let requested_name = check(&node, &r.cluster_id, &r.journal).and_then(|()| {
         let name = r
             .name
@@ -90,7 +91,7 @@ pub(super) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseR
 }
 
 /// Lists this node's bases from which a restore can start.
-pub(super) async fn list(node: &JournalCopy, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
+pub(crate) async fn list(node: &JournalCopy, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
     let (beginning, _) = node.begins_at();
     let (bases, refused) = match check(node, &r.cluster_id, &r.journal) {
         Ok(()) => (node.bases_vouched_for().await, None),
@@ -104,7 +105,7 @@ pub(super) async fn list(node: &JournalCopy, r: &v1::ListBasesRequest) -> v1::Li
 }
 
 /// Receives a base, whose `first` part has been read. The transfer ends when `closed` resolves.
-pub(super) fn put(
+pub(crate) fn put(
     node: &Arc<JournalCopy>,
     closed: impl Future<Output = ()> + Send + 'static,
     first: NextPart,
@@ -181,7 +182,7 @@ async fn receive_base(
     drop(outcomes.send(outcome).await);
 }
 
-pub(super) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> NextPart {
+pub(crate) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> NextPart {
     match parts.message().await {
         Ok(message) => Ok(message.and_then(|m| m.part)),
         Err(status) => Err(refusal(Reason::Invalid, status.message())),
@@ -235,7 +236,7 @@ fn decode_base(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
 }
 
 /// Makes the base in the request the journal's current base.
-pub(super) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
+pub(crate) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
     let base = decode_base(r.base.as_ref())?;
     let name = base.name;
@@ -265,7 +266,7 @@ pub(super) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Resu
 }
 
 /// Handles a replay's offer to compact, and returns whether that replay should compact now.
-pub(super) async fn offer(
+pub(crate) async fn offer(
     node: &JournalCopy,
     replica_reports: &ReplicaReports,
     r: v1::OfferFoldRequest,
@@ -303,7 +304,7 @@ pub(super) async fn offer(
 }
 
 /// Requests a compaction.
-pub(super) fn compact(node: &JournalCopy, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
+pub(crate) fn compact(node: &JournalCopy, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
     check(node, &r.cluster_id, &r.journal)?;
     match node.want_compaction().map_err(proposal_refusal)? {
         true => Ok(()),

@@ -3,7 +3,7 @@
 //! No guarantee depends on this module, since the log decides which cell may write. It only prefers the cell that an administrator named,
 //! or the one whose server is nearest to the tail.
 
-use crate::append::WriterState;
+use crate::admission::WriterState;
 use redoubt_proto::v1;
 use redoubt_types::{BootTime, Epoch, HolderId, Offset, WallTime};
 use std::collections::BTreeMap;
@@ -62,7 +62,7 @@ impl CellReports {
 
 /// The cells' reports and the planned handover.
 #[derive(Default)]
-pub(super) struct Cells(Mutex<CellReports>);
+pub(crate) struct Cells(Mutex<CellReports>);
 
 impl Cells {
     fn lock_reports(&self) -> MutexGuard<'_, CellReports> {
@@ -70,7 +70,7 @@ impl Cells {
     }
 
     /// Records a cell's report.
-    pub(super) fn put(&self, cell: v1::Cell, now: BootTime) {
+    pub(crate) fn put(&self, cell: v1::Cell, now: BootTime) {
         let mut reports = self.lock_reports();
         // A restarted proxy is still the same cell.
         let is_same_cell = |old: &v1::Cell| (&old.name, &old.address) == (&cell.name, &cell.address);
@@ -91,7 +91,7 @@ impl Cells {
     }
 
     /// Returns all known cells, with the age of their reports.
-    pub(super) fn all(&self, now: BootTime) -> Vec<v1::CellStatus> {
+    pub(crate) fn all(&self, now: BootTime) -> Vec<v1::CellStatus> {
         let status = |(cell, at): &(v1::Cell, BootTime)| v1::CellStatus {
             cell: Some(cell.clone()),
             age_ms: now.since(*at).as_millis() as u64,
@@ -104,7 +104,7 @@ impl Cells {
     ///
     /// # Errors
     /// When no cell can take over.
-    pub(super) fn plan(
+    pub(crate) fn plan(
         &self,
         (epoch, from, tail): (Epoch, HolderId, Offset),
         to: Option<&str>,
@@ -154,24 +154,24 @@ impl Cells {
     }
 
     /// Whether the writer of `epoch` must hand over now.
-    pub(super) fn must_hand_over(&self, epoch: Epoch, now: BootTime) -> bool {
+    pub(crate) fn must_hand_over(&self, epoch: Epoch, now: BootTime) -> bool {
         let planned = self.lock_reports().hand_over;
         planned.is_some_and(|planned| planned.epoch == epoch && now < planned.until)
     }
 
     /// Whether `claimant` should get the lease as soon as the writer of `epoch` has released it.
-    pub(super) fn is_successor(&self, claimant: HolderId, epoch: Epoch, now: BootTime) -> bool {
+    pub(crate) fn is_successor(&self, claimant: HolderId, epoch: Epoch, now: BootTime) -> bool {
         let planned = self.lock_reports().hand_over;
         planned.is_some_and(|planned| planned.to == claimant && planned.epoch == epoch && now < planned.until)
     }
 
     /// Records that `holder` stopped serving in `epoch`. `at` is the time by the holder's wall clock.
-    pub(super) fn record_end(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
+    pub(crate) fn record_end(&self, epoch: Epoch, holder: HolderId, at: WallTime) {
         self.lock_reports().ended = Some(((epoch, holder), at));
     }
 
     /// Returns when `holder` stopped serving in `epoch`, if it reported that to this leader.
-    pub(super) fn end_time(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
+    pub(crate) fn end_time(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
         self.lock_reports()
             .ended
             .filter(|(known, _)| *known == (epoch, holder))
@@ -179,7 +179,7 @@ impl Cells {
     }
 
     /// Returns how long `claimant` must wait before it takes the free lease of `writer`, because another cell is preferred.
-    pub(super) fn must_wait_for(
+    pub(crate) fn must_wait_for(
         &self,
         claimant: HolderId,
         writer: &WriterState,

@@ -1,12 +1,12 @@
 //! Serves `redoubt.v1.Cluster`: a node's identity, bootstrap and status.
 
-use super::answer::{invalid, refusal};
+use super::authorize::is_open_to_all;
 use super::cells::Cells;
-use super::gate::is_open_to_all;
 use super::journal::describe;
 use super::replicas::ReplicaReports;
 use super::request::{check, meant};
-use crate::catalog::{member_to_wire, seed_from_wire};
+use super::responses::{invalid, refusal};
+use crate::host::catalog::{member_to_wire, seed_from_wire};
 use crate::raft::{JournalCopy, MemberHealth};
 use crate::storage::DiskTally;
 use crate::verify::{Found, live};
@@ -24,7 +24,7 @@ const CHECK_EVENT_QUEUE_MAX: usize = 16;
 /// How long `Status` waits for a quorum's confirmation.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 
-pub(super) struct ClusterService {
+pub(crate) struct ClusterService {
     node: Arc<JournalCopy>,
     replica_reports: Arc<ReplicaReports>,
     cells: Arc<Cells>,
@@ -47,7 +47,7 @@ fn check_event(found: Found) -> v1::CheckResponse {
 }
 
 impl ClusterService {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: Arc<JournalCopy>,
         replica_reports: Arc<ReplicaReports>,
         cells: Arc<Cells>,
@@ -87,7 +87,7 @@ impl ClusterService {
         }
     }
 
-    pub(super) fn identity(&self) -> v1::IdentifyResponse {
+    pub(crate) fn identity(&self) -> v1::IdentifyResponse {
         let identity = self.node.identity();
         let seed = identity.cluster.as_ref();
         v1::IdentifyResponse {
@@ -121,7 +121,7 @@ fn encode_member_health(s: MemberHealth) -> v1::MemberStanding {
 }
 
 impl ClusterService {
-    pub(super) async fn check(
+    pub(crate) async fn check(
         &self,
         request: Request<v1::CheckRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::CheckResponse, Status>>>, Status> {
@@ -150,7 +150,7 @@ impl ClusterService {
         Ok(Response::new(stream::iter([Ok(refused)]).boxed()))
     }
 
-    pub(super) async fn bootstrap(
+    pub(crate) async fn bootstrap(
         &self,
         request: Request<v1::BootstrapRequest>,
     ) -> Result<Response<v1::BootstrapResponse>, Status> {
@@ -166,7 +166,7 @@ impl ClusterService {
         Ok(Response::new(v1::BootstrapResponse { refused }))
     }
 
-    pub(super) async fn join(
+    pub(crate) async fn join(
         &self,
         request: Request<v1::JoinRequest>,
     ) -> Result<Response<v1::JoinResponse>, Status> {
@@ -187,7 +187,7 @@ impl ClusterService {
         Ok(Response::new(v1::JoinResponse { refused }))
     }
 
-    pub(super) async fn status(
+    pub(crate) async fn status(
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {

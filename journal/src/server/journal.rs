@@ -1,15 +1,15 @@
 //! Serves `redoubt.v1.Journal`: the calls of writers and readers.
 
-use super::answer::{
-    self, admission_refusal, invalid, proposal_refusal, refusal, tail_refusal, unexpected_outcome,
-};
+use super::authorize::Access;
 use super::base::{self, DIFFERING_MAX};
 use super::cells::Cells;
-use super::gate::Access;
 use super::replicas::ReplicaReports;
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check, check_length};
-use super::watching;
-use crate::append::{AdmissionOutcome, AppendEntry, Command, Session};
+use super::responses::{
+    self, admission_refusal, invalid, proposal_refusal, refusal, tail_refusal, unexpected_outcome,
+};
+use super::watch_writer;
+use crate::admission::{AdmissionOutcome, AppendEntry, Command, Session};
 use crate::raft::JournalCopy;
 use crate::tail::{Cursor, TailEvent};
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -25,14 +25,14 @@ const REPLICAS_MAX: usize = 1024;
 const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 1024;
 
-pub(super) struct JournalService {
-    pub(super) node: Arc<JournalCopy>,
+pub(crate) struct JournalService {
+    pub(crate) node: Arc<JournalCopy>,
     replica_reports: Arc<ReplicaReports>,
-    pub(super) cells: Arc<Cells>,
+    pub(crate) cells: Arc<Cells>,
 }
 
 /// Returns this node's view of the journal, or `None` before the journal has begun.
-pub(super) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Description> {
+pub(crate) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Description> {
     let leader = node.leader();
     let base = node.state().admission.base().cloned();
     let holds_base = base.as_ref().is_some_and(|base| node.bases().holds(base));
@@ -52,10 +52,10 @@ pub(super) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Descri
         cluster_id: cluster.to_string(),
         node_name,
         node_id,
-        position: Some(answer::position(&state.admission.position())),
+        position: Some(responses::position(&state.admission.position())),
         confirmed,
         lineage: lineage_to(lineage),
-        writer: Some(answer::writer(writer, state.admission.session(), remaining)),
+        writer: Some(responses::writer(writer, state.admission.session(), remaining)),
         leader,
         beginning: state.beginning().get(),
         base: base.as_ref().map(redoubt_proto::base),
@@ -64,7 +64,7 @@ pub(super) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Descri
 }
 
 impl JournalService {
-    pub(super) fn new(
+    pub(crate) fn new(
         node: Arc<JournalCopy>,
         replica_reports: Arc<ReplicaReports>,
         cells: Arc<Cells>,
@@ -77,7 +77,7 @@ impl JournalService {
     }
 
     /// Refuses a request that names another cluster or journal.
-    pub(super) fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
+    pub(crate) fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
         check(&self.node, cluster, journal)
     }
 
@@ -197,7 +197,7 @@ fn refusal_event(refused: v1::Refusal) -> Result<v1::TailResponse, Status> {
 
 /// The methods of the service. The methods that receive a stream of requests are in `appends.rs` and `base.rs`.
 impl JournalService {
-    pub(super) async fn describe(
+    pub(crate) async fn describe(
         &self,
         request: Request<v1::DescribeRequest>,
     ) -> Result<Response<v1::DescribeResponse>, Status> {
@@ -221,7 +221,7 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn acquire_writer(
+    pub(crate) async fn acquire_writer(
         &self,
         request: Request<v1::AcquireWriterRequest>,
     ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
@@ -235,7 +235,7 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn renew_writer(
+    pub(crate) async fn renew_writer(
         &self,
         request: Request<v1::RenewWriterRequest>,
     ) -> Result<Response<v1::RenewWriterResponse>, Status> {
@@ -256,7 +256,7 @@ impl JournalService {
         Ok(Response::new(v1::RenewWriterResponse { refused }))
     }
 
-    pub(super) async fn release_writer(
+    pub(crate) async fn release_writer(
         &self,
         request: Request<v1::ReleaseWriterRequest>,
     ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
@@ -278,7 +278,7 @@ impl JournalService {
         Ok(Response::new(v1::ReleaseWriterResponse { refused }))
     }
 
-    pub(super) async fn record_session(
+    pub(crate) async fn record_session(
         &self,
         request: Request<v1::RecordSessionRequest>,
     ) -> Result<Response<v1::RecordSessionResponse>, Status> {
@@ -289,7 +289,7 @@ impl JournalService {
         Ok(Response::new(v1::RecordSessionResponse { refused }))
     }
 
-    pub(super) async fn record_lineage(
+    pub(crate) async fn record_lineage(
         &self,
         request: Request<v1::RecordLineageRequest>,
     ) -> Result<Response<v1::RecordLineageResponse>, Status> {
@@ -300,7 +300,7 @@ impl JournalService {
         Ok(Response::new(v1::RecordLineageResponse { refused }))
     }
 
-    pub(super) async fn tail(
+    pub(crate) async fn tail(
         &self,
         request: Request<v1::TailRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::TailResponse, Status>>>, Status> {
@@ -347,13 +347,13 @@ impl JournalService {
         Ok(Response::new(stream::iter([Ok(start)]).chain(events).boxed()))
     }
 
-    pub(super) async fn watch_writer(
+    pub(crate) async fn watch_writer(
         &self,
         request: Request<v1::WatchWriterRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::WatchWriterResponse, Status>>>, Status> {
         let r = request.into_inner();
         Ok(Response::new(match self.check(&r.cluster_id, &r.journal) {
-            Ok(()) => watching::writer(self.node.clone()),
+            Ok(()) => watch_writer::writer(self.node.clone()),
             Err(refused) => {
                 let event = Some(v1::watch_writer_response::Event::Refused(refused));
                 stream::iter([Ok(v1::WatchWriterResponse { event })]).boxed()
@@ -361,13 +361,13 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn watch_events(
+    pub(crate) async fn watch_events(
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::WatchEventsResponse, Status>>>, Status> {
         let r = request.into_inner();
         Ok(Response::new(match self.check(&r.cluster_id, &r.journal) {
-            Ok(()) => watching::events(self.node.clone(), r.behind, r.follow),
+            Ok(()) => watch_writer::events(self.node.clone(), r.behind, r.follow),
             Err(refused) => {
                 let event = Some(v1::watch_events_response::Event::Refused(refused));
                 stream::iter([Ok(v1::WatchEventsResponse { event })]).boxed()
@@ -375,7 +375,7 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn report_cell(
+    pub(crate) async fn report_cell(
         &self,
         request: Request<v1::ReportCellRequest>,
     ) -> Result<Response<v1::ReportCellResponse>, Status> {
@@ -393,7 +393,7 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn hand_over(
+    pub(crate) async fn hand_over(
         &self,
         request: Request<v1::HandOverRequest>,
     ) -> Result<Response<v1::HandOverResponse>, Status> {
@@ -408,7 +408,7 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn report_replicas(
+    pub(crate) async fn report_replicas(
         &self,
         request: Request<v1::ReportReplicasRequest>,
     ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
@@ -443,7 +443,7 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn get_base(
+    pub(crate) async fn get_base(
         &self,
         request: Request<v1::GetBaseRequest>,
     ) -> Result<Response<BoxStream<'static, Result<v1::GetBaseResponse, Status>>>, Status> {
@@ -455,7 +455,7 @@ impl JournalService {
         )))
     }
 
-    pub(super) async fn commit_base(
+    pub(crate) async fn commit_base(
         &self,
         request: Request<v1::CommitBaseRequest>,
     ) -> Result<Response<v1::CommitBaseResponse>, Status> {
@@ -463,7 +463,7 @@ impl JournalService {
         Ok(Response::new(v1::CommitBaseResponse { refused }))
     }
 
-    pub(super) async fn offer_compaction(
+    pub(crate) async fn offer_compaction(
         &self,
         request: Request<v1::OfferFoldRequest>,
     ) -> Result<Response<v1::OfferFoldResponse>, Status> {
@@ -477,14 +477,14 @@ impl JournalService {
         }))
     }
 
-    pub(super) async fn list_bases(
+    pub(crate) async fn list_bases(
         &self,
         request: Request<v1::ListBasesRequest>,
     ) -> Result<Response<v1::ListBasesResponse>, Status> {
         Ok(Response::new(base::list(&self.node, &request.into_inner()).await))
     }
 
-    pub(super) async fn compact(
+    pub(crate) async fn compact(
         &self,
         request: Request<v1::CompactRequest>,
     ) -> Result<Response<v1::CompactResponse>, Status> {

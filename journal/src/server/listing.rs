@@ -1,13 +1,13 @@
 //! Lists the journals as one node sees them.
 
-use super::answer;
-use super::host::{CopyHandle, CopyState, Host};
+use super::responses;
+use crate::host::{CopyHandle, CopyState, Host};
 use crate::raft::JournalCopy;
 use redoubt_proto::v1;
 use redoubt_types::JournalName;
 
 /// Lists the catalog of `default`, with this node's copies.
-pub(super) fn list_journals(host: &Host, default: &JournalCopy) -> v1::ListJournalsResponse {
+pub(crate) fn list_journals(host: &Host, default: &JournalCopy) -> v1::ListJournalsResponse {
     let catalog = default.state().catalog.clone();
     let describe_journal = |name: &JournalName, number, slot: Option<&CopyHandle>| {
         let state = slot.map_or(CopyState::Opening, |slot| slot.state.borrow().clone());
@@ -56,7 +56,7 @@ fn describe_copy(node: &JournalCopy) -> v1::JournalCopy {
         .map(|writer| state.lease.remaining(writer, node.env().now()));
     v1::JournalCopy {
         tail: state.admission.position().tail.get(),
-        writer: Some(answer::writer(writer, state.admission.session(), remaining)),
+        writer: Some(responses::writer(writer, state.admission.session(), remaining)),
         disk_bytes: node.usage().disk_bytes(),
         condition: node.condition().name().to_owned(),
         ..raft_status

@@ -4,7 +4,7 @@
 //! downloads are charged. Redoubt's programs open a separate connection for each tail or download, so the budget never closes a connection
 //! that carries appends or Raft messages.
 
-use super::quota::Peer;
+use super::connection_limits::Peer;
 use crate::budget::{BufferCharge, CallCharge, Exhausted};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tonic::body::Body;
 
 /// The charges of one call.
-pub(super) struct Meter {
+pub(crate) struct Meter {
     peer: Arc<Peer>,
     is_download: bool,
     call: CallCharge,
@@ -33,7 +33,7 @@ impl AsRef<[u8]> for UnsentPart {
 
 impl Meter {
     /// Charges a call of the method at `path`. Returns `None` for a call that is not charged.
-    pub(super) fn start(
+    pub(crate) fn start(
         peer: &Arc<Peer>,
         path: &str,
         required_role: Role,
@@ -53,7 +53,7 @@ impl Meter {
     }
 
     /// Charges each part of a request until the service has read the whole request.
-    pub(super) fn charge_request(&self, body: Body) -> Body {
+    pub(crate) fn charge_request(&self, body: Body) -> Body {
         let (account, mut holds) = (self.peer.account.clone(), Vec::new());
         Body::new(body.map_frame(move |frame| {
             holds.extend(frame.data_ref().map(|bytes| account.hold(bytes.len())));
@@ -62,7 +62,7 @@ impl Meter {
     }
 
     /// Charges each part of a response until it is sent, and the call until the response ends.
-    pub(super) fn charge_response(mut self, body: Body) -> Body {
+    pub(crate) fn charge_response(mut self, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| frame.map_data(|bytes| self.charge_part(bytes))))
     }
 

@@ -2,9 +2,9 @@
 //!
 //! A repair closes a copy and opens it again. The page stays available, and shows whichever copy is current.
 
-use super::gate::is_open_to_all;
-use super::host::{CopyHandle, CopyState, Host};
+use super::authorize::is_open_to_all;
 use super::replicas::ReplicaReports;
+use crate::host::{CopyHandle, CopyState, Host};
 use crate::raft::JournalCopy;
 use crate::storage::DiskTally;
 use redoubt_metrics::{Page, Value};
@@ -28,7 +28,7 @@ const CONDITIONS: [&str; 4] = ["well", "slow", "low", "full"];
 const COMPACTION_STATES: [&str; 4] = ["idle", "wanted", "folding", "failed"];
 
 /// Returns the samples of all journals.
-pub(super) async fn page(host: Arc<Host>) -> Page {
+pub(crate) async fn page(host: Arc<Host>) -> Page {
     let mut page = journal_page(&host.default).await;
     let named = host.named();
     page.gauge(

@@ -2,7 +2,7 @@
 //!
 //! A problem is logged but is not fatal: the node rereads its certificate while it runs, and callers may use another host name for it.
 
-use super::host::Host;
+use crate::host::Host;
 use redoubt_env::files::read_small;
 use redoubt_env::net::host_of;
 use redoubt_security::{Caller, Role};
@@ -10,7 +10,7 @@ use redoubt_types::limits::PEM_BYTES_MAX;
 use std::net::IpAddr;
 
 /// Logs why peers will refuse the certificate, if they will.
-pub(super) fn check(host: &Host) {
+pub(crate) fn check(host: &Host) {
     let Some(file) = &host.config.tls.cluster_cert else {
         return;
     };

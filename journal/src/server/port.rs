@@ -1,12 +1,13 @@
 //! The node's only port. It serves gRPC. It also serves [`frames`] (Raft entries without HTTP/2) if a leader begins its connection with the
 //! greeting of that protocol.
 
-use super::channel::{Framed, Incoming};
-use super::gate::{Acceptor, AuthorizeLayer};
-use super::host::Host;
+use super::authorize::{Acceptor, AuthorizeLayer};
+use super::connection::{Framed, Incoming};
+use super::health;
 use super::route::Router;
-use super::standard;
-use crate::raft::{NodeError, frames};
+use crate::host::Host;
+use crate::raft::NodeError;
+use crate::raft::transport::frames;
 use futures_util::stream::{self, Stream, StreamExt};
 use futures_util::{FutureExt, TryFutureExt};
 use redoubt_env::Env;
@@ -40,7 +41,7 @@ const CALLS_MAX: u32 = 8192;
 /// The pause before another attempt to accept, after repeated failures.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) async fn listen(host: &Host) -> Result<Acceptor, NodeError> {
+pub(crate) async fn listen(host: &Host) -> Result<Acceptor, NodeError> {
     let (env, config) = (&host.env, &host.config);
     let address = config.address.clone();
     let tls = config.tls.of_node(env).map_err(NodeError::Tls)?;
@@ -127,13 +128,13 @@ fn server(gate: AuthorizeLayer) -> Server<Stack<AuthorizeLayer, Identity>> {
 }
 
 /// Serves all journals. Dropping the future breaks all connections.
-pub(super) async fn serve(
+pub(crate) async fn serve(
     host: &Arc<Host>,
     listener: Acceptor,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let (_alive, port_open) = watch::channel(());
     let router = Router(host.clone());
-    let (health, _health_task) = standard::health(host);
+    let (health, _health_task) = health::health(host);
     let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let (gate, (to_frames, framed)) = (AuthorizeLayer::new(&host.env), mpsc::channel(LOBBY_MAX));
     // No limit is needed here: the limits on waiting and admitted connections already bound the number of these tasks.
@@ -144,8 +145,8 @@ pub(super) async fn serve(
     });
     let grpc = server(gate.clone())
         .add_service(health)
-        .add_service(standard::reflection()?)
-        .add_service(standard::older_reflection()?)
+        .add_service(health::reflection()?)
+        .add_service(health::older_reflection()?)
         .add_service(JournalServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(ClusterServer::new(router.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))
         .add_service(raft.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX))

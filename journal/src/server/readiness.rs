@@ -5,7 +5,7 @@
 
 mod outage;
 
-use super::host::{CopyHandle, Host, OpenCopy};
+use crate::host::{CopyHandle, Host, OpenCopy};
 use futures_util::future::try_join_all;
 use redoubt_metrics::JsonResponse;
 use redoubt_types::limits::RPC_DEADLINE;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 /// The maximum number of named journals that are checked at the same time.
 const CHECKS_MAX: usize = 16;
 
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     host: Arc<Host>,
     /// The copies of named journals that have passed the check, by journal number. A check costs a round trip to a quorum, so a copy needs
     /// to pass only once after it is opened.
@@ -24,7 +24,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    pub(super) fn new(host: Arc<Host>) -> Arc<Self> {
+    pub(crate) fn new(host: Arc<Host>) -> Arc<Self> {
         Arc::new(Readiness {
             host,
             passed: Mutex::default(),
@@ -32,7 +32,7 @@ impl Readiness {
     }
 
     /// Answers a request for `/ready`. Returns `None` for any other path.
-    pub(super) async fn respond(self: Arc<Self>, path: String, query: String) -> Option<JsonResponse> {
+    pub(crate) async fn respond(self: Arc<Self>, path: String, query: String) -> Option<JsonResponse> {
         if path != "/ready" {
             return None;
         }

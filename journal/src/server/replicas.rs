@@ -18,7 +18,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 const UPSTREAM_AGE_MAX_MS: u64 = 2000;
 
 /// Returns the servers of the cells that reported recently.
-pub(super) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
+pub(crate) fn upstreams(cells: Vec<v1::CellStatus>) -> Vec<v1::Upstream> {
     let fresh = cells
         .into_iter()
         .filter(|cell| cell.age_ms <= UPSTREAM_AGE_MAX_MS);
@@ -37,14 +37,14 @@ struct Report {
 
 /// The latest report of each replay, by name.
 #[derive(Default)]
-pub(super) struct ReplicaReports(Mutex<BTreeMap<String, Report>>);
+pub(crate) struct ReplicaReports(Mutex<BTreeMap<String, Report>>);
 
 impl ReplicaReports {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Report>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn put(&self, env: &Env, request: v1::ReportReplicasRequest) {
+    pub(crate) fn put(&self, env: &Env, request: v1::ReportReplicasRequest) {
         let mut reports_by_replay = self.lock();
         let at = env.now();
         reports_by_replay.insert(
@@ -68,7 +68,7 @@ impl ReplicaReports {
 
     /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too. The replay that feeds it
     /// waits for it, but another replay of an earlier release would fail at once.
-    pub(super) fn has_loopback_replica(&self, env: &Env) -> bool {
+    pub(crate) fn has_loopback_replica(&self, env: &Env) -> bool {
         let mut reports = self
             .recent_reports(env)
             .into_iter()
@@ -76,7 +76,7 @@ impl ReplicaReports {
         reports.any(|replica| is_loopback(host_of(&replica.address)))
     }
 
-    pub(super) fn recent_reports(&self, env: &Env) -> Vec<v1::ReplicaStatus> {
+    pub(crate) fn recent_reports(&self, env: &Env) -> Vec<v1::ReplicaStatus> {
         let now = env.now();
         let statuses_of = |(replay, report): (&String, &Report)| {
             let (replay, age_ms) = (replay.clone(), now.since(report.received_at).as_millis() as u64);
@@ -95,7 +95,7 @@ impl ReplicaReports {
     }
 
     /// Returns the unsafe settings that replays reported recently, each with its replay's name.
-    pub(super) fn warnings(&self, env: &Env) -> Vec<String> {
+    pub(crate) fn warnings(&self, env: &Env) -> Vec<String> {
         let (reports_by_replay, now) = (self.lock(), env.now());
         let fresh = reports_by_replay
             .iter()
@@ -111,14 +111,14 @@ impl ReplicaReports {
     }
 
     /// Whether a replay other than `replay` has recently reported that it feeds `replica`.
-    pub(super) fn is_fed_by_another(&self, env: &Env, replay: &str, replica: &str) -> bool {
+    pub(crate) fn is_fed_by_another(&self, env: &Env, replay: &str, replica: &str) -> bool {
         let fed = self.recent_reports(env).into_iter();
         let mut others = fed.filter(|status| status.replay != replay);
         others.any(|status| status.report.is_some_and(|report| report.address == replica))
     }
 
     /// Returns the live replicas that differ from the journal, according to their own replays or to `schedule`.
-    pub(super) fn differing(&self, env: &Env, schedule: &CompactionSchedule) -> Vec<String> {
+    pub(crate) fn differing(&self, env: &Env, schedule: &CompactionSchedule) -> Vec<String> {
         let (reports_by_replay, now) = (self.lock(), env.now());
         let fresh = reports_by_replay
             .values()

@@ -1,18 +1,18 @@
 //! Checks that a request names this copy's journal and cluster, and that its texts are not too long.
 
-use super::answer::{proposal_refusal, refusal};
+use super::responses::{proposal_refusal, refusal};
 use crate::raft::{JournalCopy, ProposeError};
 use redoubt_proto::v1::Reason;
 use redoubt_proto::{InvalidField, v1};
 use redoubt_types::JournalName;
 
 /// The maximum length of a name.
-pub(super) const NAME_BYTES_MAX: usize = 128;
+pub(crate) const NAME_BYTES_MAX: usize = 128;
 /// The maximum length of a replica's address: a host name, a port and brackets.
-pub(super) const ADDRESS_BYTES_MAX: usize = 300;
+pub(crate) const ADDRESS_BYTES_MAX: usize = 300;
 
 /// Returns the journal that a request's field names. An empty field means `default`.
-pub(super) fn meant(journal: &str) -> &str {
+pub(crate) fn meant(journal: &str) -> &str {
     if journal.is_empty() {
         JournalName::DEFAULT
     } else {
@@ -21,7 +21,7 @@ pub(super) fn meant(journal: &str) -> &str {
 }
 
 /// Refuses a request that names another cluster or journal.
-pub(super) fn check(node: &JournalCopy, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
+pub(crate) fn check(node: &JournalCopy, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
     if meant(journal) != node.journal().as_str() {
         return Err(wrong_journal_refusal(node, meant(journal)));
     }
@@ -66,7 +66,7 @@ fn wrong_journal_refusal(node: &JournalCopy, journal: &str) -> v1::Refusal {
 }
 
 /// Refuses a text that is longer than `bytes_max`.
-pub(super) fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
+pub(crate) fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
     if text.len() > bytes_max {
         return Err(InvalidField::new(
             field,

@@ -5,13 +5,13 @@
 mod audit;
 mod catalog;
 mod cluster;
-mod groups;
 mod journal;
 mod members;
 mod raft;
+mod raft_groups;
 
-use super::gate::Access;
-use super::host::{Host, OpenCopy};
+use super::authorize::Access;
+use crate::host::{Host, OpenCopy};
 use futures_util::stream::BoxStream;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -21,7 +21,7 @@ type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// Implements every service of `redoubt.v1`.
 #[derive(Clone)]
-pub(super) struct Router(pub(super) Arc<Host>);
+pub(crate) struct Router(pub(crate) Arc<Host>);
 
 impl Router {
     /// The copy for a request that concerns one journal.

@@ -2,7 +2,7 @@
 //!
 //! A running node locks `DIR/journals` as a whole, and not each copy. A copy must therefore be opened only with [`NamedCopy::env`].
 
-use crate::catalog::{JOURNALS, parse_copy_dir};
+use crate::host::catalog::{JOURNALS, parse_copy_dir};
 use crate::storage::{Metadata, OpenError, SharedDisk};
 use redoubt_env::Env;
 use redoubt_types::JournalName;

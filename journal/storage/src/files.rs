@@ -1,18 +1,18 @@
 //! Manages the log's files: which files exist, where each editlog and record is, and how much space is left.
 
-pub(super) mod beginning;
-pub(super) mod damage;
-pub(super) mod dir_lock;
-pub(super) mod end;
-pub(super) mod file;
-pub(super) mod index;
-pub(super) mod layout;
-pub(super) mod merged;
-pub(super) mod metadata;
-pub(super) mod page_cache;
-pub(super) mod patch;
-pub(super) mod patient;
-pub(super) mod persisted;
-pub(super) mod slots;
-pub(super) mod spares;
-pub(super) mod summary;
+pub(crate) mod damage;
+pub(crate) mod dir_lock;
+pub(crate) mod editlog;
+pub(crate) mod index;
+pub(crate) mod layout;
+pub(crate) mod log_end;
+pub(crate) mod log_start;
+pub(crate) mod merged;
+pub(crate) mod metadata;
+pub(crate) mod page_cache;
+pub(crate) mod patch;
+pub(crate) mod retry_when_full;
+pub(crate) mod slots;
+pub(crate) mod spares;
+pub(crate) mod summary;
+pub(crate) mod vote_and_identity;

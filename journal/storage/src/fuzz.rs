@@ -1,18 +1,18 @@
-//! Fuzz targets for the code that reads a disk (`fuzz/`).
+//! Fuzz targets for the code that reads a disk (`tests/fuzz/`).
 //!
 //! Decoders ignore checksums during fuzzing. A checksum would stop almost every changed input, and the code behind it
 //! must not rely on it. A target panics or hangs if it finds a fault.
 
-use super::files::end::Witness;
+use super::files::log_end::Witness;
 use super::files::merged::{Member, MergeTable};
 use super::files::summary::Summary;
-use super::files::{file, persisted};
+use super::files::{editlog, vote_and_identity};
 use super::record::format;
 use super::record::format::{
     EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader,
 };
 use super::record::image::Cursor;
-use super::record::model::{Execution, LogId, LogRecord, Options, RecordKind};
+use super::record::types::{Execution, LogId, LogRecord, Options, RecordKind};
 use super::{MapMetadata, OpenError, Salvage, Storage};
 use futures_util::FutureExt;
 use redoubt_env::Env;
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use target::Target;
 
-#[path = "../../../fuzz/target.rs"]
+#[path = "../../../tests/fuzz/target.rs"]
 pub mod target;
 
 /// All fuzz targets of this crate.
@@ -96,9 +96,9 @@ fn values(bytes: &[u8]) {
             "what is read is not what is written"
         );
     }
-    let _ = persisted::decode_vote(bytes);
-    let _ = persisted::decode_identity(bytes);
-    let _ = super::files::slots::decode(&persisted::VOTE_MAGIC, bytes);
+    let _ = vote_and_identity::decode_vote(bytes);
+    let _ = vote_and_identity::decode_identity(bytes);
+    let _ = super::files::slots::decode(&vote_and_identity::VOTE_MAGIC, bytes);
 }
 
 /// Uses `bytes` as the files of a node's directory. Each file is preceded by its 16-bit length.
@@ -177,19 +177,19 @@ fn formatted_directory() -> SimFiles {
     let env = Env::real().with_files(Arc::new(files.clone()));
     drop(open(&env));
     let path = |name: &str| Path::new(DIR).join(name);
-    let identity = persisted::encode_identity(&super::Identity {
+    let identity = vote_and_identity::encode_identity(&super::Identity {
         node: NODE,
         name: "n1".to_owned(),
         cluster: None,
     });
-    let slot = super::files::slots::encode(&persisted::IDENTITY_MAGIC, 1, &identity);
+    let slot = super::files::slots::encode(&vote_and_identity::IDENTITY_MAGIC, 1, &identity);
     files.put(
-        &path(super::files::persisted::IDENTITY),
+        &path(super::files::vote_and_identity::IDENTITY),
         &[slot.clone(), slot].concat(),
     );
-    let first: PathBuf = file::path_of(Path::new(DIR), 1);
+    let first: PathBuf = editlog::path_of(Path::new(DIR), 1);
     files.put(&first, &encode_editlog(&first_header(), &[]));
-    files.lose(&path(super::files::end::END));
+    files.lose(&path(super::files::log_end::END));
     files
 }
 
@@ -284,10 +284,10 @@ fn value_seeds() -> Vec<Vec<u8>> {
         node: 7,
         committed: true,
     };
-    let vote = persisted::encode_vote(Some(vote));
+    let vote = vote_and_identity::encode_vote(Some(vote));
     vec![
         witness.encode(),
-        super::files::slots::encode(&persisted::VOTE_MAGIC, 4, &vote),
+        super::files::slots::encode(&vote_and_identity::VOTE_MAGIC, 4, &vote),
         vote,
     ]
 }

@@ -29,14 +29,16 @@ mod storage;
 mod tests;
 pub mod workers;
 
+mod compat;
+
 pub use files::damage::Rot;
 pub use files::metadata::{KeyValue, MapMetadata, Metadata, SledMetadata};
 pub use files::patch::{FILLER_LEADER, Gap};
 pub use files::spares::{FreeSpace, NextBase};
-pub use log::tally::DiskTally;
+pub use log::counters::DiskTally;
 pub use log::write_queue::Done;
 pub use record::error::{Failure, OpenError, ReadError};
-pub use record::model::{
+pub use record::types::{
     ClusterMembershipSeed, Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, RecordKind,
     Recovered, SeedMember, Vote,
 };

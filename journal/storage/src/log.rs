@@ -1,12 +1,12 @@
 //! Orders the writes to the log, and serves its reads.
 
+pub(super) mod background_jobs;
 pub(super) mod cache;
-pub(super) mod duties;
-pub(super) mod file_reads;
-pub(super) mod locate;
-pub(super) mod reader;
-pub(super) mod state;
+pub(crate) mod counters;
+pub(crate) mod file_reads;
+pub(crate) mod locate;
+pub(crate) mod reader;
+pub(crate) mod state;
 pub(super) mod sync_latency;
-pub(super) mod tally;
-pub(super) mod write_queue;
-pub(super) mod writer;
+pub(crate) mod write_queue;
+pub(crate) mod writer;

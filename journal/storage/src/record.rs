@@ -1,7 +1,7 @@
 //! Defines the bytes of records and editlogs, and the types that they encode.
 
-pub(super) mod batch;
-pub(super) mod error;
-pub(super) mod format;
-pub(super) mod image;
-pub(super) mod model;
+pub(crate) mod batch;
+pub(crate) mod error;
+pub(crate) mod format;
+pub(crate) mod image;
+pub(crate) mod types;

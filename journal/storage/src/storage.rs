@@ -1,18 +1,18 @@
 //! Provides the handle through which the rest of the node uses its storage.
 
 use super::files::damage::Rot;
-use super::files::file;
+use super::files::editlog;
 use super::files::metadata::{KeyValue, Metadata};
-use super::files::persisted::encode_identity;
 use super::files::slots::SLOT_PAYLOAD_BYTES_MAX;
 use super::files::spares::{FreeSpace, NextBase};
+use super::files::vote_and_identity::encode_identity;
+use super::log::counters::DiskTally;
 use super::log::file_reads::FileReads;
 use super::log::reader::Reader;
-use super::log::tally::DiskTally;
 use super::log::write_queue::{Done, Op, WriteQueue};
 use super::mutex::lock;
 use super::record::error::{Failure, OpenError, ReadError};
-use super::record::model::{
+use super::record::types::{
     Execution, Identity, LogId, LogRecord, Options, PAYLOAD_BYTES_MAX, Recovered, Vote,
 };
 use super::recovery::open;
@@ -149,7 +149,7 @@ impl Storage {
     /// # Errors
     /// When the files can't be listed or measured.
     pub fn bytes(&self) -> io::Result<u64> {
-        file::bytes_in(&**self.handle.env.files(), &self.handle.core.dir)
+        editlog::bytes_in(&**self.handle.env.files(), &self.handle.core.dir)
     }
 
     /// Whether syncs have been slow for a while.

@@ -1,6 +1,6 @@
 //! Checks, repairs and merges the files of a log.
 
-pub(super) mod background;
-pub(super) mod merge;
-pub(super) mod salvage;
-pub(super) mod scrub;
+pub(crate) mod background;
+pub(crate) mod merge;
+pub(crate) mod salvage;
+pub(crate) mod scrub;

@@ -5,14 +5,14 @@
 //!
 //! [`run`] runs a job once. A `RecurringJob` runs repeatedly, but its runs never overlap. One timer thread wakes all recurring jobs.
 
-mod duty;
 mod pool;
+mod recurring_job;
 #[cfg(test)]
 mod tests;
 mod time_slice;
 mod timer;
 
-pub use duty::RecurringJob;
+pub use recurring_job::RecurringJob;
 pub use time_slice::TimeSlice;
 
 use redoubt_env::Env;

@@ -19,11 +19,11 @@ mod record;
 mod plan;
 mod task;
 
-mod ledger;
 mod perform;
 mod quorum;
 mod reconcile;
 mod server;
+mod stored;
 
 mod metrics;
 mod report;

@@ -1,8 +1,8 @@
 //! Reports, in metrics and in the log, whether each instance and quorum matches its declaration.
 
 use crate::context::Context;
-use crate::ledger::TaskResult;
 use crate::service::ActiveStore;
+use crate::stored::TaskResult;
 use redoubt_env::Task;
 use redoubt_metrics::{MetricsPort, Page};
 use redoubt_security::Reloads;

@@ -5,8 +5,8 @@ mod plain;
 
 use crate::context::Context;
 use crate::declaration::Instance;
-use crate::ledger::OperatorStore;
 use crate::record::{JournalEnd, LastBase};
+use crate::stored::OperatorStore;
 use crate::task::{RecordChange, Task};
 use redoubt_executor::{Failure, Weight};
 use redoubt_workload::{Action, Token};

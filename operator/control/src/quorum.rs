@@ -2,8 +2,8 @@
 //! journal and so the journal must exist first.
 
 use crate::context::Context;
-use crate::ledger::{OpenTask, OperatorStore, TaskResult};
 use crate::service::ActiveStore;
+use crate::stored::{OpenTask, OperatorStore, TaskResult};
 use redoubt_executor::Failure;
 use redoubt_members::{Outcome, Plan, Quorum, Service, Step};
 use redoubt_workload::Token;

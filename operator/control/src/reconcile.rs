@@ -3,11 +3,11 @@
 mod backoff;
 
 use crate::context::Context;
-use crate::ledger::{OpenTask, OperatorStore, TaskHeading, TaskResult, put_record};
 use crate::observe::{ObservedInstance, Observer};
 use crate::perform::{TaskContext, TaskOutcome};
 use crate::plan::{Plan, plan};
 use crate::record::Record;
+use crate::stored::{OpenTask, OperatorStore, TaskHeading, TaskResult, put_record};
 use crate::task::{RecordChange, Task};
 use backoff::Backoff;
 use redoubt_executor::Failure;

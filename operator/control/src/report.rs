@@ -1,11 +1,11 @@
 //! The commands `plan` and `events`. They need no running operator, and change nothing.
 
 use crate::context::Context;
-use crate::ledger::{EVENTS, Event, OpenTask, RECORDS, TASKS, decode_all, encode};
 use crate::observe::Observer;
 use crate::program::Output;
 use crate::quorum;
 use crate::record::Record;
+use crate::stored::{EVENTS, Event, OpenTask, RECORDS, TASKS, decode_all, encode};
 use futures_util::future::join_all;
 use redoubt_client::printable;
 use redoubt_members::{Plan, Service};

@@ -2,8 +2,8 @@
 
 use crate::context::Context;
 use crate::declaration::{self, Declaration};
-use crate::ledger::{OperatorStore, RECORDS};
 use crate::record::Record;
+use crate::stored::{OperatorStore, RECORDS};
 use crate::{metrics, quorum, reconcile};
 use futures_util::future::select_all;
 use redoubt_env::{ServiceState, Task};

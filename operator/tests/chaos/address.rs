@@ -3,7 +3,7 @@
 //! The client's neighbour cache has Linux's default settings, and is never flushed.
 
 use super::declared::get_health;
-use super::world::{PORT, VIRTUAL_IPS};
+use super::deployment::{PORT, VIRTUAL_IPS};
 use crate::lab::{CLIENT, Host, WAIT_TIMEOUT};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use redis::AsyncCommands;

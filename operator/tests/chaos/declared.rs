@@ -1,8 +1,8 @@
 //! Checks that the lab has reached the declared state. It asks the kernel, the cells and the journal first, and the operator last.
 
 use super::address;
+use super::deployment::{INSTANCE, NODES, PORT};
 use super::fault::CELL_PROCESSES;
-use super::world::{INSTANCE, NODES, PORT};
 use crate::lab::{EAST, HOSTS, Host, Lab, WAIT_TIMEOUT, WEST};
 use redoubt_tests::{eventually, redoubt, words_of};
 use serde_json::Value;

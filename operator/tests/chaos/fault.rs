@@ -1,7 +1,7 @@
 //! Chooses a round's faults, and says what must still work while they last.
 
 use super::declared::Roles;
-use super::world::NODES;
+use super::deployment::NODES;
 use crate::lab::{HOSTS, Host, WEST};
 use redoubt_tests::Random;
 

@@ -1,7 +1,7 @@
 //! Runs one client for each virtual IP. Each client appends numbers to a list, and remembers which numbers were acknowledged.
 
 use super::address::connect;
-use super::world::{PORT, VIRTUAL_IPS};
+use super::deployment::{PORT, VIRTUAL_IPS};
 use crate::lab::{Host, WAIT_TIMEOUT};
 use redis::AsyncCommands;
 use redoubt_tests::eventually;

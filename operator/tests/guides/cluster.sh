@@ -1,4 +1,4 @@
-# Adapts tests/tests/manual/shell.sh to guides that run in the lab, where all hosts share one file system.
+# Adapts tests/system/manual/shell.sh to guides that run in the lab, where all hosts share one file system.
 #
 #     run 'lab up'
 #     block '[instances.orders]' >declaration.toml   # the page's fenced block with this text

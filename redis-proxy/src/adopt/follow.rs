@@ -4,7 +4,7 @@
 
 use super::AdoptError;
 use super::spool::Spool;
-use crate::append::keeper::LeaseKeeper;
+use crate::append::renewal::LeaseKeeper;
 use crate::capture::buffer::{Bounds, DoubleBuffer};
 use crate::capture::link::{AttachError, Link, Target};
 use bytes::BytesMut;

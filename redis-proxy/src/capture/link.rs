@@ -3,7 +3,7 @@
 //! Before it sends PSYNC, it checks the server's run_id and role on that same connection (H9). It accepts only `+CONTINUE`, because a full
 //! sync would begin a new history. This module knows no session, journal or buffer.
 
-use crate::client::peers::{OwnConnection, Purpose};
+use crate::inspect::protected_connections::{OwnConnection, Purpose};
 use crate::upstream::{Control, OWN, Upstream};
 use bytes::BytesMut;
 use redoubt_env::net::Conn;
@@ -127,7 +127,7 @@ async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Contr
 ///
 /// By default a master disconnects a replica that is more than 256 MB behind. A single value or script can cause that, however fast the
 /// replica reads, and the session would end with its capture. The buffer stays bounded, because clients are held back
-/// ([`pressure`](crate::pressure)). The limits of other client classes don't change.
+/// ([`backpressure`](crate::forward::backpressure)). The limits of other client classes don't change.
 async fn remove_replica_output_limit(control: &mut Control) -> io::Result<()> {
     const NAME: &[u8] = b"client-output-buffer-limit";
     if planted::on("replicas_output_is_limited") {

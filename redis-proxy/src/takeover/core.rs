@@ -27,9 +27,9 @@
 
 mod phase;
 
-use super::fitness::fitness_of;
-use super::look::{LastWriter, NotPromotable, Promotion, ServerState};
-use super::words::{Action, Event, Moment, SessionStart};
+use super::actions::{Action, Event, Moment, SessionStart};
+use super::compatibility::fitness_of;
+use super::server_state::{LastWriter, NotPromotable, Promotion, ServerState};
 use crate::session::EndReason;
 use phase::{FeedProgress, HeldEpoch, Phase};
 use redoubt_client::{Grant, Session as SessionRecord};

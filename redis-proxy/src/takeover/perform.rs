@@ -1,9 +1,9 @@
 //! Performs the actions of the takeover's core, one at a time, and returns their results.
 
-use super::aside::FormerMaster;
-use super::look::LastWriter;
+use super::actions::{Action, CaptureStart, Event};
+use super::save_diverged::FormerMaster;
 use super::server::Server;
-use super::words::{Action, CaptureStart, Event};
+use super::server_state::LastWriter;
 use crate::capture::link::{AttachError, Link, Target};
 use crate::capture::overlap::{self, OverlapError};
 use crate::config::Config;

@@ -3,8 +3,8 @@
 //! A command that changes the server is sent only on a connection on which the server has just reported the expected run_id (H9). A master
 //! is never changed on the basis of an older inspection.
 
-use super::fitness::{Settings, why_not_compactable};
-use super::look::{Promotion, ServerState};
+use super::compatibility::{Settings, why_not_compactable};
+use super::server_state::{Promotion, ServerState};
 use crate::upstream::{Control, Upstream};
 use redoubt_env::Env;
 use redoubt_resp::info::{InfoError, parse_info, parse_replication, parse_server};

@@ -1,8 +1,8 @@
 //! A connection for the proxy's own commands. Each call waits for its replies, with a deadline.
 
 use super::OWN;
-use super::access::{Login, Upstream};
-use crate::client::peers::{Purpose, Registered};
+use super::login::{Login, Upstream};
+use crate::inspect::protected_connections::{Purpose, Registered};
 use bytes::{Bytes, BytesMut};
 use redoubt_env::Env;
 use redoubt_env::net::Conn;

@@ -7,8 +7,8 @@
 //! host or in another container. The proxy uses the id only if that process has the age and the CPU time that the server reports.
 
 use super::{OWN, prove};
-use crate::cells::report::{REPORT_AGE_MAX, ServerObservation};
 use crate::session::{EndReason, Session};
+use crate::standby::report::{REPORT_AGE_MAX, ServerObservation};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::files::read_small;

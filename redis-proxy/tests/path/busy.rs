@@ -1,7 +1,7 @@
 //! While a script keeps the server busy, every client gets the replies that the server would give. Replies to executed commands are still
 //! held.
 
-use crate::lab::{Client, Lab};
+use crate::fake_journal::{Client, Lab};
 use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 

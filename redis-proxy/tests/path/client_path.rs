@@ -1,6 +1,6 @@
 //! Tests the client path with a real server: which replies are held, and in which order they are released.
 
-use crate::lab::{Lab, LabOptions, QUIET_PERIOD, TIMEOUT, session_on};
+use crate::fake_journal::{Lab, LabOptions, QUIET_PERIOD, TIMEOUT, session_on};
 use redoubt_proxy::session::{EndReason, Session};
 use redoubt_types::Offset;
 use redoubt_types::limits::PASSED_BYTES_MAX;
@@ -302,7 +302,7 @@ async fn h09_another_process_at_the_address_ends_the_session() {
         ..LabOptions::default()
     })
     .await;
-    let other = crate::lab::Server::start(&lab.env).await;
+    let other = crate::fake_journal::Server::start(&lab.env).await;
     let expected = session_on(&lab.env, &other, TIMEOUT).await;
     let hold = lab.session.hold.clone();
     // The session is bound to a different process from the one at its address.

@@ -1,6 +1,6 @@
 //! Tests what clients see while the proxy shuts down, with a real server.
 
-use crate::lab::{Lab, TIMEOUT};
+use crate::fake_journal::{Lab, TIMEOUT};
 use redoubt_types::limits::DRAIN_CLIENTS_MAX;
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tests clients that turn replies off, reset, quit, half-close or stop reading.
 
-use crate::lab::{Lab, QUIET_PERIOD};
+use crate::fake_journal::{Lab, QUIET_PERIOD};
 use std::fmt::Write;
 use tokio::io::AsyncWriteExt;
 

@@ -1,7 +1,7 @@
 //! Checks held replies under load against the server's replication stream. Everything that a reply depends on must be committed before the
 //! client gets it.
 
-use crate::lab::{Client, Lab, TIMEOUT};
+use crate::fake_journal::{Client, Lab, TIMEOUT};
 use redoubt_types::Offset;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

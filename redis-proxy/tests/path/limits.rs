@@ -1,6 +1,6 @@
 //! The server enforces its own limits: clients get its current settings and its own error messages.
 
-use crate::lab::{Client, Lab, QUIET_PERIOD};
+use crate::fake_journal::{Client, Lab, QUIET_PERIOD};
 
 async fn config(direct: &mut Client, name: &str, value: &str) {
     direct.send(format!("CONFIG SET {name} {value}\r\n")).await;

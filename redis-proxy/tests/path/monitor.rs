@@ -1,6 +1,6 @@
 //! MONITOR shows the clients' commands, and none of the proxy's own.
 
-use crate::lab::{Client, Lab, QUIET_PERIOD, TIMEOUT};
+use crate::fake_journal::{Client, Lab, QUIET_PERIOD, TIMEOUT};
 use std::time::Duration;
 
 /// Reads the next line of MONITOR, and returns its command.

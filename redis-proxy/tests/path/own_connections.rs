@@ -1,8 +1,8 @@
 //! Tests that the server's reports about clients and commands omit the proxy's own connections.
 
-use crate::lab::{Lab, TIMEOUT};
+use crate::fake_journal::{Lab, TIMEOUT};
 use redoubt_env::net::Conn;
-use redoubt_proxy::client::peers::{OwnConnection, Purpose, Registered};
+use redoubt_proxy::inspect::protected_connections::{OwnConnection, Purpose, Registered};
 use std::time::Duration;
 
 /// Opens and registers a capture link, as the server's only replica.

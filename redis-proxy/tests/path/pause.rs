@@ -1,6 +1,6 @@
 //! Tests which commands CLIENT PAUSE delays, and for how long. The proxy implements the pause, and the real server does not see it.
 
-use crate::lab::{Client, Lab, LabOptions, QUIET_PERIOD};
+use crate::fake_journal::{Client, Lab, LabOptions, QUIET_PERIOD};
 use redoubt_proxy::session::EndReason;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;

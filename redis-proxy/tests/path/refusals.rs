@@ -1,6 +1,6 @@
 //! Tests which commands the client path refuses, and how. The server is real, and gives its usual replies.
 
-use crate::lab::{Lab, LabOptions, QUIET_PERIOD};
+use crate::fake_journal::{Lab, LabOptions, QUIET_PERIOD};
 
 #[tokio::test]
 async fn refusals_come_in_their_place_in_a_pipeline() {

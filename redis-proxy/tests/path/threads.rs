@@ -1,6 +1,6 @@
 //! Tests the guarantees while one of the proxy's threads is blocked.
 
-use crate::lab::{Client, Lab};
+use crate::fake_journal::{Client, Lab};
 use redoubt_env::Task;
 use std::sync::mpsc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Tests, with a real server, the proxy's implementation of WAIT, and which connections a client may kill.
 
-use crate::lab::{Lab, LabOptions, TIMEOUT};
+use crate::fake_journal::{Lab, LabOptions, TIMEOUT};
 use redoubt_env::planted::assert_catches;
 use std::time::Duration;
 

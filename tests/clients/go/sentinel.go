@@ -1,4 +1,4 @@
-// The Sentinel client of go-redis, with or without TLS. tests/tests/sentinel/libraries.rs describes the arguments and the lines.
+// The Sentinel client of go-redis, with or without TLS. tests/system/failover/sentinel/libraries.rs describes the arguments and the lines.
 package main
 
 import (

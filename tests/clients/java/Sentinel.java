@@ -1,4 +1,4 @@
-// The Sentinel clients of Jedis and Lettuce, side by side. tests/tests/sentinel/libraries.rs describes the arguments and the lines.
+// The Sentinel clients of Jedis and Lettuce, side by side. tests/system/failover/sentinel/libraries.rs describes the arguments and the lines.
 
 import io.lettuce.core.ReadFrom;
 import io.lettuce.core.RedisClient;

@@ -1,9 +1,9 @@
 //! Tests that a state loaded from a checkpoint, and a rebuilt index, equal the results of replaying the whole log.
 
 use super::*;
-use crate::append::{Acquire, AdmissionOutcome, AppendEntry, EntryIndex, Genesis, IndexEntry, Session};
-use crate::raft::machine::{JournalState, StateMachine};
-use crate::raft::pages::Pages;
+use crate::admission::{Acquire, AdmissionOutcome, AppendEntry, EntryIndex, Genesis, IndexEntry, Session};
+use crate::raft::index_pages::Pages;
+use crate::raft::state_machine::{JournalState, StateMachine};
 use crate::raft::types::{EncodedCommand, Entry, Membership, entry_to_disk, log_id};
 use crate::storage::{Execution, MapMetadata, Metadata, Options};
 use bytes::Bytes;

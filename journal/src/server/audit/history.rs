@@ -22,7 +22,7 @@ pub(super) enum Kind {
 
 /// The node's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::server) enum Outcome {
+pub(crate) enum Outcome {
     Done,
     Started,
     Refused(String),

@@ -1,7 +1,7 @@
 //! Implements the gRPC service `redoubt.v1.Audit`, which lists the actions of admins.
 
 use super::{Router, RpcResult};
-use crate::server::gate::Access;
+use crate::server::authorize::Access;
 use crate::server::request::check;
 use redoubt_proto::v1;
 use redoubt_proto::v1::audit_server::Audit;

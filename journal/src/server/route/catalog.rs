@@ -1,13 +1,13 @@
 //! Implements the gRPC service `redoubt.v1.Catalog`, which creates, deletes and lists journals, and sets their quotas.
 
 use super::{Router, RpcResult};
-use crate::append::{AdmissionOutcome, Command};
-use crate::catalog::{CatalogChange, DEFAULT_NUMBER};
+use crate::admission::{AdmissionOutcome, Command};
+use crate::host::catalog::{CatalogChange, DEFAULT_NUMBER};
 use crate::raft::{JournalCopy, describe_status};
-use crate::server::answer::{invalid, proposal_refusal, refusal};
-use crate::server::gate::Access;
+use crate::server::authorize::Access;
 use crate::server::listing;
 use crate::server::request::{check, meant};
+use crate::server::responses::{invalid, proposal_refusal, refusal};
 use futures_util::future::try_join_all;
 use redoubt_proto::v1::catalog_server::Catalog;
 use redoubt_proto::v1::{self, Reason, Refusal};

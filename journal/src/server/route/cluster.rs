@@ -1,7 +1,7 @@
 //! Implements the gRPC service `redoubt.v1.Cluster`: status, checks, bootstrap and membership changes.
 
 use super::{ResponseStream, Router, RpcResult};
-use crate::catalog::member_from_wire;
+use crate::host::catalog::member_from_wire;
 use crate::raft::{Change, ChangeProgress};
 use crate::server::audit;
 use crate::storage::SeedMember;

@@ -1,7 +1,7 @@
 //! Implements the gRPC service `redoubt.v1.Journal`, which writers and readers use.
 
 use super::{ResponseStream, Router, RpcResult};
-use crate::server::gate::Access;
+use crate::server::authorize::Access;
 use crate::server::{appends, base};
 use futures_util::TryFutureExt;
 use futures_util::stream::{self, StreamExt};

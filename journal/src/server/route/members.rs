@@ -2,7 +2,7 @@
 
 use super::Router;
 use crate::raft::{Change, ChangeProgress, JournalCopy};
-use crate::server::answer::{invalid, proposal_refusal, refusal};
+use crate::server::responses::{invalid, proposal_refusal, refusal};
 use crate::storage::SeedMember;
 use redoubt_proto::InvalidField;
 use redoubt_proto::v1::{Reason, Refusal};

@@ -1,8 +1,8 @@
 //! Implements the gRPC service `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
 
 use super::{ResponseStream, Router, RpcResult};
-use crate::raft::frames::Messages;
-use crate::server::host::{CopyHandle, CopyState};
+use crate::host::{CopyHandle, CopyState};
+use crate::raft::transport::frames::Messages;
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;
@@ -17,7 +17,7 @@ impl Router {
     }
 
     /// Serves a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
-    pub(in crate::server) async fn replicate(
+    pub(crate) async fn replicate(
         &self,
         mut requests: Messages<v1::RaftAppendRequest>,
     ) -> Result<Messages<v1::RaftAppendResponse>, Status> {

@@ -1,6 +1,6 @@
 //! Describes where corruption was found, and which patches replace earlier corruption.
 
-use super::file::PATCH_BIT;
+use super::editlog::PATCH_BIT;
 use super::layout::EditlogLocation;
 use super::patch::Patches;
 use std::path::PathBuf;

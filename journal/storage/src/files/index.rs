@@ -6,7 +6,7 @@
 
 use super::patch::Patch;
 use crate::record::format::Position;
-use crate::record::model::LogId;
+use crate::record::types::LogId;
 
 /// The distance between two places. A reader skips at most this many bytes, plus one record.
 pub(crate) const PLACE_EVERY_BYTES: u32 = 64 * 1024;

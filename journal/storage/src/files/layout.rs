@@ -3,7 +3,7 @@
 //! A merge may move an editlog while the log is in use, so readers look it up here every time. An open file stays readable after it is
 //! renamed or removed.
 
-use super::file;
+use super::editlog;
 use super::merged::MergeTable;
 use redoubt_env::files::{File, Files, Mode};
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ impl EditlogLocation {
     /// Returns the location of an editlog or patch in its own file.
     pub(crate) fn in_own_file(dir: &Path, number: u32) -> Self {
         EditlogLocation {
-            path: file::path_of(dir, number).into(),
+            path: editlog::path_of(dir, number).into(),
             part: None,
         }
     }

@@ -3,7 +3,7 @@
 //! A merged file begins with a table of its editlogs. A `contents-` file holds a copy of the table, so either copy may be corrupted or
 //! lost. Each editlog is read, checked and repaired as if it had its own file. Records keep their positions, so no checksum changes.
 
-use super::file::{self, CONTENTS_PREFIX, range_of};
+use super::editlog::{self, CONTENTS_PREFIX, range_of};
 use super::layout::{EditlogLocation, Part};
 use crate::record::error::{Failure, OpenError, from_failure};
 use crate::record::format::{
@@ -134,7 +134,7 @@ impl MergeTable {
     pub(crate) fn write_contents_file(&self, files: &dyn Files, dir: &Path) -> Result<(), Failure> {
         let path = contents_path(dir, self.range());
         let table = self.encode();
-        let published = file::publish_as(files, dir, &path, None, |file| {
+        let published = editlog::publish_as(files, dir, &path, None, |file| {
             file.write_at(&[IoSlice::new(&table)], 0)
                 .map_err(Failure::new("write", &path))
         });
@@ -144,7 +144,7 @@ impl MergeTable {
 
 /// Returns the path of the merged file for this range of editlogs.
 pub(crate) fn path_of(dir: &Path, (first, last): (u32, u32)) -> PathBuf {
-    dir.join(format!("{}{first:010}-{last:010}", file::PREFIX))
+    dir.join(format!("{}{first:010}-{last:010}", editlog::PREFIX))
 }
 
 /// Returns the path of the `contents-` file for this range of editlogs.
@@ -276,7 +276,7 @@ impl FoundMergedFile {
                 .map_err(OpenError::io("open", &path))?;
             file.write_at(&[IoSlice::new(&self.merged.encode())], 0)
                 .map_err(Failure::new("write", &path))
-                .and_then(|()| file::sync(&*file, &path))
+                .and_then(|()| editlog::sync(&*file, &path))
                 .map_err(from_failure)?;
         }
         if self.contents_is_damaged {
@@ -290,6 +290,6 @@ impl FoundMergedFile {
 
 /// Removes the merged file for `range` and its `contents-` file. The removal is durable once the directory is synced.
 pub(crate) fn remove(files: &dyn Files, dir: &Path, range: (u32, u32)) -> Result<(), Failure> {
-    file::remove(files, &path_of(dir, range))?;
-    file::remove(files, &contents_path(dir, range))
+    editlog::remove(files, &path_of(dir, range))?;
+    editlog::remove(files, &contents_path(dir, range))
 }

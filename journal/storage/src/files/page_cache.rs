@@ -6,7 +6,7 @@
 //!
 //! This module keeps no file open, because a trimmed file that is still open keeps its space.
 
-use super::file;
+use super::editlog;
 use redoubt_env::files::{Files, Mode};
 use std::collections::VecDeque;
 use std::path::Path;
@@ -44,7 +44,7 @@ impl CachedRanges {
         {
             self.bytes -= part.to - part.from;
             // A missing file has been merged or trimmed.
-            if let Ok(file) = files.open(&file::path_of(dir, part.editlog), Mode::Read) {
+            if let Ok(file) = files.open(&editlog::path_of(dir, part.editlog), Mode::Read) {
                 file.forget(part.from, part.to - part.from);
             }
         }

@@ -6,13 +6,13 @@
 //!
 //! A damaged patch is ignored. Its gap is then open again, and a new patch closes it.
 
-use super::file::{self, PATCH_BIT};
+use super::editlog::{self, PATCH_BIT};
 use crate::record::error::{Failure, OpenError};
 use crate::record::format::{
     EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Kind, Position, RECORD_HEADER_BYTES, RecordHeader, checksum,
 };
 use crate::record::image::{Cursor, EditlogImage, record_at};
-use crate::record::model::{LogId, LogRecord, RecordKind};
+use crate::record::types::{LogId, LogRecord, RecordKind};
 use redoubt_env::files::{Files, Mode};
 use redoubt_types::NodeId;
 use std::collections::BTreeMap;
@@ -271,7 +271,7 @@ pub(crate) fn write(
     records: &[LogRecord],
 ) -> Result<(), Failure> {
     let number = number | PATCH_BIT;
-    let path = file::path_of(dir, number);
+    let path = editlog::path_of(dir, number);
     let header = EditlogHeader {
         editlog: number,
         generation: file_generation,
@@ -318,7 +318,7 @@ pub(crate) fn write(
         .chain(records.iter().map(|r| (Kind::Log(r.kind), r.id, &r.payload[..])))
         .chain(filler)
         .chain([(Kind::Seal, last, &[][..])]);
-    file::publish(files, dir, number, None, |file| {
+    editlog::publish(files, dir, number, None, |file| {
         let mut written = 0;
         for (kind, id, payload) in all {
             let at = Position {
@@ -362,13 +362,13 @@ pub(crate) fn write(
 pub(crate) fn load(files: &dyn Files, dir: &Path, node: NodeId) -> Result<(Patches, u32), OpenError> {
     let names = files.list(dir).map_err(OpenError::io("list", dir))?;
     let (mut patches, mut highest) = (Patches::default(), 0);
-    for number in names.iter().filter_map(|n| file::patch_number_of(n)) {
+    for number in names.iter().filter_map(|n| editlog::patch_number_of(n)) {
         highest = number & !PATCH_BIT;
-        let path = file::path_of(dir, number);
+        let path = editlog::path_of(dir, number);
         let file = files
             .open(&path, Mode::Read)
             .map_err(OpenError::io("open", &path))?;
-        let bytes = file::read_all_zeroing_unreadable(&*file, &path)?;
+        let bytes = editlog::read_all_zeroing_unreadable(&*file, &path)?;
         match decode(&bytes, number, node) {
             Some(patch) => patches.push(patch),
             None => tracing::warn!(patch = %path.display(), "a patch is damaged itself, and counts as none"),

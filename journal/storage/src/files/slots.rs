@@ -6,7 +6,7 @@
 //! Both slots hold the newest value before a save returns. If a save wrote only one slot, corruption of that slot would restore the
 //! previous value. The node could then vote twice in a term.
 
-use super::file;
+use super::editlog;
 use crate::record::error::{Failure, OpenError, from_failure};
 use crate::record::format::{
     FORMAT_VERSION, HeaderError, check_block, get_u32, get_u64, put_u32, put_u64, seal_block,
@@ -170,7 +170,7 @@ impl Slots {
         self.file
             .write_at(&[IoSlice::new(block)], at)
             .map_err(Failure::new("write", &self.path))?;
-        file::sync(&*self.file, &self.path)
+        editlog::sync(&*self.file, &self.path)
     }
 }
 

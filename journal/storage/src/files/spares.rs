@@ -13,15 +13,15 @@
 //! Only a new base lets the node trim its log, and that base must be written first (H4). Spares therefore leave enough free space for the
 //! next base, if the disk has that much ([`NextBase`]).
 //!
-//! An essential call may still find no space (`patient.rs`). Spares are then removed for it, and no new spares are made until it succeeds.
+//! An essential call may still find no space (`retry_when_full.rs`). Spares are then removed for it, and no new spares are made until it succeeds.
 //! The log can be trimmed meanwhile, because the file that records the log's beginning has its own small spare, [`BEGINNING_SPARE`].
 
-mod provide;
+mod allocate;
 
-use super::file;
+use super::editlog;
 use crate::mutex::lock;
 use crate::record::error::Failure;
-use crate::record::model::{Execution, Options};
+use crate::record::types::{Execution, Options};
 use crate::workers::RecurringJob;
 use redoubt_env::Env;
 use redoubt_env::files::{File, Files, Mode, is_out_of_space, set_aside};
@@ -358,7 +358,7 @@ impl Space {
         // Claim the space first. Otherwise a new spare would take the space that the old one frees.
         lock(&self.state).is_claimed = true;
         if let Some(spare) = self.take() {
-            match file::remove(&*self.files, &spare.path) {
+            match editlog::remove(&*self.files, &spare.path) {
                 Ok(()) => {
                     tracing::warn!(
                         "the disk is full: a spare segment makes way for what the log can't do without"

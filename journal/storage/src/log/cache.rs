@@ -2,7 +2,7 @@
 //!
 //! A record is readable from the moment it is submitted, because the cache never evicts a record that is not yet in its file.
 
-use crate::record::model::LogRecord;
+use crate::record::types::LogRecord;
 use std::collections::VecDeque;
 
 /// The newest records, consecutive up to the log's last record.

@@ -3,7 +3,7 @@
 use super::reader::Reader;
 use crate::mutex::lock;
 use crate::record::error::ReadError;
-use crate::record::model::LogRecord;
+use crate::record::types::LogRecord;
 use crate::workers::RecurringJob;
 use redoubt_env::Env;
 use std::io;

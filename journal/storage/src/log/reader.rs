@@ -10,7 +10,7 @@ use crate::files::summary::{self, Summary};
 use crate::mutex::lock;
 use crate::record::error::ReadError;
 use crate::record::format::{EDITLOG_HEADER_BYTES, Kind, Position, RECORD_HEADER_BYTES, RecordHeader};
-use crate::record::model::{LogId, LogRecord, PAYLOAD_BYTES_MAX};
+use crate::record::types::{LogId, LogRecord, PAYLOAD_BYTES_MAX};
 use bytes::Bytes;
 use redoubt_env::files::{File, Files, is_unreadable};
 use redoubt_env::planted;

@@ -2,11 +2,11 @@
 
 use super::cache::Cache;
 use super::writer::Change;
-use crate::files::file::PATCH_BIT;
+use crate::files::editlog::PATCH_BIT;
 use crate::files::index::{LogIds, Place, Places};
 use crate::files::layout::{EditlogLocation, Layout};
 use crate::record::format::Position;
-use crate::record::model::{LogId, LogRecord};
+use crate::record::types::{LogId, LogRecord};
 use std::collections::BTreeMap;
 
 /// The current state of the log, as readers see it.

@@ -3,18 +3,18 @@
 //! Operations complete in the order of submission. An operation completes only after all earlier ones are durable. The first failed write
 //! or sync is final: all later operations fail with the same error.
 
-mod drive;
-mod turn;
+mod batch;
+mod worker;
 
-use super::duties::BackgroundJobs;
+use super::background_jobs::BackgroundJobs;
+use super::counters::DiskTally;
 use super::locate;
 use super::state::LogState;
 use super::sync_latency::SyncTimes;
-use super::tally::DiskTally;
 use super::writer::{Change, Writer};
-use crate::files::beginning::Beginning;
 use crate::files::damage::{RecoveredFacts, Rot};
 use crate::files::dir_lock::{DirLockHandle, DirLockOwner};
+use crate::files::log_start::Beginning;
 use crate::files::metadata::{KeyValue, Metadata};
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
@@ -22,7 +22,7 @@ use crate::files::summary;
 use crate::mutex::lock;
 use crate::record::error::Failure;
 use crate::record::format::EDITLOG_HEADER_BYTES;
-use crate::record::model::{Identity, LogId, LogRecord, Options, Vote};
+use crate::record::types::{Identity, LogId, LogRecord, Options, Vote};
 use redoubt_env::Env;
 use redoubt_env::files::Files;
 use std::collections::VecDeque;
@@ -288,7 +288,7 @@ impl WriteQueue {
         let mut io = lock(&self.io);
         let ops = self.take_batch();
         let count = ops.iter().filter(|op| counts(op)).count();
-        let completions = turn::process_ops(self, &mut io, ops);
+        let completions = batch::process_ops(self, &mut io, ops);
         // Run the callbacks without the lock, because a callback may submit again.
         drop(io);
         for (done, result) in completions {

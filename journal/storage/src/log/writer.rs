@@ -4,9 +4,9 @@
 //! that statement depends on these two rules.
 
 use super::sync_latency::SyncTimes;
-use crate::files::end::{EndFile, Witness};
-use crate::files::file;
+use crate::files::editlog;
 use crate::files::index::EditlogChanges;
+use crate::files::log_end::{EndFile, Witness};
 use crate::files::metadata::Metadata;
 use crate::files::page_cache::CachedRanges;
 use crate::files::spares::Space;
@@ -19,7 +19,7 @@ use crate::record::format::{
 };
 use crate::record::format::{checksum, record_span};
 use crate::record::image::{Cursor, Sealed};
-use crate::record::model::{Execution, LogId, LogRecord, Options};
+use crate::record::types::{Execution, LogId, LogRecord, Options};
 use bytes::Bytes;
 use redoubt_env::Env;
 use redoubt_env::files::File;
@@ -137,7 +137,7 @@ impl Writer {
             space,
             sync_times: Arc::default(),
             is_preallocated: false,
-            path: file::path_of(dir, active.header.editlog),
+            path: editlog::path_of(dir, active.header.editlog),
             active,
             end_file,
             end_file_saved_at: env.now(),
@@ -264,7 +264,7 @@ impl Writer {
             }
         }
         lock(&self.sync_times).begin(self.env.now());
-        let synced = file::sync(&*self.active.file, &self.path);
+        let synced = editlog::sync(&*self.active.file, &self.path);
         lock(&self.sync_times).end(self.env.now());
         synced?;
         self.batches_since_mark += 1;
@@ -367,7 +367,7 @@ impl Writer {
         }
         let limit = self.options.segment_bytes.max(from);
         let to = from.saturating_add(self.options.zero_ahead_bytes).min(limit);
-        file::write_zeros(&*self.active.file, from.into(), to.into())
+        editlog::write_zeros(&*self.active.file, from.into(), to.into())
             .map_err(Failure::new("fill", &self.path))?;
         self.active.file_bytes = to;
         Ok(())
@@ -442,7 +442,7 @@ impl Writer {
         };
         let file_bytes = initial_file_bytes(&self.options);
         let spare = self.space.take();
-        let created = file::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
+        let created = editlog::create(&**self.env.files(), &self.dir, &header, file_bytes, spare)?;
         // Save `end` before the seal, and so before the new editlog's first record. From then on, recovery notices if that file is lost.
         let durable = self.durable;
         self.end_file.save(Witness { durable, header })?;
@@ -463,7 +463,7 @@ impl Writer {
         };
         let sealed = std::mem::replace(&mut self.active, next);
         self.free_unused_space(&sealed);
-        self.path = file::path_of(&self.dir, number);
+        self.path = editlog::path_of(&self.dir, number);
         self.preallocate();
         self.durable = Position {
             editlog: number,

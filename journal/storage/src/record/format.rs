@@ -3,7 +3,7 @@
 //! This module decides whether bytes are a valid record for a given position in a given file. It does no I/O. All numbers are
 //! little-endian.
 
-use super::model::RecordKind;
+use super::types::RecordKind;
 
 /// The format version of every file that the storage writes.
 pub(crate) const FORMAT_VERSION: u32 = 1;

@@ -11,12 +11,12 @@ pub(crate) struct EditlogImage<'a> {
     pub(crate) bytes: &'a [u8],
     /// Whether the file is lost, or ends within the header block.
     pub(crate) is_lost: bool,
-    /// Everything before this position was durable, according to the file `end`.
+    /// Everything before this position was durable, according to the file `log_end`.
     pub(crate) known_durable: Position,
 }
 
 impl<'a> EditlogImage<'a> {
-    /// Wraps a file that exists, without any evidence from the file `end`.
+    /// Wraps a file that exists, without any evidence from the file `log_end`.
     pub(crate) fn new(header: &'a EditlogHeader, header_crc: u32, bytes: &'a [u8]) -> Self {
         EditlogImage {
             header,

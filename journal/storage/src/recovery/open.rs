@@ -1,29 +1,29 @@
 //! Opens a data directory: locks it, formats it when it is empty, and recovers what is in it.
 
-use super::found::{self, FoundEditlog};
+use super::list_files::{self, FoundEditlog};
 use super::scan::{Scan, rot_error};
-use crate::files::beginning::{self, Beginning};
 use crate::files::damage::RecoveredFacts;
 use crate::files::dir_lock::DirLockOwner;
-use crate::files::end::{END, EndFile, Witness};
-use crate::files::file;
+use crate::files::editlog;
 use crate::files::index::LogIndex;
 use crate::files::layout::Layout;
+use crate::files::log_end::{END, EndFile, Witness};
+use crate::files::log_start::{self, Beginning};
 use crate::files::metadata::Metadata;
 use crate::files::patch::Patches;
-use crate::files::patient::RetryingFiles;
-use crate::files::persisted::{
-    IDENTITY, IDENTITY_MAGIC, VOTE, VOTE_MAGIC, decode_identity, decode_vote, encode_identity, encode_vote,
-};
+use crate::files::retry_when_full::RetryingFiles;
 use crate::files::slots::Slots;
 use crate::files::spares::Space;
+use crate::files::vote_and_identity::{
+    IDENTITY, IDENTITY_MAGIC, VOTE, VOTE_MAGIC, decode_identity, decode_vote, encode_identity, encode_vote,
+};
 use crate::log::state::LogState;
 use crate::log::write_queue::{WriteQueue, WriterState};
 use crate::log::writer::{ActiveEditlog, LogExtent, Writer, initial_file_bytes};
 use crate::record::error::{OpenError, from_failure};
 use crate::record::format::{EDITLOG_HEADER_BYTES, EditlogHeader, Follows, Position};
 use crate::record::image::Cursor;
-use crate::record::model::{Identity, Options, Recovered};
+use crate::record::types::{Identity, Options, Recovered};
 use redoubt_env::Env;
 use redoubt_env::files::{DirLock, Files, Mode};
 use redoubt_types::NodeId;
@@ -147,7 +147,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
             || entry == END
             || entry.ends_with(".new")
             || IGNORED_ENTRIES.contains(&entry.as_str());
-        if !is_expected && file::number_of(entry) != Some(1) {
+        if !is_expected && editlog::number_of(entry) != Some(1) {
             return Err(OpenError::NotOurs {
                 dir: dir.to_owned(),
                 entry: entry.clone(),
@@ -178,7 +178,7 @@ fn format(env: &Env, dir: &Path, name: &str, options: &Options, names: &[String]
         next_index: 0,
         before: None,
     };
-    file::create(files, dir, &header, initial_file_bytes(options), None).map_err(from_failure)?;
+    editlog::create(files, dir, &header, initial_file_bytes(options), None).map_err(from_failure)?;
     let durable = Position {
         editlog: 1,
         offset: EDITLOG_HEADER_BYTES,
@@ -216,16 +216,16 @@ fn check_identity_not_lost(files: &dyn Files, dir: &Path, names: &[String]) -> R
     }
     if names
         .iter()
-        .any(|n| file::range_of(n).is_some() || beginning::is_beginning_file(n))
+        .any(|n| editlog::range_of(n).is_some() || log_start::is_beginning_file(n))
     {
         return Err(missing());
     }
-    for number in names.iter().filter_map(|n| file::number_of(n)) {
-        let path = file::path_of(dir, number);
+    for number in names.iter().filter_map(|n| editlog::number_of(n)) {
+        let path = editlog::path_of(dir, number);
         let file = files
             .open(&path, Mode::Read)
             .map_err(OpenError::io("open", &path))?;
-        let bytes = file::read_all(&*file, &path)?;
+        let bytes = editlog::read_all(&*file, &path)?;
         if bytes.iter().skip(EDITLOG_HEADER_BYTES as usize).any(|b| *b != 0) {
             return Err(missing());
         }
@@ -266,7 +266,7 @@ fn load_identity(files: &dyn Files, dir: &Path, name: &str) -> Result<(Slots, Id
 fn load_vote(
     files: &dyn Files,
     dir: &Path,
-) -> Result<(Slots, Option<crate::record::model::Vote>), OpenError> {
+) -> Result<(Slots, Option<crate::record::types::Vote>), OpenError> {
     let path = dir.join(VOTE);
     let (slots, payload) = Slots::load(files, &path, VOTE_MAGIC).map_err(|e| match e {
         OpenError::Io { source, path, .. } if source.kind() == io::ErrorKind::NotFound => {
@@ -318,7 +318,7 @@ impl RecoveredLog {
             damaged.restore_header(files, dir)?;
         }
         // Remove the unused files only now that the log has been read without them.
-        found::remove(files, dir, &scan.leftovers).map_err(from_failure)?;
+        list_files::remove(files, dir, &scan.leftovers).map_err(from_failure)?;
         if let Some(beginning) = scan.beginning.as_ref().filter(|_| scan.is_beginning_damaged) {
             beginning.publish(files, dir, space).map_err(from_failure)?;
         }
@@ -391,7 +391,7 @@ fn cut_torn_end(
         before: Some(torn.header.header_copy(torn.crc)),
     };
     let spare = space.take();
-    let created = file::create(&**env.files(), dir, &header, initial_file_bytes(options), spare)
+    let created = editlog::create(&**env.files(), dir, &header, initial_file_bytes(options), spare)
         .map_err(from_failure)?;
     Ok(ActiveEditlog {
         file: created.file,

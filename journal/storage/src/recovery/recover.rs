@@ -13,7 +13,7 @@ use crate::files::index::{EditlogChanges, LogIndex};
 use crate::files::patch::{Gap, Patches};
 use crate::record::format::{EDITLOG_HEADER_BYTES, Follows, Kind, Position, RECORD_ALIGN, RecordHeader};
 use crate::record::image::{Cursor, EditlogImage, Sealed, record_at};
-use crate::record::model::LogId;
+use crate::record::types::LogId;
 use std::collections::BTreeMap;
 
 /// The result of reading an editlog's records as far as they are valid.

@@ -2,13 +2,13 @@
 //!
 //! A scan changes nothing. [`recover`] decides whether a missing range comes from an interrupted write or from corruption.
 
-use super::found::{FoundEditlog, find};
+use super::list_files::{FoundEditlog, find};
 use super::recover::{self, EditlogEnd, RecoveredEditlog, RecoveryError, TermsAfterGaps};
-use crate::files::beginning::{self, Beginning};
-use crate::files::end;
-use crate::files::file;
+use crate::files::editlog;
 use crate::files::index::{EditlogChanges, LogIds, LogIndex};
 use crate::files::layout::Layout;
+use crate::files::log_end;
+use crate::files::log_start::{self, Beginning};
 use crate::files::merged;
 use crate::files::metadata::Metadata;
 use crate::files::patch::{self, Gap, Patch, Patches};
@@ -102,9 +102,9 @@ impl Scan {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Scan, ScanError> {
         let files = &**env.files();
-        let (witness, is_end_file_damaged) = end::peek(files, dir)?;
+        let (witness, is_end_file_damaged) = log_end::peek(files, dir)?;
         let names = files.list(dir).map_err(OpenError::io("list", dir))?;
-        let log_start = beginning::find(files, dir, &names)?;
+        let log_start = log_start::find(files, dir, &names)?;
         let first = log_start.beginning.as_ref().map_or(1, |b| b.editlog);
         let mut directory = find(files, dir, node, witness.as_ref(), first)?;
         directory.leftovers.extend(log_start.leftovers);
@@ -114,7 +114,7 @@ impl Scan {
         let (mut patches, patch_number) = patch::load(files, dir, node)?;
         let stale = patches.take_before(first).into_iter();
         let stale =
-            stale.filter_map(|p| Some(file::path_of(dir, p.number).file_name()?.to_str()?.to_owned()));
+            stale.filter_map(|p| Some(editlog::path_of(dir, p.number).file_name()?.to_str()?.to_owned()));
         directory.leftovers.extend(stale);
         // A process that was killed between a write and its sync leaves data only in the page cache. Everything read here counts as durable
         // from now on, so sync it first. Only the last editlog and the seal of the previous editlog can be unsynced, because every earlier
@@ -271,7 +271,7 @@ impl Scan {
             });
         }
         Err(OpenError::Missing {
-            path: file::path_of(dir, first + editlogs.len() as u32),
+            path: editlog::path_of(dir, first + editlogs.len() as u32),
         }
         .into())
     }
@@ -393,7 +393,7 @@ fn to_open_error(layout: &Layout, dir: &Path, recovery_error: RecoveryError) -> 
             what,
         },
         RecoveryError::Missing { editlog } => OpenError::Missing {
-            path: file::path_of(dir, editlog as u32),
+            path: editlog::path_of(dir, editlog as u32),
         },
     }
 }

@@ -214,7 +214,7 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
                 Outcome::Refused
             }
         };
-        let kind = match file::range_of(&name) {
+        let kind = match editlog::range_of(&name) {
             Some(_) if name.starts_with("editlog") => "merged editlog".to_owned(),
             _ => name.split('-').next().unwrap().to_owned(),
         };
@@ -258,12 +258,12 @@ fn any_bit_and_any_cut_of_any_file_is_found_and_repaired() {
     }
 }
 
-/// Writes a log, saves the file `end`, and then appends `count` records that `end` does not cover.
+/// Writes a log, saves the file `log_end`, and then appends `count` records that `log_end` does not cover.
 fn write_past_end_file(node: &Node, count: u64) -> Vec<LogRecord> {
     let (storage, _) = node.open().unwrap();
     fill(&storage, 1, 0, 5, 100);
     storage.idle();
-    let end_file = Path::new(DIR).join(end::END);
+    let end_file = Path::new(DIR).join(log_end::END);
     let end_file_bytes = node.bytes(&end_file);
     fill(&storage, 1, 5, 5 + count, 100);
     let log = read_all(&storage).unwrap();
@@ -303,7 +303,7 @@ fn an_editlog_shortened_below_an_old_end_file_is_fully_repaired() {
                 log.len()
             );
         } else {
-            // Nothing on disk reveals a loss after the position in the file `end`. See "What remains" in docs/disk-format.md.
+            // Nothing on disk reveals a loss after the position in the file `log_end`. See "What remains" in docs/disk-format.md.
             assert!(read.len() >= 5 && log.starts_with(&read), "cut at {cut}");
             assert!(recovered.last.is_some());
         }
@@ -317,7 +317,7 @@ fn the_end_file_is_updated_while_the_log_is_busy() {
     node.options.execution = Execution::Threads;
     node.options.idle_after = std::time::Duration::from_millis(1);
     let (storage, _) = node.open().unwrap();
-    let end_file = Path::new(DIR).join(end::END);
+    let end_file = Path::new(DIR).join(log_end::END);
     let (mut updates, mut last) = (0, node.bytes(&end_file));
     let env = Env::real();
     let (began, (_pauses, pause)) = (env.now(), std::sync::mpsc::channel::<()>());
@@ -357,7 +357,7 @@ fn an_unreadable_page_counts_as_damaged() {
     let reads = node.files.calls(Call::Read) - before;
     let numbers = files
         .iter()
-        .filter_map(|(p, _)| file::number_of(p.file_name()?.to_str()?));
+        .filter_map(|(p, _)| editlog::number_of(p.file_name()?.to_str()?));
     let last = numbers.max().unwrap();
     let mut opened = 0;
     for nth in 1..=reads {

@@ -122,20 +122,24 @@ fn the_encoding_matches_the_golden_file() {
         node: 7,
         committed: true,
     };
-    let vote = slots::encode(&persisted::VOTE_MAGIC, 3, &persisted::encode_vote(Some(vote)));
-    let identity = slots::encode(
-        &persisted::IDENTITY_MAGIC,
-        2,
-        &persisted::encode_identity(&identity()),
+    let vote = slots::encode(
+        &vote_and_identity::VOTE_MAGIC,
+        3,
+        &vote_and_identity::encode_vote(Some(vote)),
     );
-    let witness = end::Witness {
+    let identity = slots::encode(
+        &vote_and_identity::IDENTITY_MAGIC,
+        2,
+        &vote_and_identity::encode_identity(&identity()),
+    );
+    let witness = log_end::Witness {
         durable: Position {
             editlog: 3,
             offset: 5000,
         },
         header: header(),
     };
-    assert_eq!(end::Witness::decode(&witness.encode()), Some(witness));
+    assert_eq!(log_end::Witness::decode(&witness.encode()), Some(witness));
     let second = EditlogHeader {
         editlog: 4,
         ..header()
@@ -221,10 +225,10 @@ fn the_golden_format_is_read() {
         (walked.log.removes_from, walked.log.committed_end),
         (Some(44), 40)
     );
-    let payload = persisted::encode_identity(&identity());
-    assert_eq!(persisted::decode_identity(&payload), Some(identity()));
+    let payload = vote_and_identity::encode_identity(&identity());
+    assert_eq!(vote_and_identity::decode_identity(&payload), Some(identity()));
     for cut in 0..payload.len() {
-        assert_eq!(persisted::decode_identity(&payload[..cut]), None);
+        assert_eq!(vote_and_identity::decode_identity(&payload[..cut]), None);
     }
 }
 
@@ -277,7 +281,7 @@ proptest! {
         let at = Position { editlog: 1, offset: 4096 };
         prop_assert_eq!(RecordHeader::decode(&bytes, 1, at), None);
         prop_assert!(EditlogHeader::decode(&bytes).is_err());
-        persisted::decode_identity(&bytes);
+        vote_and_identity::decode_identity(&bytes);
         prop_assert_eq!(summary::Summary::decode(&bytes, header().editlog, header().generation), None);
     }
 }

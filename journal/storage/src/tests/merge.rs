@@ -86,12 +86,12 @@ fn an_open_file_stays_readable_after_its_merge() {
     let old = layout::EditlogLocation::in_own_file(Path::new(DIR), 2)
         .open(&node.files, redoubt_env::files::Mode::Read)
         .unwrap();
-    let before = file::read_all(&*old, Path::new("old")).unwrap();
+    let before = editlog::read_all(&*old, Path::new("old")).unwrap();
     // This reads from the files, and so keeps them open.
     assert!(read_all(&storage).unwrap() == log);
     assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
     assert!(node.files.contents(&node.editlog(2)).is_none());
-    assert!(file::read_all(&*old, Path::new("old")).unwrap() == before);
+    assert!(editlog::read_all(&*old, Path::new("old")).unwrap() == before);
     assert!(read_all(&storage).unwrap() == log);
 }
 
@@ -343,7 +343,7 @@ fn a_log_that_ends_in_a_merged_file_accepts_appends() {
     let log = read_all(&storage).unwrap();
     drop(storage);
     node.files.lose(&node.editlog(5));
-    node.files.lose(&Path::new(DIR).join(end::END));
+    node.files.lose(&Path::new(DIR).join(log_end::END));
     let (storage, _) = node.open().unwrap();
     append(&storage, vec![record(1, 40, "goes on")]);
     let more = read_all(&storage).unwrap();
@@ -400,7 +400,7 @@ fn an_open_file_is_not_recycled() {
     assert!(matches!(storage.merge(&mut |_| true), Merging::Done { .. }));
     make_all_spares(&storage);
     assert_eq!(node.paths("used-").len(), 0);
-    assert!(file::read_all(&*open_file, Path::new("old")).unwrap() == before);
+    assert!(editlog::read_all(&*open_file, Path::new("old")).unwrap() == before);
 }
 
 #[test]

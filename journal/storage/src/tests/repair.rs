@@ -237,7 +237,7 @@ fn an_editlog_that_was_patched_before_it_was_sealed_is_read_without_its_summary(
 fn a_patch_that_rots_is_replaced() {
     let (node, want) = patched_node();
     for (number, byte) in (1..).zip([30, 4096 + 20, 4096 + 200]) {
-        let patch = file::path_of(Path::new(DIR), file::PATCH_BIT | number);
+        let patch = editlog::path_of(Path::new(DIR), editlog::PATCH_BIT | number);
         node.files.flip_bit(&patch, byte, 1);
         assert!(
             matches!(node.open(), Err(OpenError::Rot { index: 4, .. })),

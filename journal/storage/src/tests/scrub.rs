@@ -118,7 +118,7 @@ fn the_scrub_checks_durable_records_without_a_mark() {
 fn a_patch_that_rots_is_found() {
     let (node, want) = patched_node();
     let (storage, _) = node.open().unwrap();
-    let patch = file::path_of(Path::new(DIR), file::PATCH_BIT | 1);
+    let patch = editlog::path_of(Path::new(DIR), editlog::PATCH_BIT | 1);
     node.files.flip_bit(&patch, 4096 + 100, 0);
     let rot = check(&storage).rot;
     assert_eq!((rot.len(), &rot[0].path, rot[0].segment), (1, &patch, None));

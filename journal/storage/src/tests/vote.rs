@@ -130,7 +130,7 @@ proptest! {
     #[test]
     fn votes_and_identities_survive_their_encoding(term: u64, node: u64, committed: bool, present: bool) {
         let vote = present.then_some(Vote { term, node, committed });
-        prop_assert_eq!(persisted::decode_vote(&persisted::encode_vote(vote)), Some(vote));
-        prop_assert_eq!(persisted::decode_vote(b""), None);
+        prop_assert_eq!(vote_and_identity::decode_vote(&vote_and_identity::encode_vote(vote)), Some(vote));
+        prop_assert_eq!(vote_and_identity::decode_vote(b""), None);
     }
 }

@@ -7,10 +7,10 @@
 //! been read back and checked record by record, and has its final name.
 
 use super::scrub::{CheckError, Scrub};
-use crate::files::beginning;
 use crate::files::damage::Rot;
-use crate::files::file;
+use crate::files::editlog;
 use crate::files::layout::{self, EditlogLocation};
+use crate::files::log_start;
 use crate::files::merged::{self, MEMBERS_MAX, Member, MergeTable};
 use crate::files::spares::FreeSpace;
 use crate::log::reader::ReadStop;
@@ -18,7 +18,7 @@ use crate::log::write_queue::WriteQueue;
 use crate::mutex::lock;
 use crate::record::error::{Failure, SYNC};
 use crate::record::format::EDITLOG_HEADER_BYTES;
-use crate::record::model::{Execution, Options};
+use crate::record::types::{Execution, Options};
 use redoubt_env::files::{File, Mode, set_aside};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -135,7 +135,7 @@ impl Merge<'_> {
             let files = &self.scrub.files;
             self.core
                 .dir_lock
-                .run_if_locked(|| file::remove(&**files, &temp_path))
+                .run_if_locked(|| editlog::remove(&**files, &temp_path))
                 .transpose()?;
         }
         result?;
@@ -241,7 +241,7 @@ impl Merge<'_> {
         let refused = |e: io::Error| MergeError::NotNow(format!("{} can't be made: {e}", path.display()));
         // Like every change of the directory, this needs the lock, because the directory may have another owner by now.
         let create = || {
-            file::remove(&*files, temp_path)?;
+            editlog::remove(&*files, temp_path)?;
             files.open(temp_path, Mode::CreateNew).map_err(refused)
         };
         let new = self
@@ -291,7 +291,7 @@ impl Merge<'_> {
         let mut buf = vec![0; COPY_BYTES];
         for at in (0..member.bytes).step_by(COPY_BYTES) {
             let part = &mut buf[..(member.bytes - at).min(COPY_BYTES as u32) as usize];
-            file::read_at_zeroing_unreadable(&*source, &from, part, at.into())
+            editlog::read_at_zeroing_unreadable(&*source, &from, part, at.into())
                 .map_err(|e| self.read_error(e, number))?;
             new.write_at(&[IoSlice::new(part)], to.file_offset(at))
                 .map_err(Failure::new("write", path))?;
@@ -369,7 +369,7 @@ impl Merge<'_> {
             // On a full disk, remove the new files again. Keep them if the merged file replaced an input of the same name.
             if failure.is_out_of_space() && sources.iter().all(|location| *location.path != *path) {
                 merged::remove(&**files, dir, merged.range())?;
-                file::remove(
+                editlog::remove(
                     &**files,
                     &merged::contents_path(dir, merged.range()).with_extension("new"),
                 )?;
@@ -408,8 +408,8 @@ impl Merge<'_> {
         let (files, dir) = (self.scrub.files.clone(), self.scrub.dir.clone());
         let names = files.list(&dir).map_err(Failure::new("list", &dir))?;
         let number_in = |name: &str| {
-            let merged = || file::range_of(name).filter(|(_, last)| *last < first);
-            let alone = file::number_of(name).filter(|number| *number < first);
+            let merged = || editlog::range_of(name).filter(|(_, last)| *last < first);
+            let alone = editlog::number_of(name).filter(|number| *number < first);
             alone.or_else(|| merged().map(|(number, _)| number))
         };
         let mut old: Vec<_> = names
@@ -433,7 +433,7 @@ impl Merge<'_> {
             }
         }
         let ended = self.core.dir_lock.run_if_locked(|| {
-            beginning::remove_earlier(&*files, &dir, first)?;
+            log_start::remove_earlier(&*files, &dir, first)?;
             files.sync_dir(&dir).map_err(Failure::new(SYNC, &dir))
         });
         match ended {
@@ -470,12 +470,12 @@ impl Merge<'_> {
         let is_open = lock(shared).layout.is_open(number) && !redoubt_env::planted::on("reused_while_open");
         let place = (may_recycle && !is_open).then(|| self.core.space.path_for_recycling());
         let Some((recycled, place)) = place.flatten() else {
-            return file::remove(&**files, old).map(|()| None);
+            return editlog::remove(&**files, old).map(|()| None);
         };
         let moved = files.rename(old, &place).map_err(Failure::new("rename", old));
         match moved {
             // The directory has no space for another name, so remove the file instead.
-            Err(failure) if failure.is_out_of_space() => file::remove(&**files, old).map(|()| None),
+            Err(failure) if failure.is_out_of_space() => editlog::remove(&**files, old).map(|()| None),
             moved => moved.map(|()| Some(recycled)),
         }
     }
@@ -498,7 +498,7 @@ fn merge_blocker(core: &WriteQueue) -> Option<String> {
 fn sync(new: &dyn File, path: &Path) -> Result<(), Failure> {
     match redoubt_env::planted::on("merge_not_synced") {
         true => Ok(()),
-        false => file::sync(new, path),
+        false => editlog::sync(new, path),
     }
 }
 

@@ -3,18 +3,18 @@
 //! Only [`Salvage::close_gap`] changes the directory, and it only adds a file. The caller must prove that the records that it supplies are
 //! the missing ones. This module checks only that their indexes fit.
 
-use crate::files::beginning::BEGINNING;
-use crate::files::end::END;
 use crate::files::index::LogIds;
+use crate::files::log_end::END;
+use crate::files::log_start::BEGINNING;
 use crate::files::merged;
 use crate::files::metadata::Metadata;
 use crate::files::patch::{self, Gap};
-use crate::files::persisted::{IDENTITY, VOTE};
+use crate::files::vote_and_identity::{IDENTITY, VOTE};
 use crate::log::reader::Reader;
 use crate::log::state::LogState;
 use crate::mutex::lock;
 use crate::record::error::{Failure, OpenError, ReadError};
-use crate::record::model::{Identity, LogId, LogRecord};
+use crate::record::types::{Identity, LogId, LogRecord};
 use crate::recovery::open::{lock_dir, peek_identity, peek_vote};
 use crate::recovery::scan::Scan;
 use redoubt_env::Env;
@@ -44,7 +44,7 @@ impl Salvage {
     /// # Errors
     /// When the files can't be listed or measured.
     pub fn bytes_in(env: &Env, dir: &Path) -> std::io::Result<u64> {
-        crate::files::file::bytes_in(&**env.files(), dir)
+        crate::files::editlog::bytes_in(&**env.files(), dir)
     }
 
     /// Reads all editlogs in `dir` except those with a valid summary in `metadata`. Calls `progress` with the size of each file. Blocks.

@@ -4,7 +4,7 @@
 //! progress for damage: in the active editlog, it checks only the bytes that were durable before it began.
 
 use crate::files::damage::{RecoveredFacts, Rot};
-use crate::files::file::{self, PATCH_BIT};
+use crate::files::editlog::{self, PATCH_BIT};
 use crate::files::layout::EditlogLocation;
 use crate::files::merged;
 use crate::log::locate;
@@ -240,7 +240,7 @@ impl Scrub {
             Err(ReadStop::Damaged) => return Ok(None),
             Err(ReadStop::Io(e)) => return Err(CheckError::Io(e)),
         };
-        match file::read_header(&*file, &self.dir, number) {
+        match editlog::read_header(&*file, &self.dir, number) {
             Ok(read) => Ok(Some(read)),
             Err(OpenError::Io { source, .. }) => Err(CheckError::Io(source)),
             Err(_) => Ok(None),

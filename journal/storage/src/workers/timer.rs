@@ -1,7 +1,7 @@
 //! The single thread that wakes recurring jobs when they are due. It runs none of them itself.
 
-use super::duty::Runner;
 use super::lock;
+use super::recurring_job::Runner;
 use redoubt_env::Env;
 use redoubt_types::BootTime;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::hold::caches::Caches;
+use crate::hold::invalidations::Caches;
 use crate::hold::{BatchId, Gate, ReleasePoint, Round};
 use bytes::Bytes;
 use proptest::prelude::*;

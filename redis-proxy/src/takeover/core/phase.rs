@@ -1,7 +1,7 @@
 //! The takeover's pending step, and the state that passes from step to step.
 
-use crate::takeover::look::{LastWriter, Promotion, ServerState};
-use crate::takeover::words::CaptureStart;
+use crate::takeover::actions::CaptureStart;
+use crate::takeover::server_state::{LastWriter, Promotion, ServerState};
 use redoubt_client::Grant;
 use redoubt_types::{BootTime, Offset, ReplId, RunId};
 

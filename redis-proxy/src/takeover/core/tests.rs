@@ -1,10 +1,10 @@
 //! Tests the takeover with tables: an event on the left, and the expected action on the right.
 
-mod aside;
+mod diverged_bytes;
 mod hazards;
 
-use super::super::fitness::Settings;
 use super::*;
+use crate::takeover::compatibility::Settings;
 use redoubt_client::Position;
 use redoubt_resp::info::{Flavor, ReplicationInfo, Role, ServerInfo};
 use redoubt_types::{BootTime, Chain, Db, Lineage, Offset, WallTime};

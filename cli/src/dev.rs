@@ -1,0 +1,127 @@
+//! `redoubt dev`: runs a whole cluster on one machine.
+//!
+//! [`up`] prepares a directory. [`supervisor`] runs the components that [`layout`] lists, and [`core`] makes the supervisor's decisions.
+//! [`control`] carries requests from other processes, and [`orphans`] stops the processes that a killed supervisor left behind.
+
+mod children;
+mod cluster;
+mod control;
+pub(crate) mod core;
+mod health;
+mod kill_scripts;
+pub(crate) mod layout;
+mod orphans;
+mod output;
+mod paths;
+mod ports;
+mod proc;
+mod programs;
+mod signals;
+mod starting;
+mod supervisor;
+pub(crate) mod up;
+
+use crate::failure::Failure;
+use control::{ControlResponse, Request};
+use paths::Paths;
+use redoubt_env::Env;
+use redoubt_env::files::DirLock;
+use std::path::Path;
+use std::time::Duration;
+
+/// How long a supervisor may take to exit after it has stopped all components.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `dev start NAME`.
+///
+/// # Errors
+/// When no cluster runs in `dir`, or the supervisor can't start the component.
+pub(crate) async fn start(dir: &Path, name: &str) -> Result<(), Failure> {
+    send_request(
+        dir,
+        &Request::Start {
+            name: name.to_owned(),
+        },
+    )
+    .await
+}
+
+/// Runs `dev stop NAME`.
+///
+/// # Errors
+/// When no cluster runs in `dir`, or the supervisor can't stop the component.
+pub(crate) async fn stop(dir: &Path, name: &str) -> Result<(), Failure> {
+    send_request(
+        dir,
+        &Request::Stop {
+            name: name.to_owned(),
+        },
+    )
+    .await
+}
+
+async fn send_request(dir: &Path, request: &Request) -> Result<(), Failure> {
+    let paths = resolve_paths(dir)?;
+    match control::send_request(&paths, request).await? {
+        Some(response) => print_response(response),
+        None => Err(Failure::failed(format!(
+            "no cluster runs in {}: start it with `redoubt dev up --dir {0}`",
+            paths.dir().display()
+        ))),
+    }
+}
+
+fn print_response(response: ControlResponse) -> Result<(), Failure> {
+    if !response.ok {
+        return Err(Failure::failed(response.message));
+    }
+    crate::output::line(&response.message);
+    Ok(())
+}
+
+fn resolve_paths(dir: &Path) -> Result<Paths, Failure> {
+    let dir = dir
+        .canonicalize()
+        .map_err(|e| Failure::io(format_args!("use {}", dir.display()), &e))?;
+    Ok(Paths::new(dir))
+}
+
+/// Runs `dev down`. Returns once the supervisor has exited or, without a supervisor, once its leftover processes have exited.
+///
+/// # Errors
+/// When a process can't be stopped.
+pub(crate) async fn down(env: &Env, dir: &Path) -> Result<(), Failure> {
+    if !dir.exists() {
+        crate::output::line(&format!("nothing runs in {}", dir.display()));
+        return Ok(());
+    }
+    let paths = resolve_paths(dir)?;
+    if let Some(response) = control::send_request(&paths, &Request::Down).await? {
+        let _lock = wait_for_lock(env, &paths).await?;
+        return print_response(response);
+    }
+    let _lock = wait_for_lock(env, &paths).await?;
+    let files = env.files().as_ref();
+    up::remove_cluster_file(files, &paths)?;
+    let orphans = orphans::find(files, &paths)?;
+    orphans::stop_all(env, &paths, &orphans, |line| crate::output::note(&line)).await?;
+    control::remove(env, &paths);
+    let summary = if orphans.is_empty() {
+        "nothing runs"
+    } else {
+        "everything has ended that was left running"
+    };
+    crate::output::line(&format!("{summary} in {}", paths.dir().display()));
+    Ok(())
+}
+
+/// Takes the directory's lock, and waits briefly if an exiting supervisor still holds it.
+async fn wait_for_lock(env: &Env, paths: &Paths) -> Result<Box<dyn DirLock>, Failure> {
+    let until = env.now().plus(EXIT_TIMEOUT);
+    loop {
+        match up::lock(env, paths) {
+            Err(_) if env.now() < until => env.sleep(Duration::from_millis(20)).await,
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Finds the processes that a killed supervisor left running, and stops them in order.
+//!
+//! `DIR/NAME/pid` identifies a component's process. If the supervisor died before it wrote that file, the working directory identifies it.
+//! No other process is ever stopped: see [`proc::is_alive`].
+
+use super::core::stop_timeout;
+use super::layout::ComponentKind;
+use super::paths::{Paths, kind_of};
+use super::proc::{self, Identity};
+use crate::duration;
+use crate::failure::Failure;
+use crate::small_files;
+use redoubt_env::Env;
+use redoubt_env::files::Files;
+use std::path::Path;
+use std::time::Duration;
+
+/// The interval at which a process is polled. It is not a child of this process, so its exit is not reported.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a killed process may take to exit.
+const KILL_WAIT: Duration = Duration::from_secs(10);
+
+/// A component that still runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Orphan {
+    /// Its name.
+    pub(crate) name: String,
+    kind: ComponentKind,
+    identity: Identity,
+}
+
+/// Returns all components under `paths` that are running.
+///
+/// # Errors
+/// When DIR can't be read.
+pub(crate) fn find(files: &dyn Files, paths: &Paths) -> Result<Vec<Orphan>, Failure> {
+    let names = files
+        .list(paths.dir())
+        .map_err(|e| Failure::io(format_args!("list {}", paths.dir().display()), &e))?;
+    let mut found = Vec::new();
+    for name in names {
+        let Some(kind) = kind_of(&name) else { continue };
+        let recorded = small_files::read(files, &paths.pid(&name)).ok();
+        let recorded: Option<Identity> = recorded.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let recorded = recorded.filter(|identity| proc::is_alive(files, identity));
+        let identity =
+            recorded.or_else(|| find_by_working_directory(files, &paths.component(&name), &name, kind));
+        if let Some(identity) = identity {
+            found.push(Orphan { name, kind, identity });
+        }
+    }
+    Ok(found)
+}
+
+/// Finds a process whose working directory is `folder` and that matches the component. It must be a redis-server, or a Redoubt program
+/// whose arguments include the component's name.
+fn find_by_working_directory(
+    files: &dyn Files,
+    folder: &Path,
+    name: &str,
+    kind: ComponentKind,
+) -> Option<Identity> {
+    proc::pids(files).into_iter().find_map(|pid| {
+        // Do the cheapest check first: most processes have another working directory.
+        if proc::working_directory(pid)? != folder {
+            return None;
+        }
+        let arguments = proc::arguments(files, pid);
+        let program = Path::new(arguments.first()?).file_name()?.to_str()?.to_owned();
+        let is_ours = if kind.is_server() {
+            program.ends_with("-server")
+        } else {
+            program == format!("redoubt-{}", kind.word()) && arguments.iter().any(|a| a == name)
+        };
+        if is_ours {
+            proc::identify(files, pid, &program)
+        } else {
+            None
+        }
+    })
+}
+
+/// Stops all `orphans` kind by kind, and kills those that don't exit in time. Reports each to `report`.
+///
+/// # Errors
+/// When a process survives `SIGKILL`.
+pub(crate) async fn stop_all(
+    env: &Env,
+    paths: &Paths,
+    orphans: &[Orphan],
+    report: impl Fn(String),
+) -> Result<(), Failure> {
+    let files = env.files().as_ref();
+    for kind in ComponentKind::SHUTDOWN_ORDER {
+        let of_kind: Vec<_> = orphans.iter().filter(|l| l.kind == kind).collect();
+        for orphan in &of_kind {
+            let pid = orphan.identity.pid;
+            report(format!(
+                "{} (pid {pid}) was left running by a supervisor that was killed; ending it",
+                orphan.name
+            ));
+            if proc::is_alive(files, &orphan.identity) {
+                proc::terminate(pid);
+            }
+        }
+        for orphan in &of_kind {
+            let Orphan { name, identity, .. } = orphan;
+            if !is_gone_within(env, identity, stop_timeout(kind)).await {
+                report(format!(
+                    "{name} (pid {}) did not end within {}; killing it",
+                    identity.pid,
+                    duration::format(stop_timeout(kind))
+                ));
+                proc::kill_with_forks(identity.pid);
+                if !is_gone_within(env, identity, KILL_WAIT).await {
+                    return Err(Failure::failed(format!(
+                        "{name} (pid {}) can't be ended, not even by SIGKILL: end it, then try again",
+                        identity.pid
+                    )));
+                }
+            }
+            let record = paths.pid(name);
+            small_files::remove(files, &record)
+                .map_err(|e| Failure::io(format_args!("remove {}", record.display()), &e))?;
+        }
+    }
+    Ok(())
+}
+
+async fn is_gone_within(env: &Env, identity: &Identity, wait: Duration) -> bool {
+    let until = env.now().plus(wait);
+    while proc::is_alive(env.files().as_ref(), identity) {
+        if env.now() >= until {
+            return false;
+        }
+        env.sleep(POLL_INTERVAL).await;
+    }
+    true
+}

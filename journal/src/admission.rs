@@ -1,0 +1,25 @@
+//! Admission decides which entries of the log join the journal.
+//!
+//! It applies entries in log order, and derives the position, epoch, session and lineage from the log alone. So all nodes that have applied
+//! the same log reach the same decisions.
+//!
+//! It must not know sockets, files, clocks or the leader. Only the decision to grant a lease needs a clock. [`lease`] makes that decision,
+//! and the state machine then checks that no renewal was applied after the decision.
+
+mod command;
+mod events;
+mod index;
+mod lease;
+mod outcome;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use command::{Acquire, Adopt, AppendEntry, Command, DecodeError, Genesis, NewBase};
+pub use events::{Event, EventKind, Events};
+pub use index::{EntryIndex, IndexEntry, Seek};
+pub use lease::{LeaseDecision, LeaseKeeper};
+pub use outcome::{
+    AdmissionOutcome, AdmissionState, Frame, Granted, Position, Refused, Session, WriterState,
+};
+pub use state::Admission;

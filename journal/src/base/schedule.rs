@@ -1,0 +1,492 @@
+//! Schedules compaction, in which a `redoubt-replay` process (a replay) makes a new base. Each replay sends periodic reports, called
+//! offers. The leader assigns one compaction at a time to the least loaded replay, and backs off after a failure.
+//!
+//! The schedule only saves work. The log already makes concurrent compactions safe, because each base names the base that it was made from
+//! ([`crate::admission::NewBase`]). So only the leader keeps the schedule, in memory. A new leader trusts a replay that reports a running
+//! compaction. This module is pure.
+
+use redoubt_types::limits::COMPACTION_OFFER_EVERY;
+use redoubt_types::{BootTime, HolderId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A replay that has been silent this long counts as unavailable.
+const SILENCE_MAX: Duration = COMPACTION_OFFER_EVERY.saturating_mul(6);
+/// How long a leader collects offers before it assigns the first compaction. Otherwise the first replay to report would win.
+const COLLECT_OFFERS_FOR: Duration = COMPACTION_OFFER_EVERY.saturating_mul(3);
+/// The pause after a first failure. It doubles with each further failure.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+/// Longest pause between two attempts.
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// How long a divergent replica is remembered while no replay feeds it. The replica may be gone permanently. If it still exists, the next
+/// compaction finds it again.
+const DIVERGENT_REPLICA_TTL: Duration = Duration::from_secs(3600);
+/// After this many failures in a row, the schedule prefers other replays, regardless of their load.
+const ATTEMPTS_PER_REPLAY: u32 = 2;
+/// The maximum number of replays that are remembered.
+const OFFERS_MAX: usize = 256;
+
+/// The thresholds for compaction. A compaction is due when either threshold is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactionThresholds {
+    /// Bytes of the stream since the base.
+    pub bytes: u64,
+    /// Editlogs since the base.
+    pub editlogs: u64,
+}
+
+impl Default for CompactionThresholds {
+    /// 4 GiB, or 1,024 editlogs of any size. The count is limited because a start that reads the whole log must open every editlog.
+    fn default() -> Self {
+        CompactionThresholds {
+            bytes: 4 * 1024 * 1024 * 1024,
+            editlogs: 1024,
+        }
+    }
+}
+
+impl CompactionThresholds {
+    /// Whether compaction is due, given the bytes and editlogs after the base.
+    pub fn is_due(&self, bytes: u64, editlogs: u64) -> bool {
+        bytes > 0 && (bytes >= self.bytes || editlogs >= self.editlogs)
+    }
+}
+
+/// A replay's compaction state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CompactionState {
+    /// The replay is ready to compact.
+    Idle,
+    /// The replay is compacting. The text describes its progress.
+    Folding(String),
+    /// The replay has finished, and its result is now the journal's base.
+    Done,
+    /// The replay failed or can't compact, for this reason.
+    Failed(String),
+}
+
+/// A replay's periodic report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offer {
+    /// The replay's name.
+    pub replay: String,
+    /// The id of the replay's process.
+    pub holder: HolderId,
+    /// The number of replicas that the replay feeds, or [`Offer::LAST_RESORT`].
+    pub load: u32,
+    /// Its compaction state.
+    pub folding: CompactionState,
+    /// The live replicas of other replays in which this replay found divergent data. Each replica is reported once.
+    pub differing: Vec<String>,
+}
+
+impl Offer {
+    /// A replay with this load gets a compaction only if no other replay has offered for a while.
+    pub const LAST_RESORT: u32 = u32::MAX;
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Assignment {
+    holder: HolderId,
+    assigned_at: BootTime,
+    /// Whether the compaction was explicitly requested.
+    wanted: bool,
+}
+
+/// The leader's schedule of compactions.
+#[derive(Clone, Debug, Default)]
+pub struct CompactionSchedule {
+    offers: BTreeMap<HolderId, (Offer, BootTime)>,
+    collecting_since: Option<BootTime>,
+    wanted: bool,
+    /// The time since which a due compaction has been waiting for a replay.
+    unassigned_since: Option<BootTime>,
+    assignment: Option<Assignment>,
+    failures: u32,
+    /// The failures of each replay since the last new base. The key includes the name, because the process may die at each attempt.
+    failures_by_replay: BTreeMap<(String, HolderId), u32>,
+    not_before: Option<BootTime>,
+    /// The divergent live replicas whose own replays must still be notified, each with the time of its report.
+    differing: BTreeMap<String, BootTime>,
+    /// The replay of the current or last compaction, and its progress or result.
+    last: (String, String),
+}
+
+impl CompactionSchedule {
+    /// Requests a compaction now, regardless of thresholds and backoff.
+    pub fn want(&mut self) {
+        self.wanted = true;
+        self.not_before = None;
+    }
+
+    /// Drops the request, because the base already covers the whole stream.
+    pub fn cancel_request(&mut self) {
+        self.wanted = false;
+    }
+
+    /// Records a replay's offer, and returns whether the compaction is assigned to that replay. `due` says whether a threshold is reached.
+    pub fn hear(&mut self, offer: Offer, due: bool, now: BootTime) -> bool {
+        let holder = offer.holder;
+        let since = *self.collecting_since.get_or_insert(now);
+        self.offers.retain(|_, (_, at)| now.since(*at) < SILENCE_MAX);
+        if self.offers.len() < OFFERS_MAX || self.offers.contains_key(&holder) {
+            self.offers.insert(holder, (offer.clone(), now));
+        }
+        self.differing
+            .retain(|_, at| now.since(*at) < DIVERGENT_REPLICA_TTL);
+        for replica in &offer.differing {
+            if self.differing.len() < OFFERS_MAX {
+                self.differing.insert(replica.clone(), now);
+            }
+        }
+        self.update_assignment(&offer, now);
+        let is_open = (self.wanted || due) && self.assignment.is_none();
+        self.unassigned_since = is_open.then(|| self.unassigned_since.unwrap_or(now));
+        let has_waited =
+            |unassigned_since| offer.load != Offer::LAST_RESORT || now.since(unassigned_since) >= SILENCE_MAX;
+        let may_begin = self.unassigned_since.is_some_and(has_waited)
+            && offer.folding == CompactionState::Idle
+            && now.since(since) >= COLLECT_OFFERS_FOR
+            && self.not_before.is_none_or(|at| now >= at);
+        if may_begin && self.least_loaded() == Some(holder) {
+            // Reset the request. A later request needs another compaction, which covers the writes from now on.
+            self.assignment = Some(Assignment {
+                holder,
+                assigned_at: now,
+                wanted: std::mem::take(&mut self.wanted),
+            });
+            self.last = (offer.replay, "begins".to_owned());
+        }
+        self.assignment
+            .is_some_and(|assignment| assignment.holder == holder)
+    }
+
+    /// Updates the current assignment from `offer`.
+    fn update_assignment(&mut self, offer: &Offer, now: BootTime) {
+        if let Some(assignment) = self.assignment
+            && assignment.holder != offer.holder
+            && !self.offers.contains_key(&assignment.holder)
+        {
+            let silent = format!("{} was not heard of for {SILENCE_MAX:?}", self.last.0);
+            self.record_failure(silent, now);
+        }
+        let own_assignment = self
+            .assignment
+            .filter(|assignment| assignment.holder == offer.holder);
+        match (&offer.folding, own_assignment) {
+            (CompactionState::Folding(progress), _)
+                if own_assignment.is_some() || self.assignment.is_none() =>
+            {
+                let begins = Assignment {
+                    holder: offer.holder,
+                    assigned_at: now,
+                    wanted: false,
+                };
+                self.assignment = Some(own_assignment.unwrap_or(begins));
+                self.last = (offer.replay.clone(), progress.clone());
+            }
+            (CompactionState::Done, Some(_)) => {
+                self.assignment = None;
+                self.failures = 0;
+                self.failures_by_replay.clear();
+                self.not_before = None;
+                self.last.1 = "done".to_owned();
+            }
+            (CompactionState::Failed(why), Some(_)) => self.record_failure(why.clone(), now),
+            (CompactionState::Idle, Some(assignment)) if now.since(assignment.assigned_at) >= SILENCE_MAX => {
+                self.record_failure(format!("{} did not begin", offer.replay), now);
+            }
+            _ => {}
+        }
+    }
+
+    fn record_failure(&mut self, why: String, now: BootTime) {
+        if let Some(assignment) = self.assignment.take() {
+            self.wanted |= assignment.wanted;
+            if self.failures_by_replay.len() >= OFFERS_MAX {
+                self.failures_by_replay.clear();
+            }
+            *self
+                .failures_by_replay
+                .entry((self.last.0.clone(), assignment.holder))
+                .or_default() += 1;
+        }
+        let pause = PAUSE_MIN
+            .saturating_mul(1 << self.failures.min(16))
+            .min(PAUSE_MAX);
+        self.failures += 1;
+        self.not_before = Some(now.plus(pause));
+        self.last.1 = why;
+    }
+
+    fn least_loaded(&self) -> Option<HolderId> {
+        let idle = self
+            .offers
+            .values()
+            .filter(|(o, _)| o.folding == CompactionState::Idle);
+        // A replay keeps its name across a restart. The holder id distinguishes two replays that have the same name.
+        let rounds = |offer: &Offer| {
+            let of_name = self
+                .failures_by_replay
+                .iter()
+                .filter(|((name, _), _)| *name == offer.replay);
+            let of_holder = self.failures_by_replay.get(&(offer.replay.clone(), offer.holder));
+            (
+                of_name.map(|(_, failures)| failures).sum::<u32>() / ATTEMPTS_PER_REPLAY,
+                of_holder.map_or(0, |failures| failures / ATTEMPTS_PER_REPLAY),
+            )
+        };
+        idle.map(|(o, _)| (rounds(o), o.load, o.holder))
+            .min()
+            .map(|(_, _, holder)| holder)
+    }
+
+    /// Returns one replay's name and reason, if all known replays report a failure.
+    fn reason_none_can_compact(&self) -> Option<(&str, &str)> {
+        let mut reasons = self.offers.values().map(|(offer, _)| match &offer.folding {
+            CompactionState::Failed(why) => Some((&*offer.replay, &**why)),
+            _ => None,
+        });
+        reasons
+            .next()
+            .flatten()
+            .filter(|_| reasons.all(|why| why.is_some()))
+    }
+
+    /// Returns `idle`, `wanted`, `folding` or `record_failure`.
+    pub fn state(&self) -> &'static str {
+        match self.assignment {
+            Some(_) => "folding",
+            None if self.failures > 0 || self.reason_none_can_compact().is_some() => "failed",
+            None if self.wanted => "wanted",
+            None => "idle",
+        }
+    }
+
+    /// Returns the replay of the current or last compaction, with its progress or result. If no replay can compact, returns the reason.
+    pub fn last(&self) -> (&str, &str) {
+        let last = (&*self.last.0, &*self.last.1);
+        self.reason_none_can_compact()
+            .filter(|_| self.assignment.is_none())
+            .unwrap_or(last)
+    }
+
+    /// The number of consecutive failed compactions.
+    pub fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    /// Forgets `replica`. Call this when the replay that feeds it reports it as divergent, which shows that the replay is handling it.
+    /// Forgetting it earlier is unsafe, since the response that notifies the replay may be lost.
+    pub fn heard_differing(&mut self, replica: &str) {
+        self.differing.remove(replica);
+    }
+
+    /// The divergent replicas whose own replays have not confirmed the report.
+    pub fn differing(&self) -> impl Iterator<Item = &String> {
+        self.differing.keys()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> BootTime {
+        BootTime::new(Duration::from_secs(seconds))
+    }
+
+    fn offer(n: u64, load: u32, compaction: CompactionState) -> Offer {
+        Offer {
+            replay: format!("replay-{n}"),
+            holder: HolderId::new(n).unwrap(),
+            load,
+            folding: compaction,
+            differing: Vec::new(),
+        }
+    }
+
+    fn idle(n: u64, load: u32) -> Offer {
+        offer(n, load, CompactionState::Idle)
+    }
+
+    fn compaction(n: u64) -> Offer {
+        offer(n, 0, CompactionState::Folding("10 %".into()))
+    }
+
+    #[test]
+    fn the_last_resort_waits_for_another_replay_but_not_for_ever() {
+        let mut schedule = CompactionSchedule::default();
+        assert!(!schedule.hear(idle(1, Offer::LAST_RESORT), false, at(0)));
+        assert!(!schedule.hear(idle(1, Offer::LAST_RESORT), true, at(10)));
+        assert!(!schedule.hear(idle(1, Offer::LAST_RESORT), true, at(15)));
+        assert!(schedule.clone().hear(idle(2, 1), true, at(15)));
+        assert!(schedule.hear(idle(1, Offer::LAST_RESORT), true, at(16)));
+    }
+
+    #[test]
+    fn the_state_is_failed_when_no_replay_can_compact() {
+        let mut schedule = CompactionSchedule::default();
+        let unable = |n| offer(n, 0, CompactionState::Failed("too old".into()));
+        assert!(!schedule.hear(unable(1), true, at(0)) && !schedule.hear(unable(1), true, at(5)));
+        assert_eq!(
+            (schedule.state(), schedule.last()),
+            ("failed", ("replay-1", "too old"))
+        );
+        // Another replay can compact, so it gets the assignment.
+        schedule.hear(idle(2, 9), false, at(5));
+        assert_eq!((schedule.state(), schedule.failures()), ("idle", 0));
+        assert!(schedule.hear(idle(2, 9), true, at(6)) && !schedule.hear(unable(1), true, at(6)));
+        assert_eq!((schedule.state(), schedule.last().0), ("folding", "replay-2"));
+    }
+
+    #[test]
+    fn a_divergent_replica_is_reported_until_its_replay_confirms() {
+        let mut schedule = CompactionSchedule::default();
+        let found = Offer {
+            differing: vec!["h:1".into(), "h:2".into()],
+            ..idle(1, 0)
+        };
+        schedule.hear(found, false, at(0));
+        assert!(schedule.differing().eq(["h:1", "h:2"]));
+        schedule.heard_differing("h:1");
+        schedule.heard_differing("h:3");
+        assert!(schedule.differing().eq(["h:2"]));
+        schedule.hear(idle(1, 0), false, at(0).plus(DIVERGENT_REPLICA_TTL));
+        assert!(schedule.differing().eq([""; 0]), "nobody feeds it");
+    }
+
+    #[test]
+    fn only_the_least_loaded_replay_is_assigned() {
+        let mut schedule = CompactionSchedule::default();
+        for second in 0..3 {
+            assert!(!schedule.hear(idle(1, 2), true, at(second)), "it listens first");
+            assert!(!schedule.hear(idle(2, 1), true, at(second)));
+        }
+        assert!(!schedule.hear(idle(1, 2), true, at(3)));
+        assert!(schedule.hear(idle(2, 1), true, at(3)));
+        assert!(schedule.hear(compaction(2), true, at(4)));
+        assert!(!schedule.hear(idle(1, 0), true, at(4)), "one at a time");
+        assert_eq!(
+            (schedule.state(), schedule.last()),
+            ("folding", ("replay-2", "10 %"))
+        );
+        assert!(!schedule.hear(offer(2, 0, CompactionState::Done), false, at(5)));
+        assert_eq!(schedule.state(), "idle");
+        assert!(!schedule.hear(idle(2, 1), false, at(6)), "nothing is due");
+    }
+
+    #[test]
+    fn a_request_during_a_compaction_causes_another_compaction() {
+        let mut schedule = CompactionSchedule::default();
+        schedule.hear(idle(1, 0), false, at(0));
+        schedule.want();
+        assert!(schedule.hear(idle(1, 0), false, at(5)));
+        assert!(schedule.hear(compaction(1), false, at(6)));
+        schedule.want();
+        assert!(!schedule.hear(offer(1, 0, CompactionState::Done), false, at(7)));
+        assert!(
+            schedule.hear(idle(1, 0), false, at(8)),
+            "of what was written meanwhile"
+        );
+        assert!(!schedule.hear(offer(1, 0, CompactionState::Failed("x".into())), false, at(9)));
+        schedule.want();
+        assert!(
+            schedule.hear(idle(1, 0), false, at(10)),
+            "the one that failed was wanted"
+        );
+        assert!(!schedule.hear(offer(1, 0, CompactionState::Done), false, at(11)));
+        assert!(!schedule.hear(idle(1, 0), false, at(12)));
+        schedule.want();
+        schedule.cancel_request();
+        assert!(!schedule.hear(idle(1, 0), false, at(13)));
+    }
+
+    #[test]
+    fn a_failure_is_reported_and_retried_with_backoff() {
+        let mut schedule = CompactionSchedule::default();
+        schedule.hear(idle(1, 0), false, at(0));
+        let mut now = 10;
+        for pause in [5, 10, 20] {
+            assert!(schedule.hear(idle(1, 0), true, at(now)));
+            assert!(!schedule.hear(
+                offer(1, 0, CompactionState::Failed("no disk".into())),
+                true,
+                at(now + 1)
+            ));
+            assert_eq!((schedule.state(), schedule.last().1), ("failed", "no disk"));
+            for second in 2..=pause {
+                assert!(
+                    !schedule.hear(idle(1, 0), true, at(now + second)),
+                    "{second} of {pause}"
+                );
+            }
+            now += pause + 1;
+        }
+        assert_eq!(schedule.failures(), 3);
+        schedule.want();
+        assert!(
+            schedule.hear(idle(1, 0), false, at(now + 1)),
+            "who asks for it need not wait"
+        );
+    }
+
+    #[test]
+    fn an_assignment_ends_on_silence_but_survives_a_leader_change() {
+        let mut schedule = CompactionSchedule::default();
+        schedule.hear(idle(1, 0), false, at(0));
+        assert!(schedule.hear(idle(1, 0), true, at(4)));
+        for second in 5..9 {
+            assert!(!schedule.hear(idle(2, 5), true, at(second)));
+        }
+        for second in 9..14 {
+            assert!(
+                !schedule.hear(idle(2, 5), true, at(second)),
+                "the first is waited for, then a pause"
+            );
+        }
+        assert_eq!((schedule.state(), schedule.failures()), ("failed", 1));
+        assert!((14..20).any(|second| schedule.hear(idle(2, 5), true, at(second))));
+        let mut next = CompactionSchedule::default();
+        assert!(next.hear(compaction(2), false, at(20)), "taken at its word");
+        assert!(!next.hear(compaction(1), false, at(20)));
+    }
+
+    #[test]
+    fn a_requested_compaction_runs_once() {
+        let mut schedule = CompactionSchedule::default();
+        schedule.hear(idle(1, 0), false, at(0));
+        schedule.want();
+        assert_eq!(schedule.state(), "wanted");
+        assert!(schedule.hear(idle(1, 0), false, at(4)));
+        assert!(!schedule.hear(offer(1, 0, CompactionState::Done), false, at(5)));
+        assert!(!schedule.hear(idle(1, 0), false, at(6)));
+    }
+
+    #[test]
+    fn the_last_resort_takes_over_from_a_failing_replay() {
+        for name in ["replay-1", "replay-2"] {
+            let (mut schedule, mut attempts) = (CompactionSchedule::default(), 0);
+            let last_resort = Offer {
+                replay: name.to_owned(),
+                ..idle(2, Offer::LAST_RESORT)
+            };
+            let last_resort_begins = (0..60).map(at).any(|now| {
+                if schedule.hear(idle(1, 1), true, now) {
+                    attempts += 1;
+                    schedule.hear(
+                        offer(1, 1, CompactionState::Failed("no server".to_owned())),
+                        true,
+                        now,
+                    );
+                }
+                schedule.hear(last_resort.clone(), true, now)
+            });
+            assert_eq!(
+                (last_resort_begins, attempts),
+                (true, ATTEMPTS_PER_REPLAY),
+                "{name}"
+            );
+        }
+    }
+}

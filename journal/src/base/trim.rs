@@ -1,0 +1,174 @@
+//! Removes the start of a node's log once a base (an RDB snapshot) covers it.
+//!
+//! Each node trims by itself, so the nodes' logs begin at different places. A node trims only below a base that it holds and has checked
+//! against its own log, because other nodes could lose their copies of the base (H19). A node that lacks entries which its leader has
+//! trimmed gets the state at the leader's beginning (openraft's snapshot), and fetches the base from any node that holds it.
+//!
+//! The log is cut at a file's first boundary between two transactions. Only whole files can be removed, and only the state between two
+//! transactions can be saved (H3). The cut can't simply be at a file's start: with large values, every file begins inside a transaction.
+//!
+//! `h19_a_node_trims_nothing_below_a_base_that_it_does_not_hold` fails without the check that the base is held.
+
+use super::commit::{BaseCheckError, BaseChecker};
+use crate::admission::Seek;
+use crate::base::{BaseStore, Retention};
+use crate::raft::consensus::Consensus;
+use crate::raft::index_pages::Pages;
+use crate::space::disk_state::Conditions;
+use crate::storage::Storage;
+use redoubt_env::{Env, planted};
+use redoubt_types::{Base, BaseName, Offset};
+use std::sync::Arc;
+
+/// The maximum number of complete bases that are kept although they are newer than the journal's base. Such a base may be committed soon.
+const NEWER_BASES_MAX: usize = 2;
+
+fn unreadable_log_message(e: &dyn std::fmt::Display) -> String {
+    format!("nothing is trimmed, since the log can't be read: {e}")
+}
+
+/// Removes the bases and the part of the log that retention no longer needs.
+pub(crate) struct Trimmer {
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) checker: Arc<BaseChecker>,
+    pub(crate) conditions: Conditions,
+    pub(crate) storage: Storage,
+    pub(crate) pages: Arc<Pages>,
+    pub(crate) bases: BaseStore,
+    pub(crate) retention: Retention,
+}
+
+impl Trimmer {
+    /// Removes old bases and trims the log, as far as retention allows.
+    ///
+    /// # Errors
+    /// When trimming is due but not possible.
+    pub(crate) async fn trim_below_bases(&self) -> Result<(), String> {
+        let (base, position, beginning) = {
+            let state = self.consensus.state();
+            let base = state.admission.base().cloned();
+            (base, state.admission.position(), state.beginning())
+        };
+        let Some(base) = base else { return Ok(()) };
+        let held = self.bases.held().borrow().clone();
+        let mut bases = Vec::new();
+        for (base, checked) in self.checker.check_bases().await {
+            match checked {
+                Ok(()) => bases.push(base),
+                // The base may be valid, and the log may be readable later.
+                Err(BaseCheckError::Unreadable(e)) => return Err(unreadable_log_message(&e)),
+                // A restore can't start from a base that the log doesn't confirm, so that base is removed.
+                Err(_) => {}
+            }
+        }
+        let (is_short, abandoned) = {
+            let disks = self.conditions.disks();
+            (
+                disks.disk_budget.is_short,
+                disks.disk_budget.abandoned_bases.clone(),
+            )
+        };
+        if bases.last() != Some(&base) {
+            if planted::on("h19_trims_without_the_base") {
+                bases.push(base.clone());
+            } else if !is_short {
+                return Ok(());
+            }
+            // Space is short, and old history may take the space that the journal's base needs. So trim up to an earlier base.
+        }
+        let damage = self.bases.damage().await.map_err(|e| e.to_string())?;
+        let is_damaged = |candidate: &Base| damage.iter().any(|(name, _)| *name == candidate.name);
+        let newest = match bases.last() {
+            Some(newest) if *newest == base || !is_damaged(newest) => newest.clone(),
+            _ => return Ok(()),
+        };
+        let bases_kept: Vec<_> = bases.iter().map(|b| b.name).collect();
+        // Drop the history rather than make current writes wait.
+        let retention = match is_short && !is_damaged(&newest) {
+            true => Retention::NEWEST,
+            false => self.retention,
+        };
+        let kept = retention.history_to_keep(beginning, position.tail, &bases, self.env.wall());
+        // A newer base may be about to become the journal's. It may also have been abandoned, so keep only the newest few.
+        let newer = held.iter().rev().filter(|b| b.at() > base.at());
+        let is_stale = |(i, b): &(usize, &Base)| *i >= NEWER_BASES_MAX || abandoned.contains(&b.name);
+        let stale: Vec<_> = newer.enumerate().filter(is_stale).map(|(_, b)| b.name).collect();
+        let current_base = base.name;
+        let should_keep = move |name: BaseName| match name.at > current_base.at {
+            true => !stale.contains(&name),
+            // Keep the journal's base even if it is still being received.
+            false => name == current_base || (name.at >= kept.from && bases_kept.contains(&name)),
+        };
+        let removed = self.bases.retain(should_keep).await;
+        let removed = removed.map_err(|e| format!("old bases can't be removed: {e}"))?;
+        if !removed.is_empty() {
+            tracing::info!(
+                count = removed.len(),
+                kept_from = kept.from.get(),
+                "removed old bases"
+            );
+        }
+        // Continue even if `kept.from` equals the beginning: an idle journal has lease renewals to trim.
+        if kept.from < beginning || self.storage.starts().len() < 2 {
+            return Ok(());
+        }
+        // Check the base at the log's new beginning, and the newest base. A reader of the trimmed part must start from one of them.
+        let oldest = bases.iter().find(|b| b.at() == kept.from);
+        for needed in oldest.into_iter().chain([&newest]) {
+            if planted::on("h19_trims_without_the_base") {
+                break;
+            }
+            if is_damaged(needed) {
+                let name = needed.name;
+                return Err(format!("nothing is trimmed, since base {name} is damaged here"));
+            }
+            let vouched = self.checker.vouch_for(needed).await;
+            vouched.map_err(|error| {
+                let name = needed.name;
+                format!("nothing is trimmed, since base {name} is not vouched for here: {error}")
+            })?;
+        }
+        self.trim_to(kept.from).await
+    }
+
+    /// Trims as much of the log as possible while keeping everything from `from` on.
+    async fn trim_to(&self, from: Offset) -> Result<(), String> {
+        let first_kept = match self
+            .pages
+            .read(&self.consensus.machine, Seek::Offset(from), 1)
+            .await
+            .map_err(|e| unreadable_log_message(&e))?
+            .first()
+        {
+            Some(entry) => entry.log_index,
+            None => self.consensus.state().next_index(),
+        };
+        let trimmed = self.storage.trimmed().map_or(0, |id| id.index + 1);
+        let starts = self.storage.starts().into_iter().rev();
+        for start in starts.filter(|start| *start <= first_kept && *start > trimmed) {
+            let last = match planted::held("h04_cuts_only_where_a_file_begins") {
+                true => start,
+                false => first_kept,
+            };
+            let boundary = self
+                .pages
+                .first_boundary(&self.consensus.machine, start, last)
+                .await;
+            // The file begins inside a transaction that is not finished yet.
+            let Some(checkpoint) = boundary.map_err(|e| unreadable_log_message(&e))? else {
+                continue;
+            };
+            let at = checkpoint.admission_state.tail;
+            self.consensus.machine.prepare_snapshot(checkpoint);
+            let raft = self.consensus.raft().map_err(|e| e.to_string())?;
+            raft.trigger().snapshot().await.map_err(|e| e.to_string())?;
+            tracing::info!(
+                from = at.get(),
+                "the log begins later: a base covers what was before"
+            );
+            return Ok(());
+        }
+        Ok(())
+    }
+}

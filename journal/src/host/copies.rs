@@ -1,0 +1,206 @@
+//! Keeps one running copy of every named journal, and removes the copies of deleted ones.
+//!
+//! The copies on the disk start without the catalog, so a damaged `default` delays none of them.
+
+use super::{CopyHandle, CopyState, Host, lifecycle};
+use crate::host::catalog::{JOURNALS, copy_dir, parse_copy_dir};
+use crate::raft::{CopyConfig, MetadataStore, NamedJournal, NodeConfig};
+use crate::server::with_causes;
+use crate::storage::{MapMetadata, SharedDisk};
+use crate::workers;
+use futures_util::future::join_all;
+use redoubt_env::Task;
+use redoubt_env::files::Files;
+use redoubt_types::JournalName;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::Instrument;
+
+/// The pause after a disk error.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// The suffix of a directory that is being removed.
+const DELETED: &str = ".deleted";
+
+/// The tasks of the named journals. Dropping this value stops them as a crash would.
+pub(crate) struct CopyTasks {
+    host: Arc<Host>,
+    /// The disk that the named journals share. It is opened with the first named journal. Until then, the data directory keeps the layout
+    /// of earlier versions.
+    disk: Option<SharedDisk>,
+    tasks: BTreeMap<u64, Task<()>>,
+}
+
+impl CopyTasks {
+    pub(crate) fn new(host: Arc<Host>) -> Self {
+        CopyTasks {
+            host,
+            disk: None,
+            tasks: BTreeMap::new(),
+        }
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.host.config.dir.join(JOURNALS)
+    }
+
+    /// Gives each copy on the disk a slot, so that its journal is never reported as unknown. Blocks.
+    pub(crate) fn find_copies(&self) {
+        match self.host.env.files().list(&self.dir()) {
+            Ok(names) => {
+                for (name, number) in names.iter().filter_map(|name| parse_copy_dir(name)) {
+                    self.host.add(&CopyHandle::new(name, number));
+                }
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                tracing::error!(%error, dir = %self.dir().display(), "the named journals can't be listed")
+            }
+        }
+    }
+
+    /// Starts the tasks of the named journals, and repeats that whenever the catalog changes.
+    pub(crate) async fn follow_catalog(&mut self) -> Infallible {
+        let mut catalogs = self.host.catalog.subscribe();
+        let mut last_error = String::new();
+        loop {
+            catalogs.mark_unchanged();
+            match self.reconcile().await {
+                Ok(()) => drop(catalogs.changed().await),
+                Err(error) => {
+                    let why = with_causes(&error);
+                    if why != last_error {
+                        tracing::error!("no named journal can be opened yet: {why}");
+                        last_error = why;
+                    }
+                    self.host.env.sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+    }
+
+    /// Closes all copies cleanly.
+    pub(crate) async fn stop(self) {
+        self.host.named().iter().for_each(|slot| slot.stop());
+        join_all(self.tasks.into_values()).await;
+    }
+
+    async fn reconcile(&mut self) -> io::Result<()> {
+        let (host, catalog) = (self.host.clone(), self.host.catalog.borrow().clone());
+        if catalog.is_unused() && host.named().is_empty() {
+            return Ok(());
+        }
+        self.tasks.retain(|_, task| !task.is_finished());
+        for (number, entry) in catalog.journals() {
+            if host.slot_by_number(*number).is_none() && !self.tasks.contains_key(number) {
+                host.add(&CopyHandle::new(entry.name.clone(), *number));
+            }
+        }
+        let disk = self.disk().await?;
+        for slot in host.named() {
+            self.tasks.entry(slot.number).or_insert_with(|| {
+                let span = slot.span.clone();
+                host.env
+                    .spawn(run_copy(host.clone(), slot, disk.clone()).instrument(span))
+            });
+        }
+        Ok(())
+    }
+
+    async fn disk(&mut self) -> io::Result<SharedDisk> {
+        if let Some(disk) = &self.disk {
+            return Ok(disk.clone());
+        }
+        let (env, dir) = (self.host.env.clone(), self.dir());
+        let open = move || {
+            let disk = SharedDisk::open(&env, &dir).map_err(io::Error::other)?;
+            for name in env.files().list(&dir)? {
+                if name.strip_suffix(DELETED).and_then(parse_copy_dir).is_some()
+                    && let Err(error) = env.files().remove_dir(&dir.join(&name))
+                {
+                    tracing::warn!(%error, name, "the rest of a deleted journal can't be removed");
+                }
+            }
+            io::Result::Ok(disk)
+        };
+        Ok(self
+            .disk
+            .insert(workers::run(&self.host.env, open).await??)
+            .clone())
+    }
+}
+
+/// Runs a named journal's copy until its slot is stopped, or removes it once the journal is deleted.
+async fn run_copy(host: Arc<Host>, slot: Arc<CopyHandle>, disk: SharedDisk) {
+    let running = async {
+        if let Err(error) = lifecycle::run(&host, &slot, copy_config(&host, &slot, &disk)).await {
+            let why = with_causes(&error);
+            tracing::error!("this journal is closed here until the node restarts; the others go on: {why}");
+            slot.state.send_replace(CopyState::Failed(why));
+        }
+    };
+    let deleted = async {
+        let mut catalogs = host.catalog.subscribe();
+        tokio::select! {
+            biased; // the next start removes what a stop leaves
+            () = slot.stopping() => return false,
+            _ = catalogs.wait_for(|catalog| catalog.is_deleted(slot.number)) => {}
+        }
+        slot.stop();
+        host.remove(slot.number);
+        true
+    };
+    if let ((), true) = tokio::join!(running, deleted) {
+        let (files, dir) = (host.env.files().clone(), host.config.dir.join(JOURNALS));
+        let remove = move || {
+            disk.forget(slot.number);
+            remove_copy(&*files, &dir, &slot.name, slot.number)
+        };
+        match workers::run(&host.env, remove).await.and_then(|removed| removed) {
+            Ok(()) => tracing::info!("the journal is deleted, and its data is removed"),
+            Err(error) => {
+                tracing::error!(%error, "the journal is deleted, but its data stays until the node restarts")
+            }
+        }
+    }
+}
+
+fn copy_config(host: &Host, slot: &CopyHandle, disk: &SharedDisk) -> CopyConfig {
+    CopyConfig {
+        env: host.env.clone().with_files(disk.files()),
+        config: NodeConfig {
+            dir: host
+                .config
+                .dir
+                .join(JOURNALS)
+                .join(copy_dir(&slot.name, slot.number)),
+            storage: host.named_storage,
+            ..host.config.clone()
+        },
+        disk_needs: host.disk_needs.clone(),
+        named: Some(NamedJournal {
+            name: slot.name.clone(),
+            number: slot.number,
+            metadata: match host.config.metadata {
+                MetadataStore::Sled => disk.metadata(slot.number),
+                MetadataStore::Memory => Arc::new(MapMetadata::default()),
+            },
+            peers: host.peers.clone(),
+        }),
+    }
+}
+
+/// Removes a copy. The directory is renamed first, so that a crash never leaves half a copy to be opened.
+fn remove_copy(files: &dyn Files, dir: &Path, name: &JournalName, number: u64) -> io::Result<()> {
+    let name = copy_dir(name, number);
+    let deleted = dir.join(format!("{name}{DELETED}"));
+    match files.rename(&dir.join(name), &deleted) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
+        renamed => renamed?,
+    }
+    files.sync_dir(dir)?;
+    files.remove_dir(&deleted)
+}

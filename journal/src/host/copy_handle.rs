@@ -1,0 +1,156 @@
+//! Holds the state through which requests reach one journal.
+
+use crate::raft::{JournalCopy, RaftService};
+use crate::repair::RepairService;
+use crate::server::cells::Cells;
+use crate::server::cluster::ClusterService;
+use crate::server::journal::JournalService;
+use crate::server::replicas::ReplicaReports;
+use crate::storage::{ClusterMembershipSeed, DiskTally};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use redoubt_types::JournalName;
+use std::sync::Arc;
+use tokio::sync::watch;
+use tonic::Status;
+use tracing::Span;
+
+/// One journal's entry in this process. It persists while the copy is closed and opened again.
+pub(crate) struct CopyHandle {
+    pub(crate) name: JournalName,
+    pub(crate) number: u64,
+    /// Puts a named journal's name into log lines.
+    pub(crate) span: Span,
+    pub(crate) state: watch::Sender<CopyState>,
+    /// The Raft group that an empty copy was asked to join.
+    pub(crate) invitation: watch::Sender<Option<ClusterMembershipSeed>>,
+    is_stopping: watch::Sender<bool>,
+}
+
+#[derive(Clone)]
+pub(crate) enum CopyState {
+    Opening,
+    WaitingForSpace,
+    Repairing(Arc<RepairService>),
+    Open(Arc<OpenCopy>),
+    /// The copy has failed, and this process won't open it again.
+    Failed(String),
+}
+
+impl CopyState {
+    /// The reason why the copy does not serve.
+    pub(crate) fn unavailable_reason(&self) -> &str {
+        match self {
+            CopyState::Opening => "this node is opening its log",
+            CopyState::WaitingForSpace => "this node waits for room on its disk",
+            CopyState::Repairing(_) => "this node is repairing its log",
+            CopyState::Open(_) => "",
+            CopyState::Failed(why) => why,
+        }
+    }
+}
+
+impl CopyHandle {
+    pub(super) fn new(name: JournalName, number: u64) -> Arc<CopyHandle> {
+        let span = match name.is_default() {
+            true => Span::none(),
+            // Use the error level, so that no log filter drops the span.
+            false => tracing::error_span!(parent: None, "journal", %name),
+        };
+        Arc::new(CopyHandle {
+            name,
+            number,
+            span,
+            state: watch::Sender::new(CopyState::Opening),
+            invitation: watch::Sender::default(),
+            is_stopping: watch::Sender::default(),
+        })
+    }
+
+    /// Returns the copy if it is open. Otherwise the caller gets the same status as from a node that is down, and tries another node.
+    pub(crate) fn open_copy(&self) -> Result<Arc<OpenCopy>, Status> {
+        match &*self.state.borrow() {
+            CopyState::Open(copy) => Ok(copy.clone()),
+            closed => Err(Status::unavailable(closed.unavailable_reason())),
+        }
+    }
+
+    /// Waits until an attempt to open the copy has had a result, or the slot is stopped.
+    pub(crate) async fn wait_for_first_open(&self) {
+        let mut states = self.state.subscribe();
+        tokio::select! {
+            biased; // either ends the wait
+            _ = states.wait_for(|state| !matches!(state, CopyState::Opening)) => {}
+            () = self.stopping() => {}
+        }
+    }
+
+    /// Asks the journal's task to close the copy and end.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    pub(super) async fn stopping(&self) {
+        drop(
+            self.is_stopping
+                .subscribe()
+                .wait_for(|is_stopping| *is_stopping)
+                .await,
+        );
+    }
+}
+
+/// An open copy and its services.
+pub(crate) struct OpenCopy {
+    pub(crate) node: Arc<JournalCopy>,
+    pub(crate) journal: JournalService,
+    pub(crate) cluster: ClusterService,
+    pub(crate) raft: RaftService,
+    pub(crate) replica_reports: Arc<ReplicaReports>,
+    /// The counts of disk damage and repairs from before the copy was last opened.
+    pub(crate) earlier_counters: DiskTally,
+    /// The tracing span of the journal.
+    pub(crate) span: Span,
+    open_signal: watch::Receiver<()>,
+}
+
+impl OpenCopy {
+    /// The copy counts as closed once the sender of `open_signal` is dropped.
+    pub(super) fn new(
+        node: Arc<JournalCopy>,
+        earlier_counters: DiskTally,
+        open_signal: watch::Receiver<()>,
+    ) -> Self {
+        let (replica_reports, cells) = (Arc::new(ReplicaReports::default()), Arc::new(Cells::default()));
+        OpenCopy {
+            journal: JournalService::new(node.clone(), replica_reports.clone(), cells.clone()),
+            cluster: ClusterService::new(node.clone(), replica_reports.clone(), cells, earlier_counters),
+            raft: RaftService::new(node.clone()),
+            span: Span::current(),
+            node,
+            replica_reports,
+            earlier_counters,
+            open_signal,
+        }
+    }
+
+    /// Resolves when the copy is closed.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut open_signal = self.open_signal.clone();
+        async move { while open_signal.changed().await.is_ok() {} }
+    }
+
+    /// Ends `responses` with an error when the copy is closed. The connection stays, since other journals use it.
+    pub(crate) fn while_open<T: Send + 'static>(
+        &self,
+        responses: BoxStream<'static, Result<T, Status>>,
+    ) -> BoxStream<'static, Result<T, Status>> {
+        let open_signal = self.open_signal.clone();
+        // Add an error at the end. Without it, the client would take the stream for complete.
+        let last = std::iter::once_with(move || open_signal.has_changed().err()).flatten();
+        let last = last.map(|_| Err(Status::unavailable("this node has closed the journal")));
+        responses
+            .take_until(self.closed())
+            .chain(stream::iter(last))
+            .boxed()
+    }
+}

@@ -1,0 +1,102 @@
+//! Runs one timer for all named journals, and sends each other node one heartbeat for all their Raft groups. `raft/election/heartbeat.rs` has the rules.
+
+use super::Host;
+use futures_util::stream::{self, StreamExt};
+use redoubt_env::Task;
+use redoubt_proto::v1::groups_client::GroupsClient;
+use redoubt_proto::v1::{BeatRequest, BeatResponse, GroupBeat};
+use redoubt_types::limits::{HEARTBEAT_INTERVAL, RPC_DEADLINE};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use tracing::Instrument;
+
+/// The maximum number of elections that a node starts at once. Their votes must all reach the disks before they time out.
+const ELECTIONS_PER_TICK: usize = 20;
+
+/// Sends the heartbeats of all Raft groups, and moves leaders to their preferred nodes one at a time.
+pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
+    let mut in_flight: BTreeMap<String, Task<()>> = BTreeMap::new();
+    let mut handover: Option<Task<()>> = None;
+    let (mut first, mut was_paused) = (0, false);
+    loop {
+        in_flight.retain(|_, task| !task.is_finished());
+        handover.take_if(|task| task.is_finished());
+        let mut heartbeats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
+        // After a pause of this process, read the heartbeats that arrived meanwhile before starting any election.
+        let mut elections_left = if was_paused { 0 } else { ELECTIONS_PER_TICK };
+        let mut slots = host.named();
+        // Rotate the order. Otherwise journals that can't elect a leader would always use up the limit of elections before the later
+        // journals.
+        first = (first + ELECTIONS_PER_TICK) % slots.len().max(1);
+        slots.rotate_left(first);
+        for slot in slots {
+            let Ok(copy) = slot.open_copy() else { continue };
+            copy.node
+                .heartbeats
+                .heartbeat(&mut elections_left, |address, heartbeat| {
+                    heartbeats.entry(address).or_default().push(heartbeat)
+                });
+            if handover.is_none()
+                && let Some(to) = copy.node.heartbeats.better_leader()
+            {
+                let moving = async move { copy.node.transfer.hand_over_to(to).await };
+                handover = Some(host.env.spawn(moving.instrument(slot.span.clone())));
+            }
+        }
+        for (address, raft_groups) in heartbeats {
+            let to = in_flight.entry(address.clone());
+            to.or_insert_with(|| {
+                host.env
+                    .spawn(send_heartbeats(host.clone(), address, raft_groups))
+            });
+        }
+        let before = host.env.now();
+        host.env.sleep(HEARTBEAT_INTERVAL).await;
+        // Never skip the elections twice in a row, because a node that is always late must still start them.
+        was_paused = !was_paused && host.env.now().since(before) > 2 * HEARTBEAT_INTERVAL;
+    }
+}
+
+/// Passes the leadership of this node's journals to other nodes, so that their masters need not wait for an election when this node stops.
+pub(crate) async fn hand_over_all(host: &Host) {
+    let slots = std::iter::once(host.default.clone()).chain(host.named());
+    let handovers = stream::iter(slots).for_each_concurrent(ELECTIONS_PER_TICK, |slot| async move {
+        if let Ok(copy) = slot.open_copy() {
+            copy.node.transfer.hand_over().instrument(slot.span.clone()).await;
+        }
+    });
+    let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
+}
+
+async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<GroupBeat>) {
+    let mut peer = GroupsClient::new(host.peers.channel(&address));
+    let call = peer.beat(BeatRequest {
+        groups: raft_groups.clone(),
+    });
+    let Ok(Ok(response)) = host.env.timeout(RPC_DEADLINE, call).await else {
+        return host.peers.reconnect(&address);
+    };
+    for (heartbeat, heartbeat_response) in raft_groups.iter().zip(response.into_inner().groups) {
+        if let Some(Ok(copy)) = host.slot_by_number(heartbeat.number).map(|slot| slot.open_copy()) {
+            copy.node
+                .heartbeats
+                .handle_heartbeat_response(heartbeat.to_node, heartbeat_response);
+        }
+    }
+}
+
+/// Responds to another node's heartbeat for its Raft groups.
+pub(crate) fn respond(host: &Host, request: &BeatRequest) -> BeatResponse {
+    let heartbeat_response = |heartbeat: &GroupBeat| {
+        let copy = host.slot_by_number(heartbeat.number)?.open_copy().ok()?;
+        Some(copy.node.heartbeats.response(heartbeat))
+    };
+    BeatResponse {
+        groups: request
+            .groups
+            .iter()
+            .map(|heartbeat| heartbeat_response(heartbeat).unwrap_or_default())
+            .collect(),
+    }
+}

@@ -1,0 +1,203 @@
+//! Runs the life cycle of this node's copy of one journal: it opens the copy, serves, closes it for a repair, and opens it again.
+
+use super::{CopyHandle, CopyState, Host, OpenCopy};
+use crate::raft::{CopyConfig, JournalCopy, NodeError};
+use crate::repair::Repair;
+use crate::storage::{DiskTally, Gap, OpenError};
+use crate::workers;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The pause before another attempt to start, after one failed for lack of space.
+const FULL_DISK_RETRY: Duration = Duration::from_secs(2);
+
+/// Why a copy was closed.
+enum CloseReason {
+    Stopped,
+    ForRepair,
+}
+
+/// A guard that resets the slot's state when dropped, so that the slot never keeps a directory locked.
+struct StateGuard<'a>(&'a CopyHandle);
+
+impl Drop for StateGuard<'_> {
+    fn drop(&mut self) {
+        self.0.state.send_replace(CopyState::Opening);
+    }
+}
+
+struct Lifecycle<'a> {
+    host: &'a Host,
+    slot: &'a CopyHandle,
+    copy: CopyConfig,
+    disk_counters: DiskTally,
+    /// Whether nothing else runs yet, so that the runtime may block.
+    may_block: bool,
+}
+
+/// Runs a copy until its slot is stopped.
+///
+/// # Errors
+/// When the copy can't be opened or must end. This process must not open it again, since a failed sync is final.
+pub(crate) async fn run(host: &Host, slot: &CopyHandle, copy: CopyConfig) -> Result<(), NodeError> {
+    let mut lifecycle = Lifecycle {
+        host,
+        slot,
+        may_block: copy.named.is_none(),
+        copy,
+        disk_counters: DiskTally::default(),
+    };
+    while let Some(node) = lifecycle.open().await? {
+        if let CloseReason::Stopped = lifecycle.serve(node).await? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl<'a> Lifecycle<'a> {
+    fn publish(&self, state: CopyState) -> StateGuard<'a> {
+        self.slot.state.send_replace(state);
+        StateGuard(self.slot)
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &mut self,
+        job: fn(&CopyConfig) -> Result<T, NodeError>,
+    ) -> Result<T, NodeError> {
+        if std::mem::take(&mut self.may_block) {
+            return job(&self.copy);
+        }
+        let (_permit, copy) = (self.host.opening.acquire().await, self.copy.clone());
+        let done = workers::run(&self.host.env, move || job(&copy)).await;
+        done.map_err(|e| NodeError::Storage(e.to_string()))?
+    }
+
+    /// Opens the copy, after a repair if needed. Returns `None` if the slot was stopped first.
+    async fn open(&mut self) -> Result<Option<Arc<JournalCopy>>, NodeError> {
+        let mut patched = Vec::new();
+        loop {
+            match self.run_blocking(CopyConfig::open_directory).await {
+                Ok(directory) => {
+                    self.disk_counters.ranges_repaired += patched.len() as u64;
+                    return JournalCopy::start(self.copy.clone(), directory).await.map(Some);
+                }
+                // Repair each position only once. If the first repair did not help, a second one won't help either.
+                Err(NodeError::Open(
+                    rot @ OpenError::Rot {
+                        segment: editlog,
+                        position,
+                        ..
+                    },
+                )) if !patched.contains(&(editlog, position)) => {
+                    let Some(gaps) = self.repair(rot).await? else {
+                        return Ok(None);
+                    };
+                    patched.extend(gaps.iter().map(Gap::place));
+                }
+                Err(e) if e.is_for_want_of_space() => {
+                    tracing::error!(
+                        "there is no room on the disk to start; this node starts once there is: {e}"
+                    );
+                    let _waiting = self.publish(CopyState::WaitingForSpace);
+                    if self
+                        .host
+                        .env
+                        .timeout(FULL_DISK_RETRY, self.slot.stopping())
+                        .await
+                        .is_ok()
+                    {
+                        return Ok(None);
+                    }
+                }
+                Err(e) => return Err(e),
+            }
+        }
+    }
+
+    /// Fills gaps of a log in which `rot` was found, and returns them. Returns `None` if the slot was stopped first.
+    async fn repair(&mut self, rot: OpenError) -> Result<Option<Vec<Gap>>, NodeError> {
+        tracing::error!("{rot}");
+        let Some(repair) = self.run_blocking(Repair::open_copy).await? else {
+            return Err(rot.into());
+        };
+        tracing::warn!("asks its peers for what is missing, and takes no part until it has that");
+        self.host.route(repair.cluster(), self.slot);
+        let _repairing = self.publish(CopyState::Repairing(Arc::new(repair.service())));
+        tokio::select! {
+            biased; // an ordered stop is not a failure
+            () = self.slot.stopping() => Ok(None),
+            repaired = repair.run() => repaired.map(Some),
+        }
+    }
+
+    /// Serves until the slot is stopped, the copy fails, or its log needs a repair. Then closes the copy.
+    async fn serve(&mut self, node: Arc<JournalCopy>) -> Result<CloseReason, NodeError> {
+        let (alive, closed) = watch::channel(());
+        let open = self.publish(CopyState::Open(Arc::new(OpenCopy::new(
+            node.clone(),
+            self.disk_counters,
+            closed,
+        ))));
+        let result = tokio::select! {
+            biased; // an ordered stop is not a failure, whatever ends with it
+            () = self.slot.stopping() => Ok(CloseReason::Stopped),
+            // An unreadable record also makes Raft fail, and a repair can fix that.
+            error = node.failed() => if node.can_be_repaired() { Ok(CloseReason::ForRepair) } else { Err(error) },
+            rot = node.must_step_aside() => {
+                tracing::warn!(path = %rot.path.display(), "steps aside, to repair what rotted");
+                Ok(CloseReason::ForRepair)
+            }
+            error = self.follow_catalog(&node) => Err(error),
+        };
+        drop((open, alive));
+        let is_clean = node.shutdown().await;
+        self.disk_counters = self.disk_counters + node.disk_counters();
+        match result? {
+            // A Raft instance that has not stopped may cast a vote that the next instance doesn't know of (H5).
+            CloseReason::ForRepair if !is_clean => Err(NodeError::Raft("it did not end in order".into())),
+            closed => Ok(closed),
+        }
+    }
+
+    /// Applies the catalog to the copy: sets its quota, and lets it join its Raft group. The copy of `default` instead passes the catalog
+    /// on to the other copies, after it has set its own quota.
+    async fn follow_catalog(&self, node: &JournalCopy) -> NodeError {
+        let is_default = self.slot.name.is_default();
+        let mut catalogs = if is_default {
+            node.catalog()
+        } else {
+            self.host.catalog.subscribe()
+        };
+        let mut invitations = self.slot.invitation.subscribe();
+        loop {
+            let catalog = catalogs.borrow_and_update().clone();
+            node.usage().quota = catalog.quota(self.slot.number).unwrap_or_default();
+            let identity = node.identity().clone();
+            // A recreated copy has a new node id. It is not among the first voters, so it waits for an invitation (H6).
+            let seed = catalog
+                .journals()
+                .get(&self.slot.number)
+                .and_then(|entry| entry.seed.clone());
+            let seed = seed.filter(|seed| seed.members.iter().any(|member| member.node == identity.node));
+            let seed = seed.or(invitations.borrow_and_update().clone());
+            if is_default {
+                self.host.catalog.send_replace(catalog);
+            } else if let Some(stored_seed) = identity.cluster {
+                self.host.route(stored_seed.cluster, self.slot);
+            } else if let Some(seed) = seed {
+                self.host.route(seed.cluster, self.slot);
+                if let Err(why) = node.join_cluster(seed).await {
+                    return NodeError::Raft(why);
+                }
+                tracing::info!(id = %identity.node, "this node has a new copy of the journal");
+            }
+            tokio::select! {
+                biased; // either is a reason to look again; both senders outlive this loop
+                _ = catalogs.changed() => {}
+                _ = invitations.changed() => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Runs *surveys*: the leader of `default` asks its voters for the state of their copies. It also gives new journals their first voters.
+
+mod plan;
+
+pub(crate) use plan::{MemberSync, Plan, Survey};
+
+use super::Host;
+use crate::admission::Command;
+use crate::host::catalog::CatalogChange;
+use crate::raft::JournalCopy;
+use crate::server::listing;
+use crate::storage::{ClusterMembershipSeed, SeedMember};
+use futures_util::future::join_all;
+use plan::Voter;
+use redoubt_proto::v1::catalog_client::CatalogClient;
+use redoubt_proto::v1::{ListJournalsRequest, ListJournalsResponse};
+use redoubt_types::limits::{GRPC_MESSAGE_BYTES_MAX, HEARTBEAT_INTERVAL};
+use redoubt_types::{BootTime, ClusterId, ReplId};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, watch};
+use tonic::Status;
+
+/// The pause between two surveys while no journal needs a change.
+const SURVEY_EVERY: Duration = Duration::from_secs(5);
+/// The deadline of a voter's response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a new journal waits for the remaining copies, once a majority has one.
+const MISSING_COPY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The survey results that this node has collected as the leader of `default`.
+#[derive(Default)]
+pub(crate) struct Surveys {
+    pub(super) latest: watch::Sender<Option<Arc<Survey>>>,
+    /// For each journal whose membership change is unfinished, the latest progress note from that journal's leader.
+    pub(super) notes: watch::Sender<BTreeMap<u64, String>>,
+    /// Held during a survey, so that an older survey never replaces a newer one.
+    survey_lock: Mutex<()>,
+}
+
+impl Host {
+    /// Lists the journals of the node at `address`.
+    pub(crate) async fn list_journals_at(&self, address: &str) -> Result<ListJournalsResponse, Status> {
+        let mut peer =
+            CatalogClient::new(self.peers.channel(address)).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        let response = self
+            .env
+            .timeout(
+                RESPONSE_TIMEOUT,
+                peer.list_journals(ListJournalsRequest::default()),
+            )
+            .await;
+        Ok(response
+            .map_err(|e| Status::unavailable(e.to_string()))??
+            .into_inner())
+    }
+
+    /// Makes a survey. This needs a quorum to confirm that this node leads `default`, and voters that are not changing. Otherwise it
+    /// returns `None`.
+    pub(crate) async fn survey(&self) -> Option<Arc<Survey>> {
+        let _guard = self.surveys.survey_lock.lock().await;
+        let survey = async {
+            let node = self.default.open_copy().ok()?.node.clone();
+            node.leads().ok()?;
+            node.confirm().await.ok()?;
+            let catalog = node.state().catalog.clone();
+            let requests = node
+                .consensus
+                .settled_voters()?
+                .into_iter()
+                .map(|member| self.poll_voter(&node, member));
+            Some(Arc::new(Survey {
+                catalog,
+                voters: join_all(requests).await,
+            }))
+        };
+        let survey = survey.await;
+        self.surveys.latest.send_replace(survey.clone());
+        survey
+    }
+
+    async fn poll_voter(&self, node: &JournalCopy, member: SeedMember) -> Voter {
+        let is_this_node = node.identity().node == member.node;
+        let response = match is_this_node {
+            true => Some(listing::list_journals(self, node)),
+            false => self.list_journals_at(&member.address).await.ok(),
+        };
+        // Ignore a response with another node id, because another node may listen at that address by now (H6).
+        let response = response.filter(|a| a.node.as_ref().is_some_and(|n| n.node_id == member.node.get()));
+        let journals = response.map(|a| a.journals.into_iter().map(|j| (j.number, j)).collect());
+        Voter { member, journals }
+    }
+
+    /// The latest survey, if this node still leads and the voters are still the same.
+    pub(crate) fn latest_survey(&self) -> Option<Arc<Survey>> {
+        let (survey, copy) = (
+            self.surveys.latest.borrow().clone()?,
+            self.default.open_copy().ok()?,
+        );
+        copy.node.leads().ok()?;
+        let voters = copy.node.consensus.settled_voters()?;
+        voters
+            .iter()
+            .eq(survey.voters.iter().map(|voter| &voter.member))
+            .then_some(survey)
+    }
+
+    /// Describes the progress of a journal's membership change. Returns `None` when it is done.
+    pub(crate) fn members_note(&self, survey: &Survey, number: u64) -> Option<String> {
+        match survey.plan(number) {
+            Plan::Done => None,
+            Plan::Wait(why) => Some(why),
+            Plan::Align(_) => {
+                let note = self.surveys.notes.borrow().get(&number).cloned();
+                Some(note.unwrap_or_else(|| "it waits for its turn".to_owned()))
+            }
+        }
+    }
+}
+
+/// Makes surveys while there are named journals: often while some journal's voters must change, and otherwise rarely.
+pub(crate) async fn run(host: &Host) -> Infallible {
+    let mut catalogs = host.catalog.subscribe();
+    let mut unseeded = BTreeMap::new();
+    loop {
+        drop(catalogs.wait_for(|catalog| !catalog.journals().is_empty()).await);
+        let mut due = host.env.now();
+        if let Some(survey) = host.survey().await {
+            seed(host, &survey, &mut unseeded).await;
+            if survey.unfinished().next().is_none() {
+                due = due.plus(SURVEY_EVERY);
+            }
+        }
+        loop {
+            host.env.sleep(HEARTBEAT_INTERVAL).await;
+            if host.env.now() >= due
+                || catalogs.has_changed().unwrap_or(true)
+                || host.latest_survey().is_none()
+            {
+                break;
+            }
+        }
+    }
+}
+
+/// Proposes first voters for each journal that lacks them. `majority_since` remembers when a majority first had its copies.
+async fn seed(host: &Host, survey: &Survey, majority_since: &mut BTreeMap<u64, BootTime>) {
+    let (env, now) = (&host.env, host.env.now());
+    let Ok(default) = host.default.open_copy() else {
+        return;
+    };
+    let earlier = std::mem::take(majority_since);
+    let mut proposals = Vec::new();
+    for (number, _) in survey
+        .catalog
+        .journals()
+        .iter()
+        .filter(|(_, entry)| entry.seed.is_none())
+    {
+        let Some(members) = survey.first_voters(*number) else {
+            continue;
+        };
+        let began = earlier.get(number).copied().unwrap_or(now);
+        majority_since.insert(*number, began);
+        if (survey.is_complete() && survey.missing_copy_reason(*number).is_none())
+            || now.since(began) >= MISSING_COPY_TIMEOUT
+        {
+            let seed = ClusterMembershipSeed {
+                cluster: ClusterId::new(env.random_bytes()),
+                replid: ReplId::from_random(env.random_bytes()),
+                members,
+            };
+            let command = Command::Catalog(CatalogChange::Seed(*number, seed));
+            proposals.push(default.node.propose_if(|_| Ok::<_, Infallible>(command)));
+        }
+    }
+    // Ignore the results, because the next survey shows which proposals failed.
+    join_all(proposals).await;
+}

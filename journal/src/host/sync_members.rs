@@ -1,0 +1,97 @@
+//! Applies a change of the voters of `default` to the named journals, one journal at a time. It runs on the leader of `default`.
+//!
+//! Nothing is stored. Each step follows from the latest survey (a poll of all voters' copies), so a new leader continues where the old one
+//! stopped. Each journal's own leader takes the steps, under the rules of `raft/members.rs`. A request from an outdated survey can therefore
+//! cost time, but never data.
+
+use super::Host;
+use super::poll_copies::{MemberSync, Plan};
+use crate::raft::describe_status;
+use redoubt_proto::v1::groups_client::GroupsClient;
+use redoubt_proto::v1::{AlignGroupRequest, AlignGroupResponse, JoinGroupRequest, RaftEnvelope};
+use redoubt_types::limits::RPC_DEADLINE;
+use std::convert::Infallible;
+use std::time::Duration;
+use tonic::Status;
+
+/// The pause between two steps.
+const STEP_EVERY: Duration = Duration::from_millis(25);
+/// The deadline of a step. The journal's leader asks its members, and some of them may be dead.
+const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
+/// How long a journal may show no progress before this task moves on to the next journal.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
+/// The longest time that this task spends on one journal before it moves on.
+const TIME_PER_JOURNAL_MAX: Duration = Duration::from_secs(60);
+
+/// After every survey, works on each journal whose voters still differ from those of `default`.
+pub(crate) async fn run(host: &Host) -> Infallible {
+    let mut surveys = host.surveys.latest.subscribe();
+    loop {
+        drop(surveys.changed().await);
+        let Some(survey) = host.latest_survey() else {
+            continue;
+        };
+        let unfinished: Vec<u64> = survey.unfinished().map(|(number, _)| number).collect();
+        host.surveys
+            .notes
+            .send_modify(|notes| notes.retain(|number, _| unfinished.contains(number)));
+        for number in unfinished {
+            sync_journal(host, number).await;
+        }
+    }
+}
+
+async fn sync_journal(host: &Host, number: u64) {
+    let began = host.env.now();
+    let (mut last_note, mut last_progress) = (String::new(), began);
+    while let Some(Plan::Align(alignment)) = host.latest_survey().map(|survey| survey.plan(number)) {
+        let note = match host
+            .env
+            .timeout(STEP_DEADLINE, step(host, number, alignment))
+            .await
+        {
+            Ok(Ok(response)) if response.done => return,
+            Ok(Ok(response)) => response.note,
+            Ok(Err(status)) => describe_status(&status),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        let now = host.env.now();
+        if note != last_note {
+            host.surveys
+                .notes
+                .send_modify(|notes| drop(notes.insert(number, note.clone())));
+            (last_note, last_progress) = (note, now);
+        }
+        if now.since(last_progress) >= STUCK_AFTER || now.since(began) >= TIME_PER_JOURNAL_MAX {
+            return;
+        }
+        host.env.sleep(STEP_EVERY + now.since(last_progress) / 4).await;
+    }
+}
+
+async fn step(host: &Host, number: u64, alignment: MemberSync) -> Result<AlignGroupResponse, Status> {
+    let client_at = |address: &str| GroupsClient::new(host.peers.channel(address));
+    for (address, join) in alignment.joins {
+        let joined = client_at(&address)
+            .join_group(JoinGroupRequest {
+                number,
+                join: Some(join),
+            })
+            .await?;
+        if let Some(why) = joined.into_inner().refused {
+            return Err(Status::unavailable(format!("{address}: {why}")));
+        }
+    }
+    let request = AlignGroupRequest {
+        envelope: Some(RaftEnvelope {
+            cluster_id: alignment.cluster_id,
+            from_node: 0,
+            to_node: alignment.leader.node_id,
+        }),
+        voters: alignment.voters,
+    };
+    Ok(client_at(&alignment.leader.address)
+        .align_group(request)
+        .await?
+        .into_inner())
+}

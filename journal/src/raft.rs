@@ -1,0 +1,36 @@
+//! Runs consensus. It connects openraft to the editlogs below and to the journal's state machine above.
+//!
+//! openraft decides the log, [`crate::admission`] decides admission, and [`crate::storage`] owns the disk. This module guarantees that a
+//! proposal is applied on this node before its result is returned. It also reports a position as confirmed only after a quorum has
+//! responded. Raft's terms and indexes do not leave this module.
+
+pub(crate) mod checkpoint;
+pub(crate) mod config;
+pub(crate) mod consensus;
+mod copy;
+pub(crate) mod election;
+pub(crate) mod index_pages;
+mod log_store;
+pub(crate) mod members;
+pub(crate) mod open;
+pub(crate) mod proposal;
+mod read_index;
+pub(crate) mod state_machine;
+pub(crate) mod transport;
+pub(crate) mod types;
+
+pub use crate::compat::in_raft::*;
+pub use checkpoint::CheckpointEvery;
+#[cfg(any(test, fuzzing))]
+pub(crate) use checkpoint::fuzz as fuzz_checkpoint;
+pub(crate) use checkpoint::{admission_at, event_to_wire};
+pub use config::{MetadataStore, NodeConfig, NodeError, ProposeError};
+pub use copy::JournalCopy;
+pub use members::{Change, ChangeProgress, MEMBERS_MAX, MemberHealth};
+pub(crate) use open::{CopyConfig, NamedJournal};
+pub use proposal::PendingProposal;
+pub use state_machine::{JournalState, Progress, WriterSummary};
+pub(crate) use transport::connections::{Peers, channel};
+pub(crate) use transport::envelope::describe_status;
+pub use transport::service::RaftService;
+pub use types::Peer;

@@ -1,0 +1,227 @@
+//! Builds a copy from its opened directory, and starts its tasks.
+
+use super::JournalCopy;
+use crate::base::commit::{BaseChecker, Compaction};
+use crate::base::fetch::BaseFetcher;
+use crate::base::trim::Trimmer;
+use crate::host::catalog::DEFAULT_NUMBER;
+use crate::raft::checkpoint::{Checkpoint, original_cluster_id};
+use crate::raft::config::{NodeConfig, NodeError};
+use crate::raft::consensus::Consensus;
+use crate::raft::election::heartbeat::Heartbeats;
+use crate::raft::election::leader_transfer::LeaderTransfer;
+use crate::raft::index_pages::Pages;
+use crate::raft::members::MemberChanges;
+use crate::raft::members::address_table::Addresses;
+use crate::raft::members::addresses::AddressKeeper;
+use crate::raft::open::{CopyConfig, OpenDirectory};
+use crate::raft::proposal::Proposer;
+use crate::raft::read_index::QuorumReads;
+use crate::raft::state_machine::{JournalState, StateMachine};
+use crate::raft::transport::calls::Transport;
+use crate::raft::transport::connections::Peers;
+use crate::raft::types::log_id_from_disk;
+use crate::repair::go_offline::RepairTrigger;
+use crate::space::budget::DiskSpace;
+use crate::space::disk_state::Conditions;
+use crate::space::quota::QuotaMeter;
+use redoubt_env::Env;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+
+impl JournalCopy {
+    /// Opens the data directory, and starts Raft if the node belongs to a cluster.
+    ///
+    /// # Errors
+    /// When the directory is locked, damaged below what is known durable, or of an unknown format.
+    pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<JournalCopy>, NodeError> {
+        let copy = CopyConfig::for_default_journal(env, config);
+        let directory = copy.open_directory()?;
+        JournalCopy::start(copy, directory).await
+    }
+
+    /// The part of [`JournalCopy::open`] that does not block.
+    pub(crate) async fn start(
+        copy: CopyConfig,
+        directory: OpenDirectory,
+    ) -> Result<Arc<JournalCopy>, NodeError> {
+        let (env, every) = (&copy.env, copy.config.checkpoint_every);
+        let (storage, recovered) = (&directory.storage, &directory.recovered);
+        let committed = recovered.committed.as_ref().map(log_id_from_disk);
+        let beginning = match &recovered.beginning {
+            None => None,
+            Some(bytes) => Some(Checkpoint::decode(bytes).ok_or(NodeError::Beginning)?),
+        };
+        let began_as = original_cluster_id(beginning.as_ref(), storage).await;
+        let checkpoint = began_as.and_then(|c| Checkpoint::newest(storage, committed, c));
+        let state = JournalState::from_checkpoint(checkpoint.or_else(|| beginning.clone()), every, env);
+        let machine = StateMachine::new(env.clone(), storage.clone(), state, beginning);
+        let node = Arc::new(JournalCopy::assemble(copy, directory, machine));
+        let leadership_task = node
+            .env
+            .spawn(JournalCopy::watch_disk_condition(Arc::downgrade(&node)));
+        let bases = node.env.spawn(JournalCopy::maintain_bases(Arc::downgrade(&node)));
+        let scrub = node.env.spawn(JournalCopy::scrub_bases(Arc::downgrade(&node)));
+        let space_task = node
+            .env
+            .spawn(JournalCopy::watch_free_space(Arc::downgrade(&node)));
+        let address_task = node
+            .env
+            .spawn(JournalCopy::track_addresses(Arc::downgrade(&node)));
+        let stewards = vec![leadership_task, bases, scrub, space_task, address_task];
+        *node.upkeep_tasks.lock().unwrap_or_else(PoisonError::into_inner) = stewards;
+        let seed = node.identity().cluster.clone();
+        if let Some(seed) = seed {
+            node.start_raft(&seed).await?;
+        }
+        Ok(node)
+    }
+
+    /// Creates the copy's jobs. Each job gets only jobs that were created before it.
+    fn assemble(copy: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
+        let (env, config, named) = (copy.env, Arc::new(copy.config), copy.named);
+        let (storage, bases, conditions) = (directory.storage, directory.bases, Conditions::default());
+        let pages = Arc::new(Pages::new(env.clone(), storage.clone(), config.checkpoint_every));
+        let peers = named
+            .as_ref()
+            .map_or_else(|| Peers::new(env.clone()), |named| named.peers.clone());
+        let journal = named.as_ref().map(|named| named.name.clone()).unwrap_or_default();
+        let consensus = Arc::new(Consensus {
+            env: env.clone(),
+            machine: machine.clone(),
+            number: named.as_ref().map_or(DEFAULT_NUMBER, |named| named.number),
+            process_nonce: env.random_nonzero(),
+            identity: Mutex::new(directory.recovered.identity.clone()),
+            addresses: Addresses::default(),
+            raft: watch::Sender::new(None),
+        });
+        let transport = Transport {
+            env: env.clone(),
+            consensus: consensus.clone(),
+            peers: peers.clone(),
+        };
+        let quota = QuotaMeter {
+            env: env.clone(),
+            machine: machine.clone(),
+            storage: storage.clone(),
+            bases: bases.clone(),
+            usage: Mutex::default(),
+        };
+        let space = Arc::new(DiskSpace {
+            env: env.clone(),
+            config: config.clone(),
+            consensus: consensus.clone(),
+            storage: storage.clone(),
+            bases: bases.clone(),
+            conditions: conditions.clone(),
+            quota,
+            disk_needs: copy.disk_needs,
+        });
+        let heartbeats = Arc::new(Heartbeats {
+            env: env.clone(),
+            consensus: consensus.clone(),
+            space: space.clone(),
+            storage: storage.clone(),
+            is_named: named.is_some(),
+            heartbeat_state: Mutex::default(),
+            quiet: watch::Sender::new(false),
+        });
+        let proposer = Arc::new(Proposer {
+            env: env.clone(),
+            consensus: consensus.clone(),
+            space: space.clone(),
+            heartbeats: heartbeats.clone(),
+        });
+        let transfer = Arc::new(LeaderTransfer {
+            env: env.clone(),
+            consensus: consensus.clone(),
+            space: space.clone(),
+            heartbeats: heartbeats.clone(),
+        });
+        let checker = Arc::new(BaseChecker {
+            storage: storage.clone(),
+            pages: pages.clone(),
+            bases: bases.clone(),
+            machine,
+        });
+        JournalCopy {
+            reads: QuorumReads {
+                env: env.clone(),
+                consensus: consensus.clone(),
+                transport: transport.clone(),
+                storage: storage.clone(),
+            },
+            member_changes: MemberChanges {
+                env: env.clone(),
+                consensus: consensus.clone(),
+                transport: transport.clone(),
+                checker: checker.clone(),
+                proposer: proposer.clone(),
+                transfer: transfer.clone(),
+                conditions: conditions.clone(),
+            },
+            addresses: AddressKeeper {
+                env: env.clone(),
+                config: config.clone(),
+                consensus: consensus.clone(),
+                proposer: proposer.clone(),
+                peers: peers.clone(),
+                ends: watch::Sender::new(None),
+            },
+            compaction: Compaction {
+                env: env.clone(),
+                config: config.clone(),
+                consensus: consensus.clone(),
+                transport: transport.clone(),
+                checker: checker.clone(),
+                proposer: proposer.clone(),
+                space: space.clone(),
+                storage: storage.clone(),
+                schedule: Mutex::default(),
+            },
+            fetcher: BaseFetcher {
+                env: env.clone(),
+                consensus: consensus.clone(),
+                bases: bases.clone(),
+                journal: journal.clone(),
+                archive: config.archive.clone(),
+            },
+            trimmer: Trimmer {
+                env: env.clone(),
+                consensus: consensus.clone(),
+                checker: checker.clone(),
+                storage: storage.clone(),
+                pages: pages.clone(),
+                bases: bases.clone(),
+                conditions,
+                retention: config.retention,
+            },
+            repair: RepairTrigger {
+                env: env.clone(),
+                consensus: consensus.clone(),
+                transfer: transfer.clone(),
+                storage: storage.clone(),
+                transport,
+            },
+            is_named: named.is_some(),
+            recovered: directory.recovered,
+            bootstrapping: tokio::sync::Mutex::new(()),
+            start_interrupted: watch::Sender::new(false),
+            genesis: Mutex::new(None),
+            upkeep_tasks: Mutex::default(),
+            env,
+            config,
+            journal,
+            storage,
+            pages,
+            bases,
+            peers,
+            consensus,
+            space,
+            heartbeats,
+            proposer,
+            transfer,
+            checker,
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Runs a copy's background jobs. A task holds the copy only while it works, so a task that sleeps does not keep the copy open.
+
+use super::JournalCopy;
+use crate::base::ReadBaseError;
+use crate::raft::members::addresses::ProbeHistory;
+use redoubt_types::limits::BASE_CHUNK_BYTES;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+/// How often a node checks whether it lacks the journal's base.
+const CHECK_BASES_EVERY: Duration = Duration::from_secs(1);
+/// How often a node checks its free space.
+const CHECK_SPACE_EVERY: Duration = Duration::from_secs(1);
+/// How often a node checks whether the membership has its current address.
+const CHECK_ADDRESS_EVERY: Duration = Duration::from_millis(500);
+
+impl JournalCopy {
+    /// Hands over the leadership whenever the disk's condition requires it, for as long as the node lives.
+    pub(super) async fn watch_disk_condition(node: Weak<JournalCopy>) {
+        while let Some(node) = node.upgrade() {
+            let pause = node.transfer.look().await;
+            node.pause_upkeep(pause).await;
+        }
+    }
+
+    /// Fetches and repairs bases and trims the log, for as long as the node lives.
+    pub(super) async fn maintain_bases(node: Weak<JournalCopy>) {
+        let mut last_logged = String::new();
+        while let Some(node) = node.upgrade() {
+            match node.check_and_trim_bases().await {
+                Ok(()) => last_logged.clear(),
+                // Log each reason once, rather than each attempt.
+                Err(why) if why != last_logged => {
+                    tracing::warn!("{why}");
+                    last_logged = why;
+                }
+                Err(_) => {}
+            }
+            if last_logged.is_empty() {
+                node.pause_upkeep(CHECK_BASES_EVERY).await;
+                continue;
+            }
+            let env = node.env().clone();
+            drop(node);
+            env.sleep(CHECK_BASES_EVERY).await;
+        }
+    }
+
+    /// Rereads all bases periodically, for as long as the node lives. This finds damage while other nodes still have intact copies.
+    pub(super) async fn scrub_bases(node: Weak<JournalCopy>) {
+        while let Some(held) = node.upgrade() {
+            let (env, every) = (held.env().clone(), held.config().storage.scrub_every);
+            let chunks_per_second =
+                (held.config().storage.scrub_bytes_per_second / BASE_CHUNK_BYTES as u64).max(1);
+            let pause = Duration::from_secs(1) / u32::try_from(chunks_per_second).unwrap_or(u32::MAX);
+            drop(held);
+            // Sleep for a random time between half the interval and the whole interval, so that a node's journals do not all read at once.
+            env.sleep(every - every / 2048 * (env.random_nonzero() % 1024) as u32)
+                .await;
+            let bases = node.upgrade().map(|node| node.bases().held().borrow().clone());
+            for base in bases.unwrap_or_default() {
+                for at in (0..base.bytes).step_by(BASE_CHUNK_BYTES) {
+                    let Some(node) = node.upgrade() else { return };
+                    // The read itself records any damage. Skip a base that has been removed.
+                    if let Err(ReadBaseError::NotHeld(_)) = node.read_base(base.name, at).await {
+                        break;
+                    }
+                    drop(node);
+                    env.sleep(pause).await;
+                }
+            }
+        }
+    }
+
+    /// Checks the free space periodically, for as long as the node lives.
+    pub(super) async fn watch_free_space(node: Weak<JournalCopy>) {
+        while let Some(node) = node.upgrade() {
+            if let Err(why) = node.space.check_free_space().await {
+                tracing::warn!("how much room the next base has is not known: {why}");
+            }
+            node.pause_upkeep(CHECK_SPACE_EVERY).await;
+        }
+    }
+
+    /// Keeps the members' addresses up to date for as long as the node lives.
+    pub(super) async fn track_addresses(node: Weak<JournalCopy>) {
+        let mut looks = None;
+        while let Some(node) = node.upgrade() {
+            let looks = looks.get_or_insert_with(|| ProbeHistory::new(node.env.now()));
+            node.addresses.check_addresses(looks).await;
+            // Check often at first: a node with a copied directory must find out before it can stand for election.
+            let pause = if node.consensus.raft().is_ok() {
+                CHECK_ADDRESS_EVERY
+            } else {
+                CHECK_ADDRESS_EVERY / 10
+            };
+            node.pause_upkeep(pause).await;
+        }
+    }
+
+    async fn check_and_trim_bases(&self) -> Result<(), String> {
+        let fetched = self.fetcher.fetch_base().await;
+        let repaired = match &fetched {
+            Err(why) if !redoubt_env::planted::on("h19_trims_without_the_base") => Err(format!(
+                "the journal's base is not here, and no other node gave it: {why}"
+            )),
+            _ => self.fetcher.repair_bases().await,
+        };
+        // Trim even after a failure. The base that can't be repaired may be obsolete, or an obsolete base may take the space that the
+        // journal's base needs.
+        self.trimmer.trim_below_bases().await?;
+        repaired
+    }
+
+    /// Pauses an upkeep task for `pause`, and then for as long as the journal is quiet. `default` is never quiet.
+    async fn pause_upkeep(self: Arc<Self>, pause: Duration) {
+        let (env, mut quiet) = (self.env().clone(), self.heartbeats.quiet.subscribe());
+        drop(self);
+        env.sleep(pause).await;
+        drop(quiet.wait_for(|is_quiet| !is_quiet).await);
+    }
+}

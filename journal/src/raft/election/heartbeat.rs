@@ -1,0 +1,320 @@
+//! Replaces the timers and heartbeats of a named journal's Raft group.
+//!
+//! openraft's ticker is off. Instead each node sends each other node one *shared heartbeat* for all the journals that it leads, and gets
+//! one response per journal. The protobuf messages are `GroupBeat` and `GroupEcho`.
+//!
+//! | event | reaction |
+//! |---|---|
+//! | the response says that the follower is up to date | none: neither side wakes openraft |
+//! | the follower lags, or follows another leader | the leader sends a Raft heartbeat |
+//! | a follower gets no shared heartbeat and no entries | it stands for election (`raft/election/timer.rs`) |
+//! | an idle leader needs to propose | it first sends a Raft heartbeat, without which openraft refuses |
+//!
+//! Shared heartbeats decide only *when* an election happens. No commit, read or lease depends on them, so a wrong heartbeat can cost time
+//! but never data.
+
+use crate::raft::consensus::{Consensus, Raft};
+use crate::raft::election::placement::{Probation, preferred_leaders};
+use crate::raft::election::timer::{ElectionTimer, LEADER_SILENCE_MAX};
+use crate::raft::types::{
+    LogId, TypeConfig, has_joint_majority, log_id_from_disk, log_id_to_wire, vote_to_wire,
+};
+use crate::space::budget::DiskSpace;
+use crate::space::disk_state::Condition;
+use crate::storage::Storage;
+use futures_util::FutureExt;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant, RaftMetrics};
+use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_proto::v1::group_echo::Kind;
+use redoubt_types::limits::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
+use redoubt_types::{BaseName, BootTime, Offset, Quota};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+
+type Metrics = RaftMetrics<TypeConfig>;
+
+/// The maximum age of a quorum's last response when the leader proposes. openraft refuses once that age reaches [`ELECTION_TIMEOUT_MAX`].
+const ACKNOWLEDGED_WITHIN: Duration = ELECTION_TIMEOUT_MAX.saturating_sub(HEARTBEAT_INTERVAL);
+/// How long a journal's background tasks (its upkeep) continue after the last change. After that the journal is *quiet*.
+const QUIET_AFTER: Duration = Duration::from_secs(3);
+/// The upkeep of a quiet journal still runs once per this many ticks.
+const QUIET_UPKEEP_EVERY_TICKS: u64 = 120;
+
+/// The values that a journal's upkeep depends on. Lease renewals change none of them.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Activity {
+    tail: Offset,
+    base: Option<BaseName>,
+    beginning: Offset,
+    membership: Option<LogId>,
+    quota: Quota,
+    is_disk_short: bool,
+}
+
+/// The state that a copy keeps between shared heartbeats.
+#[derive(Debug, Default)]
+pub(crate) struct HeartbeatState {
+    ticks: u64,
+    /// When this copy started, or last led.
+    follows_since: Option<BootTime>,
+    /// The term whose leadership this copy has handed over. The copy sends no more shared heartbeats in that term, so an election follows
+    /// if the successor fails.
+    pub(crate) handed_over_term: Option<u64>,
+    committed_end: u64,
+    election: Option<ElectionTimer>,
+    probation: Probation,
+    activity: Activity,
+    active_at: BootTime,
+}
+
+fn committed_end(metrics: &Metrics) -> u64 {
+    metrics.local_committed.map_or(0, |id| id.index + 1)
+}
+
+fn is_membership_stable(metrics: &Metrics) -> bool {
+    let membership = &metrics.membership_config;
+    membership.membership().get_joint_config().len() == 1
+        && membership.log_id() == metrics.committed_membership_config.log_id()
+}
+
+/// Queues a trigger, unless the Raft group's queue is full. A full queue must not delay the other journals, and a later tick tries again.
+fn trigger_without_waiting(trigger: impl Future) {
+    tokio::task::unconstrained(trigger).now_or_never();
+}
+
+/// Sends and answers a copy's group heartbeats, and starts its elections.
+pub(crate) struct Heartbeats {
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) storage: Storage,
+    /// `false` for the journal `default`, which uses openraft's own timers.
+    pub(crate) is_named: bool,
+    pub(crate) heartbeat_state: Mutex<HeartbeatState>,
+    /// Whether the upkeep tasks may sleep.
+    pub(crate) quiet: watch::Sender<bool>,
+}
+
+impl Heartbeats {
+    pub(crate) fn heartbeat_state(&self) -> MutexGuard<'_, HeartbeatState> {
+        self.heartbeat_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sends_heartbeats(&self, metrics: &Metrics) -> bool {
+        metrics.state.is_leader() && self.heartbeat_state().handed_over_term != Some(metrics.current_term)
+    }
+
+    /// Runs one tick, and must be called every [`HEARTBEAT_INTERVAL`]. If this copy leads, `send` gets each follower's address and
+    /// heartbeat. If this copy stands for election, it decrements `elections_left`.
+    pub(crate) fn heartbeat(&self, elections_left: &mut usize, mut send: impl FnMut(String, v1::GroupBeat)) {
+        let Ok(raft) = self.consensus.raft() else {
+            return self.set_quiet(true);
+        };
+        let (now, metrics) = (self.env.now(), raft.metrics());
+        let metrics = metrics.borrow_watched();
+        if self.sends_heartbeats(&metrics) {
+            let mut heartbeat_state = self.heartbeat_state();
+            heartbeat_state.follows_since = Some(now);
+            // Send the commit of the previous tick, because under load every follower lags slightly.
+            let committed_end =
+                std::mem::replace(&mut heartbeat_state.committed_end, committed_end(&metrics));
+            for (id, peer) in metrics
+                .membership_config
+                .nodes()
+                .filter(|(id, _)| **id != metrics.id)
+            {
+                let heartbeat = v1::GroupBeat {
+                    number: self.consensus.number,
+                    from_node: metrics.id,
+                    to_node: *id,
+                    term: metrics.current_term,
+                    committed_end,
+                    life: self.consensus.process_nonce,
+                };
+                send(self.consensus.address_of(*id, peer), heartbeat);
+            }
+        }
+        let since = *self.heartbeat_state().follows_since.get_or_insert(now);
+        let last_leader_contact = self
+            .consensus
+            .book()
+            .leader_contact_at()
+            .map_or(since, |at| at.max(since));
+        let is_leaderless = now.since(last_leader_contact) >= LEADER_SILENCE_MAX;
+        if !is_leaderless {
+            self.heartbeat_state().election = None;
+        } else if *elections_left > 0 && self.is_election_due(&metrics, last_leader_contact, now) {
+            *elections_left -= 1;
+            trigger_without_waiting(raft.trigger().elect(true));
+        }
+        self.set_quiet(self.is_idle(&metrics, now) && !is_leaderless);
+    }
+
+    fn is_election_due(&self, metrics: &Metrics, last_leader_contact: BootTime, now: BootTime) -> bool {
+        let (mut heartbeat_state, term) = (self.heartbeat_state(), metrics.current_term);
+        let timer = heartbeat_state
+            .election
+            .get_or_insert_with(|| ElectionTimer::new(last_leader_contact, self.rank(metrics), term));
+        timer.is_due(term, now, || self.env.random_nonzero())
+    }
+
+    /// How many followers should stand for election before this one.
+    fn rank(&self, metrics: &Metrics) -> u32 {
+        let voters = preferred_leaders(metrics.membership_config.membership(), self.consensus.number);
+        let before = voters.iter().take_while(|id| **id != metrics.id);
+        before.filter(|id| Some(**id) != metrics.current_leader).count() as u32
+    }
+
+    /// Responds to a leader's shared heartbeat.
+    pub(crate) fn response(&self, heartbeat: &v1::GroupBeat) -> v1::GroupEcho {
+        let Some(raft) = self
+            .consensus
+            .raft()
+            .ok()
+            .filter(|_| self.consensus.identity().node.get() == heartbeat.to_node)
+        else {
+            return v1::GroupEcho::default();
+        };
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let follows =
+            (metrics.current_leader, metrics.current_term) == (Some(heartbeat.from_node), heartbeat.term);
+        if follows {
+            self.consensus
+                .book()
+                .record_leader_contact(self.env.now(), heartbeat.life);
+        }
+        let kind = match follows {
+            false => Kind::Astray,
+            true if committed_end(&metrics) < heartbeat.committed_end => Kind::Behind,
+            true => Kind::Level,
+        };
+        v1::GroupEcho {
+            kind: kind as i32,
+            condition: self.space.condition().to_wire() as i32,
+        }
+    }
+
+    /// Handles a follower's response to a shared heartbeat.
+    pub(crate) fn handle_heartbeat_response(&self, follower: u64, response: v1::GroupEcho) {
+        let (now, kind, condition) = (
+            self.env.now(),
+            response.kind(),
+            Condition::from_wire(response.condition),
+        );
+        if matches!(kind, Kind::Behind | Kind::Level) {
+            self.space
+                .conditions
+                .disks()
+                .record_report(follower, condition, now);
+        }
+        self.heartbeat_state()
+            .probation
+            .record_response(follower, kind == Kind::Level, condition, now);
+        if let (Kind::Astray | Kind::Behind, Ok(raft)) = (kind, self.consensus.raft()) {
+            trigger_without_waiting(raft.trigger().reset_backoff([follower]));
+            trigger_without_waiting(raft.trigger().heartbeat());
+        }
+    }
+
+    /// Returns the denial of a pre-vote, if shared heartbeats show that there is a leader. openraft does not see those heartbeats, and
+    /// would let any restarted node depose the leader of an idle journal.
+    pub(crate) fn deny_pre_vote(&self, raft: &Raft) -> Option<v1::RaftVoteResponse> {
+        if !self.is_named {
+            return None;
+        }
+        let (now, metrics) = (self.env.now(), raft.metrics());
+        let metrics = metrics.borrow_watched();
+        let is_recent = |ago: Option<Duration>| ago.is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
+        let has_leader = if self.sends_heartbeats(&metrics) {
+            let configs = metrics.membership_config.membership().get_joint_config();
+            has_joint_majority(configs, |id| {
+                id == metrics.id || is_recent(self.space.conditions.disks().last_report(id, now))
+            })
+        } else {
+            is_recent(self.consensus.book().leader_contact_at().map(|at| now.since(at)))
+        };
+        has_leader.then(|| v1::RaftVoteResponse {
+            vote: Some(vote_to_wire(&metrics.vote)),
+            granted: false,
+            last: self
+                .storage
+                .last_log_id()
+                .map(|id| log_id_to_wire(&log_id_from_disk(&id))),
+            refused: None,
+        })
+    }
+
+    /// Makes an idle leader send a Raft heartbeat, and waits briefly for a quorum. If no quorum responds, openraft refuses the next
+    /// proposal.
+    pub(crate) async fn wake(&self) {
+        let Some(raft) = self.is_named.then(|| self.consensus.raft()).and_then(Result::ok) else {
+            return;
+        };
+        let is_idle_leader = |metrics: &Metrics| {
+            let acknowledged = metrics
+                .last_quorum_acked
+                .map(|at| Instant::elapsed(&at.into_inner()));
+            // If entries are in flight, the Raft group is slow rather than idle, and a heartbeat would queue behind those entries.
+            metrics.state.is_leader()
+                && metrics.last_log_index < Some(committed_end(metrics))
+                && acknowledged.is_none_or(|ago| ago >= ACKNOWLEDGED_WITHIN)
+                && metrics.membership_config.voter_ids().any(|id| id != metrics.id)
+        };
+        let mut metrics = raft.metrics();
+        if !is_idle_leader(&metrics.borrow_watched()) || raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        let woken =
+            async { while is_idle_leader(&metrics.borrow_watched()) && metrics.changed().await.is_ok() {} };
+        let _in_time = self.env.timeout(HEARTBEAT_INTERVAL, woken).await;
+    }
+
+    /// The voter that should lead instead of this copy, if there is one.
+    pub(crate) fn better_leader(&self) -> Option<u64> {
+        let (now, metrics) = (self.env.now(), self.consensus.raft().ok()?.metrics());
+        let metrics = metrics.borrow_watched();
+        if !self.sends_heartbeats(&metrics) || !is_membership_stable(&metrics) {
+            return None;
+        }
+        let voters = preferred_leaders(metrics.membership_config.membership(), self.consensus.number);
+        let mut preferred = voters.into_iter().take_while(|id| *id != metrics.id);
+        preferred.find(|id| self.heartbeat_state().probation.take_if_eligible(*id, now))
+    }
+
+    /// Whether the journal's upkeep has nothing to do.
+    fn is_idle(&self, metrics: &Metrics, now: BootTime) -> bool {
+        let activity = {
+            let state = self.consensus.state();
+            Activity {
+                tail: state.admission.position().pending_end,
+                base: state.admission.base().map(|base| base.name),
+                beginning: state.beginning(),
+                membership: *metrics.membership_config.log_id(),
+                quota: self.space.quota.usage().quota,
+                is_disk_short: self.space.disk_needs.is_short(),
+            }
+        };
+        let is_well = is_membership_stable(metrics)
+            && self.space.condition() == Condition::Well
+            && self.space.quota.usage().admits_data().is_ok()
+            && !self.consensus.book().has_moved();
+        let mut heartbeat_state = self.heartbeat_state();
+        heartbeat_state.ticks += 1;
+        if !is_well || heartbeat_state.activity != activity {
+            (heartbeat_state.activity, heartbeat_state.active_at) = (activity, now);
+        }
+        now.since(heartbeat_state.active_at) >= QUIET_AFTER
+            && !(heartbeat_state.ticks + self.consensus.number).is_multiple_of(QUIET_UPKEEP_EVERY_TICKS)
+    }
+
+    fn set_quiet(&self, is_quiet: bool) {
+        self.quiet
+            .send_if_modified(|previous| std::mem::replace(previous, is_quiet) != is_quiet);
+    }
+}

@@ -1,0 +1,271 @@
+//! Rebuilds older parts of the index, which maps offsets to log entries, for readers that begin in the past.
+//!
+//! A *page* is the index between two checkpoints. It is not stored, but rebuilt by replaying the log between those checkpoints. Those
+//! records must be read and verified anyway, and a second copy on disk could disagree with them. A few pages stay in memory, so that
+//! readers at similar positions share them. The rest of the journal takes no memory, however long it is.
+
+use super::checkpoint::{Checkpoint, CheckpointEvery};
+use super::state_machine::{JournalState, StateMachine};
+use super::types::entry_from_disk;
+use crate::admission::{EntryIndex, IndexEntry, Seek};
+use crate::storage::{ReadError, Storage};
+use crate::workers::{RecurringJob, TimeSlice};
+use redoubt_env::Env;
+use redoubt_types::ClusterId;
+use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The maximum number of pages in memory. Each covers [`CheckpointEvery`] entries, so with small entries the pages take 12 MiB in all.
+const PAGES_MAX: usize = 8;
+/// The longest time that a page stays in memory. A reader that still needs it rebuilds it.
+const PAGES_EXPIRE_AFTER: Duration = Duration::from_secs(60);
+
+/// The index between two checkpoints.
+#[derive(Debug)]
+struct Page {
+    index: EntryIndex,
+    /// The log index after its last entry.
+    ends_at: u64,
+}
+
+impl Page {
+    /// Copies the index of `state`, which covers all entries since the second-last checkpoint.
+    fn from_state(state: &JournalState) -> Self {
+        Page {
+            index: state.index.clone(),
+            ends_at: state.next_index(),
+        }
+    }
+
+    /// Returns up to `entries_max` entries from `seek` on. The list is empty if this page has no more. Returns `None` if `seek` lies in another
+    /// page.
+    fn read(&self, seek: Seek, entries_max: usize) -> Option<Vec<IndexEntry>> {
+        let found = self.index.read(seek, entries_max)?;
+        let is_in_page = match seek {
+            Seek::Log(index) => index < self.ends_at,
+            Seek::Offset(_) => !found.is_empty(),
+        };
+        is_in_page.then_some(found)
+    }
+}
+
+/// Builds pages and caches the latest ones.
+pub(crate) struct Pages {
+    env: Env,
+    storage: Storage,
+    checkpoint_every: CheckpointEvery,
+    /// The cached pages, most recently used first.
+    recent: Arc<Mutex<VecDeque<Arc<Page>>>>,
+    /// Empties `recent`.
+    expiry: RecurringJob,
+    /// Allows one build at a time. Readers that need the same page wait for it.
+    build_lock: tokio::sync::Mutex<()>,
+}
+
+impl Pages {
+    pub(crate) fn new(env: Env, storage: Storage, every: CheckpointEvery) -> Self {
+        let recent = Arc::new(Mutex::new(VecDeque::new()));
+        let (expiry, pages) = (RecurringJob::new(&env), recent.clone());
+        let expire = move || {
+            pages.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            None
+        };
+        if let Err(error) = expiry.assign(expire) {
+            tracing::warn!(%error, "no thread can be started: pages of the index stay in memory");
+        }
+        Pages {
+            env,
+            storage,
+            checkpoint_every: every,
+            recent,
+            expiry,
+            build_lock: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
+    /// yet. `machine` is the live state, whose index has the newest entries.
+    ///
+    /// # Errors
+    /// When the index must be rebuilt from records that can't be read.
+    pub(crate) async fn read(
+        &self,
+        machine: &StateMachine,
+        mut seek: Seek,
+        entries_max: usize,
+    ) -> Result<Vec<IndexEntry>, ReadError> {
+        loop {
+            let (end, cluster) = {
+                let state = machine.state();
+                if let Some(found) = state.index.read(seek, entries_max) {
+                    return Ok(found);
+                }
+                // The live index begins at a checkpoint, so no transaction spans that boundary.
+                (state.index.begins_at(), state.admission.cluster())
+            };
+            let page = self.find_or_build_page(machine, seek, end, cluster).await?;
+            match page.read(seek, entries_max) {
+                Some(found) if !found.is_empty() => return Ok(found),
+                // The rest of this page has only renewals.
+                Some(_) => seek = Seek::Log(page.ends_at),
+                None => return Err(ReadError::NotFound { index: page.ends_at }),
+            }
+        }
+    }
+
+    fn recent(&self) -> MutexGuard<'_, VecDeque<Arc<Page>>> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn find(&self, seek: Seek) -> Option<Arc<Page>> {
+        let mut recent = self.recent();
+        let at = recent.iter().position(|p| p.read(seek, 1).is_some())?;
+        let page = recent.remove(at)?;
+        recent.push_front(page.clone());
+        Some(page)
+    }
+
+    async fn find_or_build_page(
+        &self,
+        machine: &StateMachine,
+        seek: Seek,
+        end: u64,
+        cluster: Option<ClusterId>,
+    ) -> Result<Arc<Page>, ReadError> {
+        if let Some(page) = self.find(seek) {
+            return Ok(page);
+        }
+        let _one_at_a_time = self.build_lock.lock().await;
+        if let Some(page) = self.find(seek) {
+            return Ok(page);
+        }
+        let page = Arc::new(self.build_page(machine, seek, end, cluster).await?);
+        let mut recent = self.recent();
+        recent.push_front(page.clone());
+        recent.truncate(PAGES_MAX);
+        self.expiry.wake_within(PAGES_EXPIRE_AFTER);
+        Ok(page)
+    }
+
+    /// Returns the state at the newest checkpoint before `seek`, or at the log's beginning.
+    fn state_before(
+        &self,
+        machine: &StateMachine,
+        seek: Seek,
+        cluster: Option<ClusterId>,
+    ) -> Result<JournalState, ReadError> {
+        let checkpoint = cluster.and_then(|c| Checkpoint::before(&self.storage, seek, c));
+        if checkpoint.is_some() {
+            return Ok(JournalState::from_checkpoint(
+                checkpoint,
+                self.checkpoint_every,
+                &self.env,
+            ));
+        }
+        let Some(trimmed) = self.storage.trimmed() else {
+            return Ok(JournalState::from_checkpoint(
+                None,
+                self.checkpoint_every,
+                &self.env,
+            ));
+        };
+        // A trim may be about to move the beginning. A reader of the trimmed part then finds out at its next step.
+        let beginning = machine.beginning().filter(|b| {
+            b.applied.index == trimmed.index
+                && match seek {
+                    Seek::Log(index) => index > trimmed.index,
+                    Seek::Offset(offset) => offset >= b.admission_state.tail,
+                }
+        });
+        let beginning = beginning.ok_or(ReadError::NotFound { index: trimmed.index })?;
+        Ok(JournalState::from_checkpoint(
+            Some(Checkpoint::clone(&beginning)),
+            self.checkpoint_every,
+            &self.env,
+        ))
+    }
+
+    /// Finds the first of the entries `from..=to` that does not begin inside a transaction, and returns the state before it. Returns `None`
+    /// if there is no such entry.
+    ///
+    /// # Errors
+    /// When the log can't be read up to there, or does not reach back to `from`.
+    pub(crate) async fn first_boundary(
+        &self,
+        machine: &StateMachine,
+        from: u64,
+        to: u64,
+    ) -> Result<Option<Checkpoint>, ReadError> {
+        let cluster = machine.state().admission.cluster();
+        let mut state = self.state_before(machine, Seek::Log(from), cluster)?;
+        let mut slice = TimeSlice::new(&self.env);
+        let mut records = VecDeque::new();
+        loop {
+            let next = state.next_index();
+            if next >= from
+                && let (Some(applied), Some(admission_state)) = (state.applied, state.admission.snapshot())
+            {
+                return Ok(Some(Checkpoint {
+                    applied,
+                    membership: state.membership,
+                    admission_state,
+                    catalog: state.catalog,
+                }));
+            }
+            if next >= to {
+                return Ok(None);
+            }
+            let unreadable = |e: io::Error| ReadError::Io {
+                index: next,
+                message: e.to_string(),
+            };
+            if records.is_empty() {
+                records.extend(self.storage.read(next, to, RAFT_BATCH_BYTES_MAX as u64).await?);
+            }
+            let record = records.pop_front().ok_or(ReadError::NotFound { index: next })?;
+            slice.yield_if_used_up().await;
+            let entry = entry_from_disk(record).map_err(unreadable)?;
+            state.apply(&entry, &self.env).map_err(unreadable)?;
+        }
+    }
+
+    /// Builds the page for `seek` by replaying the log from the preceding checkpoint, up to `end` at most. It also recreates the missing
+    /// checkpoints that it passes.
+    async fn build_page(
+        &self,
+        machine: &StateMachine,
+        seek: Seek,
+        end: u64,
+        cluster: Option<ClusterId>,
+    ) -> Result<Page, ReadError> {
+        let mut state = self.state_before(machine, seek, cluster)?;
+        let mut slice = TimeSlice::new(&self.env);
+        while state.next_index() < end {
+            let next = state.next_index();
+            let unreadable = |e: io::Error| ReadError::Io {
+                index: next,
+                message: e.to_string(),
+            };
+            let left = state.until_checkpoint();
+            let end = end.min(next.saturating_add(left.entries));
+            let bytes = left.bytes.min(RAFT_BATCH_BYTES_MAX as u64);
+            for record in self.storage.read(next, end, bytes).await? {
+                slice.yield_if_used_up().await;
+                let entry = entry_from_disk(record).map_err(unreadable)?;
+                state.apply(&entry, &self.env).map_err(unreadable)?;
+                let Some(checkpoint) = state.checkpoint() else {
+                    continue;
+                };
+                let page = Page::from_state(&state);
+                if page.read(seek, 1).is_some() {
+                    return Ok(page);
+                }
+                checkpoint.save(&self.storage);
+            }
+        }
+        Ok(Page::from_state(&state))
+    }
+}

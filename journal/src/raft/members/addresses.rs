@@ -1,0 +1,529 @@
+//! Tracks the members' addresses. A member is known by its identity, so it stays the same member when its address changes.
+//!
+//! Suppose journal-2 restarts with another `--listen`. Its peers would keep calling the old address, and it would wait for them for ever.
+//! So it calls each peer (`Meet`) with its identity and its new address:
+//!
+//! 1. The peer calls back at the new address, and accepts that address only if the same process answers there.
+//! 2. The peer also calls the old address. If another process answers there under the same identity, the data directory was copied. Two
+//!    nodes that share one vote can elect two leaders (H5, H6). The peer reports this, and the caller exits. The first call precedes the
+//!    first election, so the caller exits before it becomes a candidate.
+//! 3. From then on the peer uses the new address. Every other request names the node id that it is for, so a wrong address costs time but
+//!    never produces a vote.
+//! 4. A node's directory may have been copied while the node was paused. Its address has not changed, so no peer would check it. If the
+//!    node is a follower, it then hears from no leader and calls its peers. A leader calls its peers periodically.
+//! 5. The leader writes the new address into the membership, for the nodes that got no call. The member stops calling once its own log has
+//!    that entry.
+//!
+//! A member that finds no leader uses the same call to ask the others for all addresses. If all members moved at once, none can find
+//! another, so `--peers` must supply a first address.
+
+use crate::raft::config::NodeConfig;
+use crate::raft::consensus::{Consensus, Raft};
+use crate::raft::members::address_table::LOST_AFTER;
+use crate::raft::proposal::Proposer;
+use crate::raft::transport::connections::Peers;
+use crate::raft::transport::envelope::{describe_status, envelope};
+use crate::raft::types::StoredMembership;
+use futures_util::future::join_all;
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, ClusterId, NodeId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How often a leader asks the others whether another process has its identity.
+const DUPLICATE_CHECK_EVERY: Duration = Duration::from_secs(5);
+/// The minimum time between two different log messages about unreachable members.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+/// After this many successive checks, a leader assumes that a half-done membership change was abandoned, and finishes it.
+const FINISH_CHANGE_AFTER_CHECKS: u32 = 10;
+/// The deadline of the call that verifies an address.
+const CALL_BACK_DEADLINE: Duration = Duration::from_millis(1000);
+/// If an address is silent this long, a paused process may be there. A refused connection does not count as silence.
+const SILENT_AFTER: Duration = Duration::from_millis(900);
+/// The deadline of `Meet`. The other side calls two addresses before it responds.
+const MEET_DEADLINE: Duration = RPC_DEADLINE.saturating_add(CALL_BACK_DEADLINE);
+/// The identity that this process presents in its calls.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) env: Env,
+    pub(crate) cluster: ClusterId,
+    pub(crate) me: NodeId,
+    pub(crate) name: String,
+    pub(crate) address: String,
+    /// A random number that distinguishes two processes with the same identity.
+    pub(crate) process_nonce: u64,
+}
+
+/// A response to `Meet`: the responder and the members that it knows.
+pub(crate) struct MeetResponse {
+    pub(crate) from: v1::Member,
+    process_nonce: u64,
+    pub(crate) members: Vec<v1::Member>,
+    /// Whether the responder's membership lacks the caller.
+    caller_is_unknown: bool,
+    /// The reason why the caller's address was refused.
+    refused: Option<String>,
+    /// Whether another running process has the caller's identity.
+    is_duplicate: bool,
+}
+
+/// The reason why a caller's address is refused.
+struct AddressRefusal {
+    why: String,
+    /// Another process has the same identity.
+    is_duplicate: bool,
+}
+
+impl AddressRefusal {
+    fn because(why: String) -> Self {
+        AddressRefusal {
+            why,
+            is_duplicate: false,
+        }
+    }
+}
+
+impl Caller {
+    /// Calls the node `to` at `address`. If `to` is `None`, any node of the cluster may respond. With `announces_address`, the call also announces this
+    /// node's address.
+    ///
+    /// # Errors
+    /// When the wanted node does not respond there.
+    pub(crate) async fn call(
+        &self,
+        peers: &Peers,
+        to: Option<u64>,
+        address: &str,
+        announces_address: bool,
+    ) -> Result<MeetResponse, String> {
+        let request = v1::RaftMeetRequest {
+            envelope: Some(envelope(self.cluster, self.me, to.unwrap_or(0))),
+            caller: announces_address.then(|| v1::Member {
+                node_id: self.me.get(),
+                name: self.name.clone(),
+                address: self.address.clone(),
+            }),
+            life: self.process_nonce,
+        };
+        let deadline = if announces_address {
+            MEET_DEADLINE
+        } else {
+            CALL_BACK_DEADLINE
+        };
+        let response = self
+            .env
+            .timeout(deadline, peers.shared_client(address).meet(request))
+            .await;
+        let response = response.map_err(|e| e.to_string())?;
+        let response = response.map_err(|status| describe_status(&status))?.into_inner();
+        let from = response
+            .from
+            .filter(|from| to.is_none_or(|to| from.node_id == to));
+        match (from, response.refused) {
+            (Some(from), refused) => Ok(MeetResponse {
+                from,
+                process_nonce: response.life,
+                members: response.members,
+                caller_is_unknown: response.stranger,
+                refused,
+                is_duplicate: response.twin,
+            }),
+            (None, refused) => Err(refused.unwrap_or_else(|| "another node answers there".to_owned())),
+        }
+    }
+
+    /// Builds this node's response to a call. `members` are the members that it knows, with their current addresses.
+    pub(crate) fn build_response(
+        &self,
+        members: Vec<v1::Member>,
+        caller_is_unknown: bool,
+    ) -> v1::RaftMeetResponse {
+        v1::RaftMeetResponse {
+            from: Some(v1::Member {
+                node_id: self.me.get(),
+                name: self.name.clone(),
+                address: self.address.clone(),
+            }),
+            life: self.process_nonce,
+            members,
+            stranger: caller_is_unknown,
+            ..Default::default()
+        }
+    }
+
+    /// Verifies the new address of member `member`, whose known address is `old_address`. Returns whether `old_address` was silent, which means that a
+    /// paused process may still be there.
+    ///
+    /// # Errors
+    /// When the new address is unreachable, or another process has the same identity.
+    async fn verify(
+        &self,
+        peers: &Peers,
+        member: &v1::Member,
+        process_nonce: u64,
+        old_address: &str,
+    ) -> Result<bool, AddressRefusal> {
+        let (name, address) = (&member.name, &member.address);
+        let at_new_address = self.call(peers, Some(member.node_id), address, false);
+        let at_old_address = async {
+            let call = self.call(peers, Some(member.node_id), old_address, false);
+            match old_address == address {
+                true => Ok(None),
+                false => self.env.timeout(SILENT_AFTER, call).await.map(Result::ok),
+            }
+        };
+        let (at_new_address, at_old_address) = tokio::join!(at_new_address, at_old_address);
+        let (is_silent, at_old_address) = (at_old_address.is_err(), at_old_address.ok().flatten());
+        let is_other = |met: &&MeetResponse| met.process_nonce != process_nonce;
+        let other = at_new_address
+            .as_ref()
+            .ok()
+            .filter(is_other)
+            .map(|_| address.as_str());
+        let other = other.or_else(|| at_old_address.as_ref().filter(is_other).map(|_| old_address));
+        if let Some(at) = other
+            && !redoubt_env::planted::on("h06_copied_directory")
+        {
+            let why = format!(
+                "{name} runs at {at} too: one of the two has a copy of the other's data directory, and one must end"
+            );
+            return Err(AddressRefusal {
+                why,
+                is_duplicate: true,
+            });
+        }
+        match at_new_address {
+            Ok(_) => Ok(is_silent),
+            Err(why) => Err(AddressRefusal::because(format!(
+                "{name} can't be reached at {address}: {why}"
+            ))),
+        }
+    }
+}
+
+/// The state that a node keeps between its periodic address checks.
+pub(crate) struct ProbeHistory {
+    /// When the checks began.
+    since: BootTime,
+    /// When the node, as leader, last asked whether another process has its identity.
+    last_duplicate_check: Option<BootTime>,
+    /// The number of successive checks that saw a half-done membership change.
+    unfinished_change_checks: u32,
+    /// The last logged message, and its time.
+    last_logged: Option<(String, BootTime)>,
+}
+
+impl ProbeHistory {
+    pub(crate) fn new(since: BootTime) -> Self {
+        ProbeHistory {
+            since,
+            last_duplicate_check: None,
+            unfinished_change_checks: 0,
+            last_logged: None,
+        }
+    }
+
+    /// Logs `text` unless it repeats the last message. The rate is limited, since timeouts and refused connections may alternate.
+    fn log_warning(&mut self, text: String, now: BootTime) {
+        let should_log =
+            |(last_logged, at): &(String, BootTime)| *last_logged != text && now.since(*at) >= LOG_EVERY;
+        if self.last_logged.as_ref().is_none_or(should_log) {
+            tracing::warn!("{text}");
+            self.last_logged = Some((text, now));
+        }
+    }
+}
+
+/// Announces this node's address, verifies the addresses of the others, and writes changes into the membership.
+pub(crate) struct AddressKeeper {
+    pub(crate) env: Env,
+    pub(crate) config: Arc<NodeConfig>,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) proposer: Arc<Proposer>,
+    pub(crate) peers: Peers,
+    /// The reason why this process must stop acting as the node.
+    pub(crate) ends: watch::Sender<Option<String>>,
+}
+
+impl AddressKeeper {
+    /// Returns this node's identity for calls, or `None` before bootstrap.
+    fn caller(&self) -> Option<Caller> {
+        let identity = self.consensus.identity();
+        Some(Caller {
+            env: self.env.clone(),
+            cluster: identity.cluster.as_ref()?.cluster,
+            me: identity.node,
+            name: identity.name.clone(),
+            address: self.config.address.clone(),
+            process_nonce: self.consensus.process_nonce,
+        })
+    }
+
+    pub(crate) async fn check_addresses(&self, history: &mut ProbeHistory) {
+        let (Ok(raft), Some(caller)) = (self.consensus.raft(), self.caller()) else {
+            return;
+        };
+        let me = caller.me.get();
+        let (stored, committed, leader) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let committed =
+                metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
+            (
+                metrics.membership_config.clone(),
+                committed,
+                metrics.current_leader,
+            )
+        };
+        let membership = stored.membership();
+        let now = self.env.now();
+        // openraft names the last leader that it voted for, even if that leader no longer reaches this node.
+        let last_leader_contact = {
+            let mut book = self.consensus.book();
+            book.apply_membership(membership);
+            book.last_leader_contact.map_or(history.since, |(at, _)| at)
+        };
+        let is_lost = now.since(last_leader_contact) >= LOST_AFTER;
+        let listed = membership.get_node(&me);
+        let moved = listed.is_some_and(|peer| peer.address != caller.address);
+        if leader == Some(me) {
+            if moved {
+                self.consensus.book().record_address(me, &caller.address);
+            }
+            let is_due = history
+                .last_duplicate_check
+                .is_none_or(|at| now.since(at) >= DUPLICATE_CHECK_EVERY);
+            let ask = async {
+                if is_due {
+                    self.is_reachable_by_peer(&caller).await;
+                }
+            };
+            if is_due {
+                history.last_duplicate_check = Some(now);
+            }
+            let (led, ()) = tokio::join!(self.update_membership(&raft, &stored, committed, history), ask);
+            if let Err(why) = led {
+                history.log_warning(
+                    format!("the membership is not brought up to date yet: {why}"),
+                    now,
+                );
+            }
+        } else if moved || is_lost {
+            self.announce_address(&caller, moved, history).await;
+        } else {
+            history.last_logged = None;
+        }
+    }
+
+    /// Writes changed addresses into the membership, and finishes an interrupted membership change. Only the leader calls this.
+    async fn update_membership(
+        &self,
+        raft: &Raft,
+        stored: &StoredMembership,
+        committed: bool,
+        history: &mut ProbeHistory,
+    ) -> Result<(), String> {
+        let configs = stored.membership().get_joint_config();
+        if configs.len() > 1 {
+            history.unfinished_change_checks += 1;
+            if !committed || history.unfinished_change_checks < FINISH_CHANGE_AFTER_CHECKS {
+                return Ok(());
+            }
+            history.unfinished_change_checks = 0;
+            tracing::info!("finishes a change of members that was cut short");
+            let voters = configs.last().cloned().unwrap_or_default();
+            return self
+                .proposer
+                .write_members(raft, stored, voters, false)
+                .await
+                .map_err(|e| e.to_string());
+        }
+        history.unfinished_change_checks = 0;
+        let mut moved = self.consensus.book().moved_members();
+        if !committed || moved.is_empty() {
+            return Ok(());
+        }
+        // An address learned from others may be outdated, so write it only if the member responds there.
+        let caller = self.caller().ok_or("this node belongs to no cluster")?;
+        let me = caller.me.get();
+        let caller = &caller;
+        let checks = moved.iter().map(|(id, peer)| async move {
+            let is_reachable = match *id == me {
+                true => self.is_reachable_by_peer(caller).await,
+                false => {
+                    let met = caller.call(&self.peers, Some(*id), &peer.address, false).await;
+                    met.is_ok()
+                }
+            };
+            is_reachable.then_some(*id)
+        });
+        let reachable: BTreeSet<u64> = join_all(checks).await.into_iter().flatten().collect();
+        moved.retain(|id, _| reachable.contains(id));
+        if moved.is_empty() {
+            return Ok(());
+        }
+        let descriptions: Vec<String> = moved
+            .values()
+            .map(|p| format!("{} is at {}", p.name, p.address))
+            .collect();
+        let written = self
+            .proposer
+            .write_members(raft, stored, ChangeMembers::SetNodes(moved), true)
+            .await;
+        written.map_err(|e| e.to_string())?;
+        tracing::info!("the membership says so by now: {}", descriptions.join(", "));
+        Ok(())
+    }
+
+    /// Whether another member can reach this node at its announced address. A leader can't check that alone. If no other member could reach
+    /// the address, the cluster would lose this node at the next leader change.
+    async fn is_reachable_by_peer(&self, caller: &Caller) -> bool {
+        let others = self.consensus.other_members();
+        let called = others.map(|(id, peer)| async move {
+            let address = self.consensus.address_of(id.get(), &peer);
+            let met = caller.call(&self.peers, Some(id.get()), &address, true).await;
+            if let Ok(met) = &met {
+                self.exit_if_duplicate(met);
+            }
+            met.is_ok_and(|met| met.refused.is_none())
+        });
+        let found = join_all(called).await;
+        found.is_empty() || found.contains(&true)
+    }
+
+    /// Ends this process if another running process has its identity.
+    fn exit_if_duplicate(&self, met: &MeetResponse) {
+        if let Some(refused) = met.refused.as_ref().filter(|_| met.is_duplicate) {
+            self.ends.send_replace(Some(refused.clone()));
+        }
+    }
+
+    /// Announces this node's address to all other members and to `--peers`, and learns their addresses.
+    async fn announce_address(&self, caller: &Caller, moved: bool, history: &mut ProbeHistory) {
+        let members = self.consensus.other_members();
+        let members = members.map(|(id, peer)| (Some(id.get()), peer.name, peer.address));
+        let named = self.config.peers.iter().filter(|at| **at != caller.address);
+        let named = named.map(|at| (None, at.clone(), at.clone()));
+        let called = members.chain(named).map(|(id, name, address)| async move {
+            let met = caller.call(&self.peers, id, &address, true).await;
+            if let Ok(met) = &met {
+                // Exit at once, because the other responses may take long and this node may soon start an election.
+                self.exit_if_duplicate(met);
+            }
+            (name, address, met)
+        });
+        let responses = join_all(called).await;
+        let answered = responses.iter().filter_map(|(_, _, met)| met.as_ref().ok());
+        let found: BTreeSet<u64> = answered.map(|met| met.from.node_id).collect();
+        let mut why = Vec::new();
+        for (name, address, met) in responses {
+            match met {
+                Ok(met) => {
+                    {
+                        let mut book = self.consensus.book();
+                        book.record_address(met.from.node_id, &address);
+                        let me = caller.me.get();
+                        let lost = |id: u64| id != me && !found.contains(&id);
+                        for other in met.members.iter().filter(|m| lost(m.node_id)) {
+                            book.record_address(other.node_id, &other.address);
+                        }
+                    }
+                    if met.caller_is_unknown {
+                        why.push(format!("{name}: this node is no member any more"));
+                    }
+                    if let Some(refused) = met.refused {
+                        why.push(format!("{name}: {refused}"));
+                    }
+                }
+                Err(e) => why.push(format!("{name} ({address}): {e}")),
+            }
+        }
+        let problem = if moved {
+            "does not know yet that this node listens at"
+        } else {
+            "was not found from"
+        };
+        if why.is_empty() {
+            history.last_logged = None;
+        } else {
+            let text = format!("the cluster {problem} {}: {}", caller.address, why.join("; "));
+            history.log_warning(text, self.env.now());
+        }
+    }
+
+    /// Whether member `id` is the leader and has reached this node recently, from a process other than `process_nonce`.
+    fn is_led_by(&self, id: u64, process_nonce: u64) -> bool {
+        let Ok(raft) = self.consensus.raft() else {
+            return false;
+        };
+        let leader = raft.metrics().borrow_watched().current_leader;
+        let (book, now) = (self.consensus.book(), self.env.now());
+        leader == Some(id)
+            && book.has_recent_leader_contact(now)
+            && book
+                .last_leader_contact
+                .is_some_and(|(_, led)| led != process_nonce)
+    }
+
+    /// Handles `Meet`: verifies and records the caller's address, and returns the members.
+    ///
+    /// # Errors
+    /// When the call is not for this node.
+    pub(crate) async fn met(&self, request: v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
+        let caller = self.caller().ok_or("this node belongs to no cluster yet")?;
+        let envelope = request.envelope.ok_or("field `envelope` is missing")?;
+        let cluster = caller.cluster.to_string();
+        if envelope.cluster_id != cluster {
+            let mut why = format!(
+                "{} is of cluster {cluster}, not of {}",
+                caller.name, envelope.cluster_id
+            );
+            // The caller lists this node as a member. This node may have been a member until it was recovered as a new cluster
+            // (`recover.rs`).
+            if envelope.to_node == caller.me.get() {
+                why += ". If that one was given up (redoubt recover), none of its nodes may run on its old directory";
+            }
+            return Err(why);
+        }
+        if envelope.to_node != 0 && envelope.to_node != caller.me.get() {
+            return Err(format!("{} ({}) answers here", caller.name, caller.me));
+        }
+        let members = self.consensus.members();
+        let known = members.iter().find(|(id, _)| id.get() == envelope.from_node);
+        let wire = members.iter().map(|(id, peer)| v1::Member {
+            node_id: id.get(),
+            name: peer.name.clone(),
+            address: peer.address.clone(),
+        });
+        let caller_is_unknown = known.is_none() && !members.is_empty();
+        let mut answer = caller.build_response(wire.collect(), caller_is_unknown);
+        let announced = request
+            .caller
+            .filter(|member| member.node_id == envelope.from_node);
+        if let (Some(member), Some((id, peer))) = (announced, known) {
+            match caller
+                .verify(&self.peers, &member, request.life, &peer.address)
+                .await
+            {
+                // The leader may only be paused, and the caller may be a copy of it. A node that really moved will call again.
+                Ok(true) if self.is_led_by(id.get(), request.life) => {
+                    let (name, at) = (&peer.name, &peer.address);
+                    answer.refused = Some(format!("{name} led from {at} a moment ago"));
+                }
+                Ok(_) => self.consensus.book().record_address(id.get(), &member.address),
+                Err(AddressRefusal { why, is_duplicate }) => {
+                    tracing::warn!("{} is not taken to be at {}: {why}", member.name, member.address);
+                    answer.refused = Some(why);
+                    answer.twin = is_duplicate;
+                }
+            }
+        }
+        Ok(answer)
+    }
+}

@@ -1,0 +1,461 @@
+//! Decides the next step of a membership change. This module is pure.
+//!
+//! Each step is derived from the current membership. So it does not matter which caller asks, which node leads, or whether the last
+//! response was lost. A repeated request continues where the change was interrupted, and a finished change reports `Done`. A change of the
+//! voters has two halves: one log entry lists the old and the new voters, and a second lists only the new. For example, `add journal-4`,
+//! interrupted twice:
+//!
+//! | voters (learners) | next step |
+//! |---|---|
+//! | 1 2 3 | `AddLearner`: 4 receives the journal, and does not vote |
+//! | 1 2 3 (4) | `SetVoters`: once 4 has caught up and holds the base |
+//! | 1 2 3 and 1 2 3 4 | `Finish`: the leader died between the two halves |
+//! | 1 2 3 4 | `Done` |
+
+use super::super::types::Peer;
+use crate::storage::SeedMember;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The maximum number of members. A larger Raft group only gets slower.
+pub const MEMBERS_MAX: usize = 9;
+
+/// A requested change of the membership.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A node that has joined becomes a voter.
+    Add(SeedMember),
+    /// The member with this name or id is removed.
+    Remove(String),
+    /// A member gets a new address.
+    Move {
+        /// Its name, or its id.
+        name: String,
+        /// The node that responds at the new address.
+        at: SeedMember,
+    },
+    /// A node that has joined replaces a member.
+    Replace {
+        /// The old member's name or id.
+        old: String,
+        /// The new node.
+        new: SeedMember,
+    },
+    /// These nodes, which have joined, become the only members, and all of them vote.
+    Align(Vec<SeedMember>),
+}
+
+/// The current membership.
+#[derive(Clone, Debug)]
+pub(crate) struct MembershipView {
+    /// The voters. There are two sets between the two halves of a change.
+    pub(crate) configs: Vec<BTreeSet<u64>>,
+    /// All members, including learners.
+    pub(crate) members: BTreeMap<u64, Peer>,
+}
+
+/// The next step of a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// The change is complete.
+    Done,
+    /// Write the second half of a change whose first half is in the log. These are the final voters.
+    Finish(BTreeSet<u64>),
+    /// Add a node as a learner.
+    AddLearner(u64, Peer),
+    /// Change a member's address.
+    SetAddress(u64, Peer),
+    /// Remove a learner.
+    RemoveLearner(u64),
+    /// Change the voters.
+    SetVoters {
+        /// All future voters.
+        voters: BTreeSet<u64>,
+        /// The voter that is added, if any.
+        new: Option<u64>,
+    },
+}
+
+/// Formats a node id as users read and type it.
+fn format_node_id(id: u64) -> String {
+    format!("{id:016x}")
+}
+
+impl MembershipView {
+    fn voters(&self) -> BTreeSet<u64> {
+        self.configs.last().cloned().unwrap_or_default()
+    }
+
+    fn names(&self) -> String {
+        let names: Vec<_> = self.members.values().map(|peer| peer.name.as_str()).collect();
+        names.join(", ")
+    }
+
+    fn ids_named(&self, name: &str) -> Vec<u64> {
+        let called =
+            |(id, peer): (&u64, &Peer)| (peer.name == name || format_node_id(*id) == name).then_some(*id);
+        self.members.iter().filter_map(called).collect()
+    }
+
+    fn unknown_member_message(&self, name: &str) -> String {
+        format!("no member is called {name}: there are {}", self.names())
+    }
+
+    fn single_id_named(&self, name: &str) -> Result<Option<u64>, String> {
+        match &self.ids_named(name)[..] {
+            [] => Ok(None),
+            [id] => Ok(Some(*id)),
+            several => {
+                let ids: Vec<_> = several.iter().map(|id| format_node_id(*id)).collect();
+                Err(format!(
+                    "several members are called {name}: say which by its id, {}",
+                    ids.join(" or ")
+                ))
+            }
+        }
+    }
+
+    /// Returns the step that makes the member `new` a voter, in place of `replaced` if that is given.
+    fn promote_step(&self, new: u64, replaced: Option<u64>) -> Step {
+        let mut voters = self.voters();
+        if let Some(old) = replaced {
+            voters.remove(&old);
+        }
+        voters.insert(new);
+        Step::SetVoters {
+            voters,
+            new: Some(new),
+        }
+    }
+}
+
+fn peer(m: &SeedMember) -> Peer {
+    Peer {
+        name: m.name.clone(),
+        address: m.address.clone(),
+    }
+}
+
+/// Returns the next step towards `change`. `was_removed` says whether a member of that name was removed recently.
+///
+/// # Errors
+/// When the change is impossible. The message is for the user.
+pub(crate) fn next_step(
+    membership: &MembershipView,
+    change: &Change,
+    was_removed: impl Fn(&str) -> bool,
+) -> Result<Step, String> {
+    let voters = membership.voters();
+    if voters.is_empty() {
+        return Err("the cluster has no voters".to_owned());
+    }
+    if membership.configs.len() > 1 {
+        return Ok(Step::Finish(voters));
+    }
+    match change {
+        Change::Add(new) => add(membership, new),
+        Change::Remove(name) => match membership.single_id_named(name)? {
+            None if was_removed(name) => Ok(Step::Done),
+            None => Err(membership.unknown_member_message(name)),
+            Some(id) if !voters.contains(&id) => Ok(Step::RemoveLearner(id)),
+            Some(_) if voters.len() == 1 => Err(format!(
+                "{name} is the only voter: without it there is no journal"
+            )),
+            Some(id) => Ok(Step::SetVoters {
+                voters: voters.into_iter().filter(|v| *v != id).collect(),
+                new: None,
+            }),
+        },
+        Change::Move { name, at } => {
+            let id = membership
+                .single_id_named(name)?
+                .ok_or_else(|| membership.unknown_member_message(name))?;
+            let responding_id = at.node.get();
+            match membership.members.get(&id) {
+                _ if id != responding_id => Err(format!(
+                    "at {} is another node than {name}: {} ({}). To put it in the place of {name}, replace {name} by it",
+                    at.address,
+                    at.name,
+                    format_node_id(responding_id)
+                )),
+                Some(known) if known.address == at.address => Ok(Step::Done),
+                _ => Ok(Step::SetAddress(id, peer(at))),
+            }
+        }
+        Change::Replace { old, new } => replace(membership, old, new, was_removed),
+        Change::Align(wanted) => align(membership, wanted),
+    }
+}
+
+/// Adds or replaces one voter at a time, and removes voters only after all additions.
+fn align(membership: &MembershipView, wanted: &[SeedMember]) -> Result<Step, String> {
+    if wanted.is_empty() {
+        return Err("no voter is named".to_owned());
+    }
+    let mut voters = membership.voters();
+    let unwanted = || {
+        membership
+            .members
+            .iter()
+            .filter(|(id, _)| !wanted.iter().any(|m| m.node.get() == **id))
+    };
+    if let Some((learner, _)) = unwanted().find(|(id, _)| !voters.contains(id)) {
+        return Ok(Step::RemoveLearner(*learner));
+    }
+    for member in wanted {
+        let id = member.node.get();
+        match membership.members.get(&id) {
+            None => return Ok(Step::AddLearner(id, peer(member))),
+            Some(known) if known.address != member.address => return Ok(Step::SetAddress(id, peer(member))),
+            Some(_) => {}
+        }
+    }
+    if let Some(new) = wanted.iter().find(|m| !voters.contains(&m.node.get())) {
+        // A sole voter can't be replaced directly: it first needs a second voter to hand its leadership to.
+        let old = unwanted()
+            .max_by_key(|(_, old)| old.name == new.name)
+            .filter(|_| voters.len() > 1);
+        return Ok(membership.promote_step(new.node.get(), old.map(|(id, _)| *id)));
+    }
+    if unwanted().next().is_none() {
+        return Ok(Step::Done);
+    }
+    // Remove all unwanted voters at once. After a single removal, the remaining dead voters might still prevent a majority.
+    voters.retain(|id| wanted.iter().any(|m| m.node.get() == *id));
+    Ok(Step::SetVoters { voters, new: None })
+}
+
+fn add(membership: &MembershipView, new: &SeedMember) -> Result<Step, String> {
+    let id = new.node.get();
+    if let Some(known) = membership.members.get(&id) {
+        return Ok(match membership.voters().contains(&id) {
+            _ if known.address != new.address => Step::SetAddress(id, peer(new)),
+            true => Step::Done,
+            false => membership.promote_step(id, None),
+        });
+    }
+    if let Some(other) = membership
+        .members
+        .values()
+        .find(|p| p.name == new.name || p.address == new.address)
+    {
+        return Err(format!(
+            "{} at {} is a member already, and not this node ({}): if that one is gone for good, replace {} by the new one",
+            other.name,
+            other.address,
+            format_node_id(id),
+            other.name
+        ));
+    }
+    if membership.members.len() >= MEMBERS_MAX {
+        return Err(format!(
+            "there are {MEMBERS_MAX} members already, as many as there can be"
+        ));
+    }
+    Ok(Step::AddLearner(id, peer(new)))
+}
+
+fn replace(
+    membership: &MembershipView,
+    old: &str,
+    new: &SeedMember,
+    was_removed: impl Fn(&str) -> bool,
+) -> Result<Step, String> {
+    let id = new.node.get();
+    let others: Vec<u64> = membership
+        .ids_named(old)
+        .into_iter()
+        .filter(|other| *other != id)
+        .collect();
+    let known = membership.members.get(&id);
+    let votes = membership.voters().contains(&id);
+    if let Some(known) = known
+        && known.address != new.address
+    {
+        return Ok(Step::SetAddress(id, peer(new)));
+    }
+    match (&others[..], known) {
+        ([], Some(known)) if known.name == old || was_removed(old) => Ok(match votes {
+            true => Step::Done,
+            false => membership.promote_step(id, None),
+        }),
+        ([], Some(known)) if votes => Err(format!(
+            "{}. {} at {} votes already: if it was to take that place, it has",
+            membership.unknown_member_message(old),
+            known.name,
+            known.address
+        )),
+        ([], _) => Err(membership.unknown_member_message(old)),
+        ([_], Some(_)) if votes => Err(format!("{} is a voter already", new.name)),
+        ([_], None) => Ok(Step::AddLearner(id, peer(new))),
+        ([old], Some(_)) => Ok(match membership.voters().contains(old) {
+            true => membership.promote_step(id, Some(*old)),
+            false => Step::RemoveLearner(*old),
+        }),
+        _ => Err(format!(
+            "several members are called {old}: remove what is gone by its id"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use redoubt_types::NodeId;
+
+    fn roll(configs: &[&[u64]], learners: &[u64]) -> MembershipView {
+        let configs: Vec<BTreeSet<u64>> = configs.iter().map(|c| c.iter().copied().collect()).collect();
+        let all = configs.iter().flatten().chain(learners);
+        MembershipView {
+            members: all.map(|id| (*id, peer(&node(*id)))).collect(),
+            configs,
+        }
+    }
+
+    fn node(id: u64) -> SeedMember {
+        SeedMember {
+            node: NodeId::new(id).unwrap(),
+            name: format!("n{id}"),
+            address: format!("h:{id}"),
+        }
+    }
+
+    fn next(roll: &MembershipView, change: &Change) -> Result<Step, String> {
+        next_step(roll, change, |name| name == "n9")
+    }
+
+    fn vote(voters: &[u64], new: Option<u64>) -> Result<Step, String> {
+        Ok(Step::SetVoters {
+            voters: voters.iter().copied().collect(),
+            new,
+        })
+    }
+
+    #[test]
+    fn an_alignment_reaches_any_voters_from_any_members() {
+        let ids = |set: u64| {
+            (1..=4)
+                .filter(|id| set >> (id - 1) & 1 == 1)
+                .collect::<Vec<u64>>()
+        };
+        for (from, learners, to) in (0..4096)
+            .map(|n| (n & 15, n >> 4 & 15, n >> 8))
+            .filter(|(from, _, to)| from * to > 0)
+        {
+            let mut roll = roll(&[&ids(from)], &ids(learners));
+            let change = Change::Align(ids(to).into_iter().map(node).collect());
+            for _ in 0..10 {
+                match next(&roll, &change).unwrap() {
+                    Step::AddLearner(id, peer) => drop(roll.members.insert(id, peer)),
+                    Step::RemoveLearner(id) => drop(roll.members.remove(&id)),
+                    Step::SetVoters { voters, .. } => {
+                        let before = std::mem::replace(&mut roll.configs[0], voters.clone());
+                        assert!(!before.is_disjoint(&voters), "nobody could lead through it");
+                        roll.members
+                            .retain(|id, _| voters.contains(id) || !before.contains(id));
+                    }
+                    step => assert_eq!(step, Step::Done),
+                }
+            }
+            assert!(
+                roll.members.keys().eq(&ids(to)) && roll.voters().iter().eq(&ids(to)),
+                "{roll:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn an_interrupted_change_resumes_at_any_step() {
+        let three = roll(&[&[1, 2, 3]], &[]);
+        let add = Change::Add(node(4));
+        assert_eq!(next(&three, &add), Ok(Step::AddLearner(4, peer(&node(4)))));
+        assert_eq!(
+            next(&roll(&[&[1, 2, 3]], &[4]), &add),
+            vote(&[1, 2, 3, 4], Some(4))
+        );
+        let half = roll(&[&[1, 2, 3], &[1, 2, 3, 4]], &[]);
+        assert_eq!(next(&half, &add), Ok(Step::Finish([1, 2, 3, 4].into())));
+        assert_eq!(next(&roll(&[&[1, 2, 3, 4]], &[]), &add), Ok(Step::Done));
+
+        let replace = Change::Replace {
+            old: "n1".into(),
+            new: node(4),
+        };
+        assert_eq!(next(&three, &replace), Ok(Step::AddLearner(4, peer(&node(4)))));
+        assert_eq!(
+            next(&roll(&[&[1, 2, 3]], &[4]), &replace),
+            vote(&[2, 3, 4], Some(4))
+        );
+
+        let remove = Change::Remove("n3".into());
+        assert_eq!(next(&three, &remove), vote(&[1, 2], None));
+        assert_eq!(next(&roll(&[&[1, 2]], &[3]), &remove), Ok(Step::RemoveLearner(3)));
+        assert_eq!(
+            next(&three, &Change::Remove("n9".into())),
+            Ok(Step::Done),
+            "it went before"
+        );
+        assert_eq!(
+            next(&three, &Change::Remove("0000000000000003".into())),
+            vote(&[1, 2], None)
+        );
+    }
+
+    #[test]
+    fn a_change_without_effect_is_not_reported_as_done() {
+        let three = roll(&[&[1, 2, 3]], &[]);
+        let replace = |old: &str, new| Change::Replace { old: old.into(), new };
+        let refused = next(&three, &replace("nobody", node(3))).unwrap_err();
+        assert!(
+            refused.contains("no member is called nobody") && refused.contains("n1, n2, n3"),
+            "{refused}"
+        );
+        assert!(next(&three, &replace("nobody", node(4))).is_err());
+        assert!(
+            next(&three, &replace("n9", node(4))).is_err(),
+            "it was taken out, and nobody came"
+        );
+        assert!(
+            next(&three, &replace("n1", node(2)))
+                .unwrap_err()
+                .contains("is a voter already")
+        );
+        assert!(next(&three, &Change::Remove("nobody".into())).is_err());
+        // The same node at another address.
+        let moved = SeedMember {
+            address: "elsewhere:3".into(),
+            ..node(3)
+        };
+        let step = Ok(Step::SetAddress(3, peer(&moved)));
+        assert_eq!(next(&three, &replace("n3", moved.clone())), step);
+        let change = Change::Move {
+            name: "n3".into(),
+            at: moved.clone(),
+        };
+        assert_eq!(next(&three, &change), step);
+        assert_eq!(next(&three, &Change::Add(moved)), step);
+        let change = Change::Move {
+            name: "n3".into(),
+            at: node(4),
+        };
+        assert!(
+            next(&three, &change)
+                .unwrap_err()
+                .contains("another node than n3")
+        );
+    }
+
+    #[test]
+    fn a_node_with_a_members_name_or_address_is_not_added() {
+        let three = roll(&[&[1, 2, 3]], &[]);
+        let wiped = SeedMember {
+            node: NodeId::new(7).unwrap(),
+            ..node(3)
+        };
+        assert!(
+            next(&three, &Change::Add(wiped))
+                .unwrap_err()
+                .contains("replace n3")
+        );
+        assert!(next(&roll(&[&[1]], &[]), &Change::Remove("n1".into())).is_err());
+    }
+}

@@ -1,0 +1,472 @@
+//! The state machine that openraft drives: admission, the offset index, and the leader's lease clock.
+
+use super::checkpoint::{Checkpoint, CheckpointEvery};
+use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
+use crate::admission::{Admission, AdmissionOutcome, Command, EntryIndex, IndexEntry, LeaseKeeper};
+use crate::host::catalog::{Catalog, CatalogChange};
+use crate::storage::Storage;
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
+use openraft::{EntryPayload, OptionalSend};
+use redoubt_env::Env;
+use redoubt_types::{Epoch, Offset};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::{oneshot, watch};
+
+/// The journal's state after the entries that this node has applied.
+#[derive(Debug)]
+pub struct JournalState {
+    /// The journal's position, writer, session and lineage.
+    pub admission: Admission,
+    /// The index of all entries since the second-last checkpoint. [`super::index_pages`] covers older entries.
+    pub index: EntryIndex,
+    /// Records when lease renewals were applied.
+    pub lease: LeaseKeeper,
+    /// The named journals. Empty except in the journal `default`.
+    pub catalog: Arc<Catalog>,
+    pub(crate) applied: Option<LogId>,
+    pub(crate) membership: StoredMembership,
+    checkpoint_every: CheckpointEvery,
+    /// The entries and bytes applied since the last checkpoint.
+    since_checkpoint: CheckpointEvery,
+    /// The log index after the last checkpoint, and the tail there.
+    last_checkpoint: (u64, Offset),
+    /// The end of the trimmed part of the stream.
+    pub(crate) beginning: Offset,
+}
+
+impl JournalState {
+    /// Returns the state at `checkpoint`, or before the first entry if there is none.
+    pub(crate) fn from_checkpoint(checkpoint: Option<Checkpoint>, every: CheckpointEvery, env: &Env) -> Self {
+        let beginning = JournalState {
+            admission: Admission::new(),
+            index: EntryIndex::default(),
+            lease: LeaseKeeper::default(),
+            catalog: Arc::default(),
+            applied: None,
+            membership: StoredMembership::default(),
+            checkpoint_every: every,
+            since_checkpoint: CheckpointEvery { entries: 0, bytes: 0 },
+            last_checkpoint: (0, Offset::ZERO),
+            beginning: Offset::ZERO,
+        };
+        let Some(checkpoint) = checkpoint else {
+            return beginning;
+        };
+        let tail = checkpoint.admission_state.tail;
+        let next = checkpoint.applied.index + 1;
+        let mut state = JournalState {
+            admission: checkpoint.admission_state.into(),
+            index: EntryIndex::beginning_at(next, tail),
+            applied: Some(checkpoint.applied),
+            membership: checkpoint.membership,
+            catalog: checkpoint.catalog,
+            last_checkpoint: (next, tail),
+            ..beginning
+        };
+        // Treat the checkpoint's entry as applied now. The lease may then last too long, but it never ends too early (H14).
+        let term = checkpoint.applied.leader_id.term;
+        state
+            .lease
+            .on_applied(term, state.admission.renewals(), env.now());
+        state
+    }
+
+    /// The first offset that this node's log holds.
+    pub fn beginning(&self) -> Offset {
+        self.beginning.max(self.admission.begins().0)
+    }
+
+    /// The log index of the next entry.
+    pub(crate) fn next_index(&self) -> u64 {
+        self.applied.map_or(0, |id| id.index + 1)
+    }
+
+    pub(crate) fn apply(&mut self, entry: &Entry, env: &Env) -> io::Result<AdmissionOutcome> {
+        // A gap would make this node's journal differ from its peers' for ever. It is better to stop the node.
+        let (index, next) = (entry.log_id.index, self.next_index());
+        if index != next {
+            return Err(io::Error::other(format!(
+                "entry {index} was to be applied where {next} comes next"
+            )));
+        }
+        self.since_checkpoint.entries += 1;
+        let outcome = match &entry.payload {
+            EntryPayload::Blank => AdmissionOutcome::Blank,
+            EntryPayload::Membership(m) => {
+                self.membership = StoredMembership::new(Some(entry.log_id), m.clone());
+                AdmissionOutcome::Blank
+            }
+            EntryPayload::Normal(data) => {
+                self.since_checkpoint.bytes += data.0.len() as u64;
+                let start = self.admission.position().pending_end;
+                let command = Command::decode(&data.0).map_err(io::Error::other)?;
+                let outcome = match &command {
+                    Command::Catalog(change) => self.change_catalog(change),
+                    _ => self.admission.apply(&command),
+                };
+                self.update_index(&outcome, start, entry.log_id.index);
+                outcome
+            }
+        };
+        self.applied = Some(entry.log_id);
+        self.lease
+            .on_applied(entry.log_id.leader_id.term, self.admission.renewals(), env.now());
+        Ok(outcome)
+    }
+
+    fn change_catalog(&mut self, change: &CatalogChange) -> AdmissionOutcome {
+        match Arc::make_mut(&mut self.catalog).apply(change) {
+            true => AdmissionOutcome::Done,
+            false => AdmissionOutcome::Blank,
+        }
+    }
+
+    /// Returns the entries and bytes left until the next checkpoint is due. Both are at least 1.
+    pub(crate) fn until_checkpoint(&self) -> CheckpointEvery {
+        CheckpointEvery {
+            entries: self
+                .checkpoint_every
+                .entries
+                .saturating_sub(self.since_checkpoint.entries)
+                .max(1),
+            bytes: self
+                .checkpoint_every
+                .bytes
+                .saturating_sub(self.since_checkpoint.bytes)
+                .max(1),
+        }
+    }
+
+    /// Returns a checkpoint of the current state if one is due. None is made inside a transaction, since it would lose that transaction's
+    /// earlier fragments (H3).
+    pub(crate) fn checkpoint(&mut self) -> Option<Checkpoint> {
+        if self.since_checkpoint.entries < self.checkpoint_every.entries
+            && self.since_checkpoint.bytes < self.checkpoint_every.bytes
+        {
+            return None;
+        }
+        let checkpoint = Checkpoint {
+            applied: self.applied?,
+            membership: self.membership.clone(),
+            admission_state: self.admission.snapshot()?,
+            catalog: self.catalog.clone(),
+        };
+        let (index, tail) = self.last_checkpoint;
+        self.index.forget_before(index, tail);
+        self.last_checkpoint = (self.next_index(), checkpoint.admission_state.tail);
+        self.since_checkpoint = CheckpointEvery { entries: 0, bytes: 0 };
+        Some(checkpoint)
+    }
+
+    fn update_index(&mut self, outcome: &AdmissionOutcome, start: Offset, log_index: u64) {
+        match outcome {
+            AdmissionOutcome::Admitted { frame, tail, .. } => self.index.push(
+                IndexEntry {
+                    start,
+                    log_index,
+                    first_txid: frame.first_txid,
+                    groups: frame.groups,
+                    db: frame.db,
+                    at_group_start: frame.at_group_start,
+                },
+                (frame.whole || redoubt_env::planted::on("h03_serve_fragments")).then_some(*tail),
+            ),
+            AdmissionOutcome::Granted(_) => self.index.discard_pending(),
+            AdmissionOutcome::Adopted(at) => self.index.begin(*at),
+            _ => {}
+        }
+    }
+
+    /// Term of the last applied entry.
+    pub(crate) fn applied_term(&self) -> Option<u64> {
+        self.applied.map(|id| id.leader_id.term)
+    }
+}
+
+/// A reader that follows the log is woken when one of these values changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The journal's tail on this node.
+    pub tail: Offset,
+    /// The number of replids in the lineage.
+    pub replids: usize,
+    /// The log index after the last applied entry.
+    pub(crate) applied_end: u64,
+}
+
+/// A watcher of the writer is woken when one of these values changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriterSummary {
+    epoch: Option<Epoch>,
+    is_released: bool,
+    session: Option<(Epoch, Offset)>,
+}
+
+impl WriterSummary {
+    /// Returns the summary of `state`.
+    pub fn of(state: &JournalState) -> Self {
+        let writer = state.admission.writer();
+        WriterSummary {
+            epoch: writer.map(|w| w.epoch),
+            is_released: writer.is_some_and(|w| w.released),
+            session: state.admission.session().map(|s| (s.epoch, s.at)),
+        }
+    }
+}
+
+/// The journal's state, shared between the state machine, which writes it, and the servers, which read it.
+#[derive(Clone)]
+pub(crate) struct StateMachine {
+    state: Arc<Mutex<JournalState>>,
+    progress: watch::Sender<Progress>,
+    pub(crate) writer: watch::Sender<WriterSummary>,
+    pub(crate) catalog: watch::Sender<Arc<Catalog>>,
+    snapshots: Arc<Mutex<Snapshots>>,
+    /// Stores the checkpoints.
+    storage: Storage,
+    env: Env,
+}
+
+impl StateMachine {
+    /// Returns a machine that continues from `state`. The log begins after `beginning`.
+    pub(crate) fn new(
+        env: Env,
+        storage: Storage,
+        mut state: JournalState,
+        beginning: Option<Checkpoint>,
+    ) -> Self {
+        state.beginning = beginning
+            .as_ref()
+            .map_or(Offset::ZERO, |b| b.admission_state.tail);
+        let begins = beginning.map(Arc::new);
+        let snapshots = Snapshots {
+            current: begins.clone(),
+            at_log_start: begins,
+            next: None,
+        };
+        let machine = StateMachine {
+            snapshots: Arc::new(Mutex::new(snapshots)),
+            state: Arc::new(Mutex::new(state)),
+            progress: watch::Sender::new(Progress::default()),
+            writer: watch::Sender::default(),
+            catalog: watch::Sender::default(),
+            storage,
+            env,
+        };
+        machine.publish();
+        machine
+    }
+
+    /// Locks the state. Never hold the guard across an await.
+    pub(crate) fn state(&self) -> MutexGuard<'_, JournalState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    /// Applies the next entry of the log.
+    pub(crate) fn apply_entry(&self, entry: &Entry) -> io::Result<AdmissionOutcome> {
+        let (outcome, checkpoint) = {
+            let mut state = self.state();
+            (state.apply(entry, &self.env)?, state.checkpoint())
+        };
+        if let Some(checkpoint) = checkpoint {
+            checkpoint.save(&self.storage);
+        }
+        Ok(outcome)
+    }
+
+    fn publish(&self) {
+        let progress = {
+            let state = self.state();
+            // The channel holds a reference to the catalog, so `Arc::make_mut` copies it on every change. A different pointer thus shows a
+            // change.
+            if !Arc::ptr_eq(&self.catalog.borrow(), &state.catalog) {
+                self.catalog.send_replace(state.catalog.clone());
+            }
+            let writer = WriterSummary::of(&state);
+            self.writer
+                .send_if_modified(|previous| std::mem::replace(previous, writer) != writer);
+            Progress {
+                tail: state.admission.position().tail,
+                replids: state.admission.lineage().map_or(0, |l| l.len()),
+                applied_end: state.next_index(),
+            }
+        };
+        self.progress
+            .send_if_modified(|p| std::mem::replace(p, progress) != progress);
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = Arc<Checkpoint>;
+    type SnapshotBuilder = SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let state = self.state();
+        Ok((state.applied, state.membership.clone()))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let outcome = self.apply_entry(&entry)?;
+            if let Some(responder) = responder {
+                responder.send(outcome);
+            }
+        }
+        self.publish();
+        Ok(())
+    }
+
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
+        Some(SnapshotBuilder(self.clone()))
+    }
+
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder(self.clone())
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        _meta: &SnapshotMetaOf<TypeConfig>,
+        snapshot: Arc<Checkpoint>,
+    ) -> Result<(), io::Error> {
+        // Make the snapshot durable before replacing the state. Any response based on the new state must still hold after a crash.
+        start_log_after(&self.storage, &snapshot).await?;
+        let every = self.state().checkpoint_every;
+        let mut state = JournalState::from_checkpoint(Some(Checkpoint::clone(&snapshot)), every, &self.env);
+        state.beginning = snapshot.admission_state.tail;
+        *self.state() = state;
+        {
+            let mut snapshots = self.snapshots();
+            snapshots.current = Some(snapshot.clone());
+            snapshots.at_log_start = Some(snapshot);
+        }
+        self.publish();
+        Ok(())
+    }
+
+    async fn get_current_snapshot(
+        &mut self,
+    ) -> Result<Option<SnapshotOf<TypeConfig, Arc<Checkpoint>>>, io::Error> {
+        Ok(self.snapshots().current.clone().map(snapshot_of))
+    }
+}
+
+/// The states that serve as Raft snapshots. A snapshot is the state at the log's beginning, and is small. A node that lacks the trimmed
+/// entries needs only this state and the base, which it fetches separately.
+#[derive(Debug, Default)]
+struct Snapshots {
+    at_log_start: Option<Arc<Checkpoint>>,
+    /// The same as `at_log_start`, or a newer snapshot at which the log will soon begin.
+    current: Option<Arc<Checkpoint>>,
+    /// The state that the next snapshot will hold.
+    next: Option<Arc<Checkpoint>>,
+}
+
+pub(crate) fn snapshot_of(checkpoint: Arc<Checkpoint>) -> SnapshotOf<TypeConfig, Arc<Checkpoint>> {
+    SnapshotOf::<TypeConfig, Arc<Checkpoint>> {
+        meta: SnapshotMetaOf::<TypeConfig> {
+            last_log_id: Some(checkpoint.applied),
+            last_membership: checkpoint.membership.clone(),
+        },
+        snapshot: checkpoint,
+    }
+}
+
+async fn start_log_after(storage: &Storage, checkpoint: &Checkpoint) -> io::Result<()> {
+    let (tx, rx) = oneshot::channel();
+    let done = Box::new(move |result| drop(tx.send(result)));
+    storage.trim_through(log_id_to_disk(&checkpoint.applied), checkpoint.encode(), done);
+    rx.await
+        .unwrap_or_else(|_| Err(io::Error::other("the storage thread has ended")))?;
+    checkpoint.remove_up_to(storage);
+    Ok(())
+}
+
+impl StateMachine {
+    fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
+        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The state at the log's beginning, if the log was trimmed.
+    pub(crate) fn beginning(&self) -> Option<Arc<Checkpoint>> {
+        self.snapshots().at_log_start.clone()
+    }
+
+    /// Makes `checkpoint` the next snapshot, so that the log can be trimmed up to it.
+    pub(crate) fn prepare_snapshot(&self, checkpoint: Checkpoint) {
+        self.snapshots().next = Some(Arc::new(checkpoint));
+    }
+
+    /// Trims the log up to and including `upto`, for which a snapshot must have been built.
+    ///
+    /// # Errors
+    /// When there is no such snapshot, or it can't be made durable.
+    pub(crate) async fn trim(&self, upto: LogId) -> io::Result<()> {
+        if self.storage.trimmed().is_some_and(|id| id.index >= upto.index) {
+            return Ok(());
+        }
+        let current = self.snapshots().current.clone().filter(|c| c.applied == upto);
+        let Some(checkpoint) = current else {
+            return Err(io::Error::other(format!(
+                "the log was to be trimmed up to {upto}, of which there is no snapshot"
+            )));
+        };
+        start_log_after(&self.storage, &checkpoint).await?;
+        self.state().beginning = checkpoint.admission_state.tail;
+        self.snapshots().at_log_start = Some(checkpoint);
+        Ok(())
+    }
+}
+
+/// A builder that returns the prepared snapshot, or the current one if none is prepared.
+pub(crate) struct SnapshotBuilder(StateMachine);
+
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = Arc<Checkpoint>;
+
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Arc<Checkpoint>>, io::Error> {
+        let mut snapshots = self.0.snapshots();
+        if let Some(next) = snapshots.next.take() {
+            snapshots.current = Some(next);
+        }
+        let current = snapshots.current.clone();
+        drop(snapshots);
+        let current = current.ok_or_else(|| {
+            io::Error::other("a snapshot was asked for, but the log begins with its first entry")
+        })?;
+        Ok(snapshot_of(current))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::types::{blank, log_id};
+
+    #[test]
+    fn h07_an_entry_behind_a_gap_is_never_applied() {
+        let env = Env::real();
+        let mut state = JournalState::from_checkpoint(None, CheckpointEvery::default(), &env);
+        assert!(
+            state.apply(&blank(1), &env).is_err(),
+            "the first entry is missing"
+        );
+        for index in 0..3 {
+            assert!(state.apply(&blank(index), &env).is_ok());
+        }
+        for index in [2, 4] {
+            assert!(state.apply(&blank(index), &env).is_err(), "{index}");
+        }
+        assert_eq!(state.applied, Some(log_id(1, 2)));
+    }
+}

@@ -1,0 +1,11 @@
+//! Carries Raft's requests between nodes.
+
+mod batching;
+pub(crate) mod calls;
+pub(crate) mod client;
+mod coalesce;
+pub(crate) mod connections;
+pub(crate) mod envelope;
+pub(crate) mod frames;
+pub(crate) mod service;
+mod split_stream;

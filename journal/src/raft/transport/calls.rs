@@ -1,0 +1,81 @@
+//! Makes the calls to peers that openraft does not make itself.
+
+use super::connections::Peers;
+use super::envelope::{describe_status, envelope};
+use crate::raft::consensus::Consensus;
+use crate::raft::types::{Peer, Vote, vote_from_wire};
+use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{Base, NodeId};
+use std::sync::Arc;
+
+/// Calls the other members in this copy's name.
+#[derive(Clone)]
+pub(crate) struct Transport {
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) peers: Peers,
+}
+
+impl Transport {
+    pub(crate) fn envelope_to(&self, node: u64) -> Option<v1::RaftEnvelope> {
+        let identity = self.consensus.identity();
+        let seed = identity.cluster.as_ref()?;
+        Some(envelope(seed.cluster, identity.node, node))
+    }
+
+    /// Asks a peer for its current vote.
+    pub(crate) async fn vote_of(&self, id: u64, peer: &Peer) -> (u64, Result<Vote, String>) {
+        let request = v1::RaftCurrentVoteRequest {
+            envelope: self.envelope_to(id),
+        };
+        let response = match self
+            .peers
+            .shared_client(&self.consensus.address_of(id, peer))
+            .current_vote(request)
+            .await
+        {
+            Ok(response) => response.into_inner(),
+            Err(status) => return (id, Err(format!("({}: {})", peer.name, describe_status(&status)))),
+        };
+        let vote = response.vote.as_ref().map(vote_from_wire);
+        let refused = || {
+            format!(
+                "({}: {})",
+                peer.name,
+                response.refused.unwrap_or_else(|| "its answer is empty".into())
+            )
+        };
+        (id, vote.ok_or_else(refused))
+    }
+
+    /// Checks that a peer responds in time. The error names the peer and the cause.
+    pub(crate) async fn check_responds(&self, id: u64, peer: &Peer) -> Result<(), String> {
+        match self.env.timeout(RPC_DEADLINE, self.vote_of(id, peer)).await {
+            Ok((_, vote)) => vote.map(drop),
+            Err(elapsed) => Err(format!("({}: {elapsed})", peer.name)),
+        }
+    }
+
+    /// Asks a peer to vouch for `base`. With `adopts`, the peer checks only that it holds the base.
+    pub(crate) async fn ask_peer_to_verify_base(
+        &self,
+        id: NodeId,
+        address: &str,
+        base: &Base,
+        adopts: bool,
+    ) -> Result<(), String> {
+        let request = v1::RaftHoldsBaseRequest {
+            envelope: self.envelope_to(id.get()),
+            base: Some(redoubt_proto::base(base)),
+            adopts,
+        };
+        let mut peer = self.peers.shared_client(address);
+        match self.env.timeout(RPC_DEADLINE, peer.holds_base(request)).await {
+            Ok(Ok(response)) => response.into_inner().refused.map_or(Ok(()), Err),
+            Ok(Err(status)) => Err(describe_status(&status)),
+            Err(elapsed) => Err(elapsed.to_string()),
+        }
+    }
+}

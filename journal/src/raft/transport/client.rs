@@ -1,0 +1,430 @@
+//! Makes Raft's calls to peers. Every request names the cluster and both node ids (H6).
+
+use super::batching::{FollowerBatching, PAUSE};
+use super::coalesce::coalesced;
+use super::connections::Peers;
+use super::envelope::{describe_status, envelope};
+use super::split_stream::send_as_split_stream;
+use crate::raft::checkpoint::Checkpoint;
+use crate::raft::members::address_table::Addresses;
+use crate::raft::state_machine::Progress;
+use crate::raft::types::{
+    LogId, Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire,
+    vote_to_wire,
+};
+use crate::space::disk_state::{Condition, Conditions};
+use futures_util::stream::{Stream, StreamExt};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
+use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::SnapshotOf;
+use openraft::{AnyError, OptionalSend};
+use redoubt_env::Env;
+use redoubt_proto::v1;
+use redoubt_proto::v1::raft_client::RaftClient;
+use redoubt_types::{ClusterId, NodeId};
+use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+/// Makes connections to peers.
+pub(crate) struct Network {
+    pub(crate) env: Env,
+    pub(crate) cluster: ClusterId,
+    pub(crate) me: NodeId,
+    pub(crate) conditions: Conditions,
+    pub(crate) addresses: Addresses,
+    /// A random number that identifies this process.
+    pub(crate) process_nonce: u64,
+    pub(crate) peers: Peers,
+    /// Named journals share their connections (`transport/split_stream.rs`).
+    pub(crate) is_named: bool,
+    pub(crate) progress: watch::Receiver<Progress>,
+}
+
+/// The connection to one peer.
+pub(crate) struct Connection {
+    env: Env,
+    envelope: v1::RaftEnvelope,
+    /// The peer's address when openraft created this connection. openraft keeps the connection even after the peer has moved.
+    address: String,
+    addresses: Addresses,
+    peers: Peers,
+    is_named: bool,
+    /// The dedicated connection of the journal `default`, and its address.
+    dedicated: Option<(String, RaftClient<Channel>)>,
+    me: u64,
+    target: u64,
+    /// The number of consecutive attempts to stream that got no response.
+    failures: Arc<AtomicU32>,
+    /// Whether this connection pauses after a failed attempt.
+    pauses_after_failure: bool,
+    conditions: Conditions,
+    process_nonce: u64,
+    progress: watch::Receiver<Progress>,
+}
+
+/// The pause after a first failed attempt. It doubles with each further failure. openraft alone would retry an unreachable peer without a
+/// pause.
+const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The longest pause between attempts, and so the longest wait for a node that comes back.
+const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// openraft's own backoff before it opens another stream. It is added to the pause after a failed attempt.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+/// The longest backoff of openraft for a named journal. The backoff ends as soon as the peer responds to a Raft group heartbeat.
+const NAMED_BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// How long a peer may take to install a snapshot.
+const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(10);
+
+impl RaftNetworkFactory<TypeConfig> for Network {
+    type Network = Connection;
+
+    async fn new_client(&mut self, target: u64, node: &Peer) -> Connection {
+        Connection {
+            env: self.env.clone(),
+            envelope: envelope(self.cluster, self.me, target),
+            address: node.address.clone(),
+            addresses: self.addresses.clone(),
+            peers: self.peers.clone(),
+            is_named: self.is_named,
+            dedicated: None,
+            me: self.me.get(),
+            target,
+            failures: Arc::default(),
+            pauses_after_failure: true,
+            conditions: self.conditions.clone(),
+            process_nonce: self.process_nonce,
+            progress: self.progress.clone(),
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Peer) -> Connection {
+        // Heartbeats have their own interval and a short deadline. A pause would use up that deadline on every attempt, for the rest of the
+        // term.
+        Connection {
+            pauses_after_failure: false,
+            ..self.new_client(target, node).await
+        }
+    }
+}
+
+fn unreachable(status: tonic::Status) -> RPCError<TypeConfig> {
+    match status.code() {
+        tonic::Code::Unavailable => RPCError::Unreachable(Unreachable::new(&status)),
+        _ => RPCError::Network(NetworkError::new(&status)),
+    }
+}
+
+fn malformed(detail: &str) -> RPCError<TypeConfig> {
+    RPCError::Network(NetworkError::new(&AnyError::error(format!(
+        "a peer's answer is malformed: {detail}"
+    ))))
+}
+
+fn refused(message: String) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(message)))
+}
+
+fn append_to_wire(
+    envelope: &v1::RaftEnvelope,
+    process_nonce: u64,
+    rpc: &AppendEntriesRequest<TypeConfig>,
+) -> v1::RaftAppendRequest {
+    v1::RaftAppendRequest {
+        envelope: Some(envelope.clone()),
+        vote: Some(vote_to_wire(&rpc.vote)),
+        previous: rpc.prev_log_id.as_ref().map(log_id_to_wire),
+        entries: rpc.entries.iter().map(entry_to_wire).collect(),
+        committed: rpc.leader_commit.as_ref().map(log_id_to_wire),
+        life: process_nonce,
+    }
+}
+
+fn append_from_wire(
+    r: v1::RaftAppendResponse,
+) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    use v1::raft_append_response::Kind;
+    Ok(match r.kind() {
+        Kind::Success => AppendEntriesResponse::Success,
+        Kind::Partial => AppendEntriesResponse::PartialSuccess(r.matching.as_ref().map(log_id_from_wire)),
+        Kind::Conflict => AppendEntriesResponse::Conflict,
+        Kind::HigherVote => match &r.vote {
+            Some(vote) => AppendEntriesResponse::HigherVote(vote_from_wire(vote)),
+            None => return Err(malformed("a higher vote is missing")),
+        },
+        Kind::Refused => return Err(refused(r.message)),
+        Kind::Unspecified => return Err(malformed("it has no kind")),
+    })
+}
+
+fn stream_result(r: v1::RaftAppendResponse) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+    use v1::raft_append_response::Kind;
+    let matching = r.matching.as_ref().map(log_id_from_wire);
+    Ok(match r.kind() {
+        Kind::Success | Kind::Partial => Ok(matching),
+        Kind::Conflict => match matching {
+            Some(id) => Err(StreamAppendError::Conflict(id)),
+            None => return Err(malformed("a conflict names no log id")),
+        },
+        Kind::HigherVote => match &r.vote {
+            Some(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(vote))),
+            None => return Err(malformed("a higher vote is missing")),
+        },
+        Kind::Refused => return Err(refused(r.message)),
+        Kind::Unspecified => return Err(malformed("it has no kind")),
+    })
+}
+
+impl Connection {
+    async fn call_with_deadline<T>(
+        &self,
+        action: RPCTypes,
+        limit: Duration,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T, RPCError<TypeConfig>> {
+        match self.env.timeout(limit, call).await {
+            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) => Err(unreachable(status)),
+            Err(_) => Err(RPCError::Timeout(Timeout {
+                action,
+                id: self.me,
+                target: self.target,
+                timeout: limit,
+            })),
+        }
+    }
+
+    /// Prepares another attempt to stream: waits longer after each failure, and drops the old connection. Data that was sent on abandoned
+    /// streams still counts against a connection's window, which could lock out a returning follower for ever.
+    async fn prepare_retry(&mut self) {
+        let failures = self.failures.load(Ordering::Relaxed);
+        if failures > 0 {
+            let pause = STREAM_PAUSE_MIN
+                .saturating_mul(1 << (failures - 1).min(16))
+                .min(STREAM_PAUSE_MAX);
+            if self.pauses_after_failure {
+                self.env.sleep(pause).await;
+            }
+            self.dedicated = None;
+        }
+    }
+
+    /// Returns a client for the peer's current address.
+    fn client(&mut self) -> RaftClient<Channel> {
+        let address = self.addresses.table().address_of(self.target, &self.address);
+        if self.is_named {
+            return self.peers.shared_client(&address);
+        }
+        self.dedicated
+            .take_if(|(connected_address, _)| *connected_address != address);
+        let connect = || (address.clone(), self.peers.dedicated_client(&address));
+        self.dedicated.get_or_insert_with(connect).1.clone()
+    }
+
+    fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> v1::RaftVoteRequest {
+        v1::RaftVoteRequest {
+            envelope: Some(self.envelope.clone()),
+            vote: Some(vote_to_wire(&rpc.vote)),
+            last: rpc.last_log_id.as_ref().map(log_id_to_wire),
+            leadership_transfer: rpc.leadership_transfer,
+        }
+    }
+}
+
+fn vote_response(r: v1::RaftVoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    if let Some(why) = r.refused {
+        return Err(refused(why));
+    }
+    let vote: Vote = r
+        .vote
+        .as_ref()
+        .map(vote_from_wire)
+        .ok_or_else(|| malformed("a vote is missing"))?;
+    let last: Option<LogId> = r.last.as_ref().map(log_id_from_wire);
+    Ok(VoteResponse::new(vote, last, r.granted))
+}
+
+impl RaftNetworkV2<TypeConfig> for Connection {
+    type SnapshotData = Arc<Checkpoint>;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let request = futures_util::stream::iter([append_to_wire(&self.envelope, self.process_nonce, &rpc)]);
+        let mut client = self.client();
+        let call = async {
+            let mut responses = client.append_entries(request).await?.into_inner();
+            let response = responses.message().await?;
+            response
+                .map(tonic::Response::new)
+                .ok_or_else(|| tonic::Status::unavailable("the stream ended"))
+        };
+        let response = self.call_with_deadline(RPCTypes::AppendEntries, option.hard_ttl(), call);
+        let response = response.await?;
+        let condition = Condition::from_wire(response.condition);
+        let response = append_from_wire(response)?;
+        // Record the condition only after a valid response. A refusal may come from a different node.
+        self.conditions
+            .disks()
+            .record_report(self.target, condition, self.env.now());
+        Ok(response)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(async move {
+            self.prepare_retry().await;
+            // This attempt counts as failed until the first response.
+            let failures = Arc::clone(&self.failures);
+            failures.fetch_add(1, Ordering::Relaxed);
+            let (envelope, process_nonce) = (self.envelope.clone(), self.process_nonce);
+            // Don't batch for a named journal. Its followers stand for election in a fixed order. If the first follower lagged, it would
+            // lose its election and delay the next candidate.
+            let pause = if self.is_named { Duration::ZERO } else { PAUSE };
+            let (mut batching, progress) = (FollowerBatching::default(), self.progress.clone());
+            let requests = batching
+                .batch_requests(self.env.clone(), pause, coalesced(self.env.clone(), input))
+                .map(move |rpc| append_to_wire(&envelope, process_nonce, &rpc));
+            let (addresses, target, listed_address) =
+                (self.addresses.clone(), self.target, self.address.clone());
+            let address = move || addresses.table().address_of(target, &listed_address);
+            let responses = if self.is_named {
+                send_as_split_stream(self.env.clone(), self.peers.clone(), address, requests.boxed()).boxed()
+            } else {
+                let (peers, peer) = (self.peers.clone(), self.client());
+                peers.probe_then_replicate(peer, address(), requests.boxed())
+            };
+            let (conditions, env) = (self.conditions.clone(), self.env.clone());
+            let results = responses.map(move |response| match response {
+                Ok(response) => {
+                    let condition = Condition::from_wire(response.condition);
+                    let result = stream_result(response);
+                    if result.is_ok() {
+                        conditions.disks().record_report(target, condition, env.now());
+                        failures.store(0, Ordering::Relaxed);
+                    }
+                    if let Ok(Ok(Some(matched))) = result {
+                        batching.record_response(matched, progress.borrow().applied_end);
+                    }
+                    result
+                }
+                Err(status) => {
+                    failures.fetch_add(1, Ordering::Relaxed);
+                    Err(unreachable(status))
+                }
+            });
+            Ok(Box::pin(results) as BoxStream<'s, _>)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut client = self.client();
+        let call = client.vote(self.vote_request(&rpc));
+        vote_response(
+            self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call)
+                .await?,
+        )
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let mut client = self.client();
+        let call = client.pre_vote(self.vote_request(&rpc));
+        vote_response(
+            self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call)
+                .await?,
+        )
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let longest = if self.is_named {
+            NAMED_BACKOFF_MAX
+        } else {
+            BACKOFF_MIN
+        };
+        let pauses_after_failure =
+            std::iter::successors(Some(BACKOFF_MIN), move |pause| Some(longest.min(*pause * 2)));
+        Some(Backoff::new(pauses_after_failure))
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, Arc<Checkpoint>>,
+        _cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let request = v1::RaftSnapshotRequest {
+            envelope: Some(self.envelope.clone()),
+            vote: Some(vote_to_wire(&vote)),
+            state: snapshot.snapshot.encode().into(),
+        };
+        // The snapshot has only kilobytes, but the peer writes it to a disk that may be slow.
+        let mut client = self.client();
+        let call = client.install_snapshot(request);
+        let response = self.env.timeout(SNAPSHOT_DEADLINE, call).await;
+        let failed = |why: String| StreamingError::Unreachable(Unreachable::new(&AnyError::error(why)));
+        let response = response.map_err(|e| failed(e.to_string()))?;
+        let response = response
+            .map_err(|status| failed(describe_status(&status)))?
+            .into_inner();
+        match (response.refused, &response.vote) {
+            (None, Some(vote)) => Ok(SnapshotResponse::new(vote_from_wire(vote))),
+            (refused, _) => Err(failed(
+                refused.unwrap_or_else(|| "its answer is empty".to_owned()),
+            )),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        req: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let request = v1::RaftTransferRequest {
+            envelope: Some(self.envelope.clone()),
+            from_leader: Some(vote_to_wire(req.from_leader())),
+            to: *req.to_node_id(),
+            last: req.last_log_id().map(log_id_to_wire),
+        };
+        let mut client = self.client();
+        let call = client.transfer_leader(request);
+        match self
+            .call_with_deadline(RPCTypes::TransferLeader, option.hard_ttl(), call)
+            .await?
+            .refused
+        {
+            None => Ok(Ok(())),
+            Some(why) => Err(refused(why)),
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Addresses a request to one node of one cluster (H6), and describes a call that failed.
+
+use redoubt_proto::v1;
+use redoubt_types::{ClusterId, NodeId};
+use std::error::Error;
+
+pub(crate) fn envelope(cluster: ClusterId, from: NodeId, to: u64) -> v1::RaftEnvelope {
+    v1::RaftEnvelope {
+        cluster_id: cluster.to_string(),
+        from_node: from.get(),
+        to_node: to,
+    }
+}
+
+/// Checks that a peer's request names `cluster` and the node id `me` (H6).
+///
+/// # Errors
+/// When it doesn't. The message is for the peer's log.
+pub(crate) fn check_envelope(
+    envelope: Option<&v1::RaftEnvelope>,
+    cluster: &str,
+    me: NodeId,
+) -> Result<(), String> {
+    let envelope = envelope.ok_or("field `envelope` is missing")?;
+    if redoubt_env::planted::on("h06_any_incarnation") {
+        return Ok(());
+    }
+    if envelope.cluster_id != cluster {
+        return Err(format!(
+            "meant for cluster {}, this node is of {cluster:?}",
+            envelope.cluster_id
+        ));
+    }
+    if envelope.to_node != me.get() {
+        return Err(format!(
+            "meant for incarnation {:016x}, this is {me}",
+            envelope.to_node
+        ));
+    }
+    Ok(())
+}
+
+/// Describes a status with its root cause. tonic's own message is only "transport error".
+pub(crate) fn describe_status(status: &tonic::Status) -> String {
+    let mut text = status.message().to_owned();
+    let mut cause = status.source();
+    while let Some(e) = cause {
+        if e.source().is_none() {
+            text = format!("{text}: {e}");
+        }
+        cause = e.source();
+    }
+    if text.is_empty() {
+        text = format!("gRPC status {:?}", status.code());
+    }
+    text
+}

@@ -1,0 +1,362 @@
+//! Serves Raft's calls from peers. It refuses a request that names another cluster or node id (H6).
+
+use super::frames::Messages;
+use crate::raft::checkpoint::Checkpoint;
+use crate::raft::copy::JournalCopy;
+use crate::raft::read_index::read_raft_state;
+use crate::raft::state_machine::snapshot_of;
+use crate::raft::types::{
+    TypeConfig, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
+};
+use crate::repair::{fetch_refused, fetch_response};
+use crate::space::disk_state::Condition;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use openraft::raft::{
+    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
+};
+use prost::Message as _;
+use redoubt_proto::v1;
+use redoubt_proto::v1::raft_append_response::Kind;
+use redoubt_proto::v1::raft_server::Raft;
+use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
+use std::sync::{Arc, Mutex, PoisonError};
+use tonic::{Request, Response, Status, Streaming};
+
+/// The gRPC service between nodes.
+pub struct RaftService {
+    node: Arc<JournalCopy>,
+}
+
+impl RaftService {
+    /// Returns the service of `node`.
+    pub fn new(node: Arc<JournalCopy>) -> Self {
+        RaftService { node }
+    }
+}
+
+fn append_refused(message: String) -> v1::RaftAppendResponse {
+    v1::RaftAppendResponse {
+        kind: Kind::Refused as i32,
+        message,
+        ..Default::default()
+    }
+}
+
+fn append_response(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResponse {
+    let (kind, matching, vote) = match result {
+        Ok(id) => (Kind::Success, id, None),
+        Err(StreamAppendError::Conflict(id)) => (Kind::Conflict, Some(id), None),
+        Err(StreamAppendError::HigherVote(vote)) => (Kind::HigherVote, None, Some(vote)),
+    };
+    v1::RaftAppendResponse {
+        kind: kind as i32,
+        matching: matching.as_ref().map(log_id_to_wire),
+        vote: vote.as_ref().map(vote_to_wire),
+        ..Default::default()
+    }
+}
+
+fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, String> {
+    let vote = request
+        .vote
+        .as_ref()
+        .map(vote_from_wire)
+        .ok_or("field `vote` is missing")?;
+    let entries = request
+        .entries
+        .into_iter()
+        .map(entry_from_wire)
+        .collect::<Result<Vec<_>, _>>();
+    Ok(AppendEntriesRequest {
+        vote,
+        prev_log_id: request.previous.as_ref().map(log_id_from_wire),
+        entries: entries.map_err(|e| e.to_string())?,
+        leader_commit: request.committed.as_ref().map(log_id_from_wire),
+    })
+}
+
+fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, String> {
+    let vote = request
+        .vote
+        .as_ref()
+        .map(vote_from_wire)
+        .ok_or("field `vote` is missing")?;
+    let last = request.last.as_ref().map(log_id_from_wire);
+    Ok(VoteRequest {
+        leadership_transfer: request.leadership_transfer,
+        ..VoteRequest::new(vote, last)
+    })
+}
+
+impl RaftService {
+    /// Serves a stream of entries whose `first` request has been read.
+    pub(crate) fn replicate(
+        &self,
+        first: v1::RaftAppendRequest,
+        requests: Messages<v1::RaftAppendRequest>,
+    ) -> Messages<v1::RaftAppendResponse> {
+        let raft = match self.node.consensus.raft_if_addressed(first.envelope.as_ref()) {
+            Ok(raft) => raft,
+            Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
+        };
+        let process_nonce = first.life;
+        // An unacceptable request ends the input. Its refusal follows the responses to the earlier requests.
+        let refusal = Arc::new(Mutex::new(None));
+        let (node, refusal_slot) = (self.node.clone(), refusal.clone());
+        let accepted = stream::iter([Ok(first)])
+            .chain(requests)
+            .map(move |request: Result<_, Status>| {
+                let request = request.map_err(|status| status.to_string())?;
+                node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+                // Refuse entries that don't fit. They would block the storage, and every operation after them.
+                if !request.entries.is_empty() && node.condition() == Condition::Full {
+                    let bytes = request.entries.iter().map(|e| e.encoded_len() as u64).sum();
+                    if !node.storage.has_emergency_space(bytes) {
+                        return Err("this node's disk is full".to_owned());
+                    }
+                }
+                append_request(request)
+            });
+        let input = accepted.scan((), move |(), request| {
+            std::future::ready(match request {
+                Ok(request) => Some(request),
+                Err(why) => {
+                    *refusal_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
+                    None
+                }
+            })
+        });
+        let responses = raft.stream_append(input).map(|result| match result {
+            Ok(response) => Ok(append_response(response)),
+            Err(fatal) => Ok(append_refused(fatal.to_string())),
+        });
+        let last = stream::once(async move { refusal.lock().unwrap_or_else(PoisonError::into_inner).take() })
+            .filter_map(async |why| why.map(|why| Ok(append_refused(why))));
+        let node = self.node.clone();
+        let responses = responses.chain(last).map(move |response| {
+            response.map(|response: v1::RaftAppendResponse| {
+                if matches!(response.kind(), Kind::Success | Kind::Conflict) {
+                    node.consensus
+                        .book()
+                        .record_leader_contact(node.env().now(), process_nonce);
+                }
+                v1::RaftAppendResponse {
+                    condition: node.condition().to_wire() as i32,
+                    ..response
+                }
+            })
+        });
+        responses.boxed()
+    }
+
+    /// Returns records of `first..end` for a peer that lacks them.
+    async fn fetch(&self, first: u64, end: u64) -> Result<v1::RaftFetchResponse, String> {
+        // Get the commit before the records, so that the records below it are certainly the committed ones.
+        let committed_end = self.node.progress().borrow().applied_end;
+        let before = first.checked_sub(1).and_then(|i| self.node.storage.log_id_at(i));
+        let records = self.node.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
+        let last = self.node.storage.last_log_id();
+        fetch_response(records.map_err(|e| e.to_string())?, before, last, committed_end)
+    }
+
+    async fn handle_vote(
+        &self,
+        request: v1::RaftVoteRequest,
+        is_pre_vote: bool,
+    ) -> Result<v1::RaftVoteResponse, String> {
+        let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+        let rpc = vote_request(&request)?;
+        let response = if is_pre_vote {
+            if let Some(denial) = self.node.heartbeats.deny_pre_vote(&raft) {
+                return Ok(denial);
+            }
+            raft.pre_vote(rpc).await
+        } else {
+            raft.vote(rpc).await
+        };
+        let response = response.map_err(|e| e.to_string())?;
+        Ok(v1::RaftVoteResponse {
+            vote: Some(vote_to_wire(&response.vote)),
+            granted: response.vote_granted,
+            last: response.last_log_id.as_ref().map(log_id_to_wire),
+            refused: None,
+        })
+    }
+}
+
+fn or_vote_refused(result: Result<v1::RaftVoteResponse, String>) -> Response<v1::RaftVoteResponse> {
+    Response::new(result.unwrap_or_else(|why| v1::RaftVoteResponse {
+        refused: Some(why),
+        ..Default::default()
+    }))
+}
+
+#[tonic::async_trait]
+impl Raft for RaftService {
+    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
+
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<v1::RaftAppendRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        let mut requests = request.into_inner();
+        let Some(first) = requests.message().await? else {
+            return Ok(Response::new(stream::empty().boxed()));
+        };
+        Ok(Response::new(self.replicate(first, requests.boxed())))
+    }
+
+    async fn vote(
+        &self,
+        request: Request<v1::RaftVoteRequest>,
+    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        Ok(or_vote_refused(
+            self.handle_vote(request.into_inner(), false).await,
+        ))
+    }
+
+    async fn pre_vote(
+        &self,
+        request: Request<v1::RaftVoteRequest>,
+    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        Ok(or_vote_refused(
+            self.handle_vote(request.into_inner(), true).await,
+        ))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::RaftTransferRequest>,
+    ) -> Result<Response<v1::RaftTransferResponse>, Status> {
+        let request = request.into_inner();
+        let result = async {
+            let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            let from = request
+                .from_leader
+                .as_ref()
+                .map(vote_from_wire)
+                .ok_or("field `from_leader` is missing")?;
+            let last = request.last.as_ref().map(log_id_from_wire);
+            let transfer = TransferLeaderRequest::new(from, request.to, last);
+            let response = raft
+                .handle_transfer_leader(transfer)
+                .await
+                .map_err(|e| e.to_string())?;
+            response.map_err(|e| e.to_string())
+        };
+        Ok(Response::new(v1::RaftTransferResponse {
+            refused: result.await.err(),
+        }))
+    }
+
+    async fn read_index(
+        &self,
+        request: Request<v1::RaftReadIndexRequest>,
+    ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
+        let result = async {
+            let request = request.into_inner();
+            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            let read = if request.whole_log {
+                self.node.reads.whole_log_as_leader().await
+            } else {
+                self.node.reads.read_index_as_leader().await
+            };
+            read.map_err(|e| e.to_string())
+        };
+        let (read, refused) = match result.await {
+            Ok(id) => (Some(log_id_to_wire(&id)), None),
+            Err(why) => (None, Some(why)),
+        };
+        Ok(Response::new(v1::RaftReadIndexResponse { read, refused }))
+    }
+
+    async fn fetch_entries(
+        &self,
+        request: Request<v1::RaftFetchRequest>,
+    ) -> Result<Response<v1::RaftFetchResponse>, Status> {
+        let request = request.into_inner();
+        let result = async {
+            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            self.fetch(request.first, request.end).await
+        };
+        Ok(Response::new(result.await.unwrap_or_else(fetch_refused)))
+    }
+
+    async fn current_vote(
+        &self,
+        request: Request<v1::RaftCurrentVoteRequest>,
+    ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
+        let result = async {
+            let envelope = request.into_inner().envelope;
+            let raft = self.node.consensus.raft_if_addressed(envelope.as_ref())?;
+            read_raft_state(&raft, |state| *state.vote_ref()).await
+        };
+        let (vote, refused) = match result.await {
+            Ok(vote) => (Some(vote_to_wire(&vote)), None),
+            Err(why) => (None, Some(why)),
+        };
+        Ok(Response::new(v1::RaftCurrentVoteResponse { vote, refused }))
+    }
+
+    async fn holds_base(
+        &self,
+        request: Request<v1::RaftHoldsBaseRequest>,
+    ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
+        let request = request.into_inner();
+        let result = async {
+            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            let base = request.base.as_ref().ok_or("field `base` is missing")?;
+            let base = redoubt_proto::base_from(base).map_err(|e| e.to_string())?;
+            let vouched = match request.adopts {
+                true => self.node.vouch_for_first(&base),
+                false => self.node.vouch_for(&base).await,
+            };
+            vouched.map_err(|e| e.to_string())
+        };
+        Ok(Response::new(v1::RaftHoldsBaseResponse {
+            refused: result.await.err(),
+        }))
+    }
+
+    async fn meet(
+        &self,
+        request: Request<v1::RaftMeetRequest>,
+    ) -> Result<Response<v1::RaftMeetResponse>, Status> {
+        let met = self.node.addresses.met(request.into_inner()).await;
+        Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
+            refused: Some(why),
+            ..Default::default()
+        })))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: Request<v1::RaftSnapshotRequest>,
+    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
+        let request = request.into_inner();
+        let result = async {
+            let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            let vote = request
+                .vote
+                .as_ref()
+                .map(vote_from_wire)
+                .ok_or("field `vote` is missing")?;
+            let state = Checkpoint::decode(&request.state).ok_or("the state can't be read here")?;
+            let at = state.admission_state.tail;
+            let installed = raft
+                .install_full_snapshot(vote, snapshot_of(Arc::new(state)))
+                .await;
+            let installed = installed.map_err(|fatal| fatal.to_string())?;
+            tracing::info!(
+                at = at.get(),
+                "took the state that the leader's log begins behind"
+            );
+            Ok::<_, String>(installed.vote)
+        };
+        let (vote, refused) = match result.await {
+            Ok(vote) => (Some(vote_to_wire(&vote)), None),
+            Err(why) => (None, Some(why)),
+        };
+        Ok(Response::new(v1::RaftSnapshotResponse { vote, refused }))
+    }
+}

@@ -1,0 +1,239 @@
+//! Replicates a named journal over the connection that suits its traffic.
+//!
+//! With a connection per journal, the number of open files would grow with the journals. With one connection for all, a journal that
+//! catches up, or whose follower's disk hangs, could fill the HTTP/2 window that the others need. So openraft's one long stream is split
+//! into *parts*, and each part is a separate call:
+//!
+//! ```text
+//! idle       renewals only          writes                    idle
+//! (no call)  [shared][shared][sha][dedicated............]     (no call)
+//! ```
+//!
+//! A part on the shared connection carries at most [`LIGHT_BYTES`]. A part begins only once the previous part has all its responses, so
+//! requests and responses keep their order.
+
+use super::connections::Peers;
+use super::frames::Messages;
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use prost::Message;
+use redoubt_env::Env;
+use redoubt_proto::v1::{RaftAppendRequest, RaftAppendResponse};
+use redoubt_types::BootTime;
+use redoubt_types::limits::{GRPC_CONNECTION_WINDOW_BYTES, JOURNALS_MAX};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+/// Traffic is light if a [`PERIOD`] has no more bytes than this.
+const LIGHT_BYTES: usize = 32 * 1024;
+/// The period over which traffic is measured. A part also ends after this long without a request.
+const PERIOD: Duration = Duration::from_secs(3);
+/// The time without a response after which a part is abandoned.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+// The shared connection's window has space for heartbeats and votes even if every journal's part is stuck.
+const _: () = assert!(JOURNALS_MAX * LIGHT_BYTES < GRPC_CONNECTION_WINDOW_BYTES as usize);
+
+/// Decides where a part ends, and whether the next part gets a dedicated connection. It is pure.
+struct TrafficMeter {
+    is_dedicated: bool,
+    since: BootTime,
+    bytes: usize,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum PartDecision {
+    SamePart,
+    NewPart { is_heavy: bool },
+}
+
+impl TrafficMeter {
+    fn count(&mut self, bytes: usize, now: BootTime) -> PartDecision {
+        self.bytes += bytes;
+        let (exceeds_limit, period_has_ended) = (self.bytes > LIGHT_BYTES, now.since(self.since) >= PERIOD);
+        match self.is_dedicated {
+            false if exceeds_limit => {
+                return PartDecision::NewPart {
+                    is_heavy: !period_has_ended,
+                };
+            }
+            true if period_has_ended && !exceeds_limit => return PartDecision::NewPart { is_heavy: false },
+            true if period_has_ended => (self.since, self.bytes) = (now, 0),
+            _ => {}
+        }
+        PartDecision::SamePart
+    }
+}
+
+/// The requests that no part has carried yet.
+struct Remainder {
+    first: Option<RaftAppendRequest>,
+    later_requests: BoxStream<'static, RaftAppendRequest>,
+    is_heavy: bool,
+}
+
+struct SplitStream<A> {
+    env: Env,
+    peers: Peers,
+    address: A,
+    /// The current part sends the remaining requests here when it ends. If there are no more requests, it drops the sender.
+    remainder: oneshot::Receiver<Remainder>,
+    responses: Option<Messages<RaftAppendResponse>>,
+}
+
+/// Sends `requests` to the peer, and yields its responses. Each part calls `address` to get the peer's current address. An error is the
+/// last item.
+pub(crate) fn send_as_split_stream(
+    env: Env,
+    peers: Peers,
+    address: impl Fn() -> String + Send,
+    requests: BoxStream<'static, RaftAppendRequest>,
+) -> impl Stream<Item = Result<RaftAppendResponse, Status>> + Send {
+    let (remainder_sender, remainder) = oneshot::channel();
+    drop(remainder_sender.send(Remainder {
+        first: None,
+        later_requests: requests,
+        is_heavy: false,
+    }));
+    let split_stream = SplitStream {
+        env,
+        peers,
+        address,
+        remainder,
+        responses: None,
+    };
+    stream::try_unfold(Box::new(split_stream), |mut split_stream| async move {
+        Ok(split_stream
+            .next_response()
+            .await?
+            .map(|response| (response, split_stream)))
+    })
+}
+
+impl<A: Fn() -> String> SplitStream<A> {
+    async fn next_response(&mut self) -> Result<Option<RaftAppendResponse>, Status> {
+        let timeout_status = |elapsed: redoubt_env::Elapsed| Status::unavailable(elapsed.to_string());
+        loop {
+            if let Some(responses) = &mut self.responses {
+                match self
+                    .env
+                    .timeout(SILENCE_MAX, responses.next())
+                    .await
+                    .map_err(timeout_status)?
+                    .transpose()?
+                {
+                    Some(response) => return Ok(Some(response)),
+                    None => self.responses = None,
+                }
+            }
+            let Ok(Remainder {
+                mut first,
+                mut later_requests,
+                is_heavy,
+            }) = self.remainder.try_recv()
+            else {
+                return Ok(None);
+            };
+            if first.is_none() {
+                first = later_requests.next().await;
+            }
+            let Some(first) = first else { return Ok(None) };
+            let bytes = first.encoded_len();
+            let meter = TrafficMeter {
+                is_dedicated: is_heavy || bytes > LIGHT_BYTES,
+                since: self.env.now(),
+                bytes,
+            };
+            let (is_dedicated, address) = (meter.is_dedicated, (self.address)());
+            let (remainder_sender, remainder) = oneshot::channel();
+            self.remainder = remainder;
+            let part = StreamPart {
+                env: self.env.clone(),
+                meter,
+                later_requests,
+                remainder_sender,
+            };
+            let requests = stream::iter([first])
+                .chain(stream::unfold(part, StreamPart::next_request))
+                .fuse();
+            self.responses = Some(match is_dedicated {
+                true => self.peers.replicate(&address, requests).await?,
+                false => {
+                    self.peers
+                        .append_entries(self.peers.shared_client(&address), requests)
+                        .await?
+                }
+            });
+        }
+    }
+}
+
+/// The requests of one call.
+struct StreamPart {
+    env: Env,
+    meter: TrafficMeter,
+    later_requests: BoxStream<'static, RaftAppendRequest>,
+    remainder_sender: oneshot::Sender<Remainder>,
+}
+
+impl StreamPart {
+    async fn next_request(mut self) -> Option<(RaftAppendRequest, StreamPart)> {
+        let next = tokio::select! {
+            biased; // openraft can't begin another stream while this one waits for its next request
+            () = self.remainder_sender.closed() => return None,
+            next = self.env.timeout(PERIOD, self.later_requests.next()) => next,
+        };
+        let (first, is_heavy) = match next {
+            Ok(None) => return None,
+            Ok(Some(request)) => match self.meter.count(request.encoded_len(), self.env.now()) {
+                PartDecision::SamePart => return Some((request, self)),
+                PartDecision::NewPart { is_heavy } => (Some(request), is_heavy),
+            },
+            Err(_idle) => (None, false),
+        };
+        drop(self.remainder_sender.send(Remainder {
+            first,
+            later_requests: self.later_requests,
+            is_heavy,
+        }));
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Feeds a part a request of `bytes` ten times a second. Returns how the part ends, and how many requests it has carried.
+    fn first_part_end(is_dedicated: bool, bytes: usize) -> Option<(PartDecision, u64)> {
+        let mut meter = TrafficMeter {
+            is_dedicated,
+            since: BootTime::default(),
+            bytes: 0,
+        };
+        let mut steps = (0..10_000).map(|n| {
+            (
+                meter.count(bytes, BootTime::new(Duration::from_millis(100 * n))),
+                n,
+            )
+        });
+        steps.find(|(next, _)| *next != PartDecision::SamePart)
+    }
+
+    #[test]
+    fn only_heavy_traffic_gets_and_keeps_a_connection() {
+        assert_eq!(
+            first_part_end(false, 128),
+            Some((PartDecision::NewPart { is_heavy: false }, 256))
+        );
+        assert_eq!(
+            first_part_end(false, 8192),
+            Some((PartDecision::NewPart { is_heavy: true }, 4))
+        );
+        assert_eq!(first_part_end(true, 8192), None);
+        assert_eq!(
+            first_part_end(true, 128),
+            Some((PartDecision::NewPart { is_heavy: false }, 30))
+        );
+    }
+}

@@ -1,0 +1,117 @@
+//! Takes a node out of service while it repairs corruption on its disk.
+//!
+//! Repair needs a directory that nothing writes to. So a running node that finds corruption shuts down cleanly, runs the same repair as at
+//! startup, and rejoins. It leaves only while the other nodes form a quorum without it. Until then it keeps running, and reads of the
+//! corrupt data return an error. A leader hands over its leadership first.
+//!
+//! Two nodes may find corruption at the same time. Each waits a random time and then asks the others, and a node under repair does not
+//! respond. If both leave anyway, the quorum returns once they are repaired, because a repair needs no leader.
+
+use crate::raft::consensus::Consensus;
+use crate::raft::election::leader_transfer::LeaderTransfer;
+use crate::raft::transport::calls::Transport;
+use crate::raft::types::{Peer, has_joint_majority};
+use crate::storage::{Rot, Storage};
+use futures_util::future::join_all;
+use openraft::async_runtime::WatchReceiver;
+use redoubt_env::Env;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between two checks of the other nodes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The node logs why it is still running once per this many checks.
+const LOG_EVERY_CHECKS: u32 = 60;
+
+/// Decides when a copy with a damaged disk closes for its repair.
+pub(crate) struct RepairTrigger {
+    pub(crate) env: Env,
+    pub(crate) consensus: Arc<Consensus>,
+    pub(crate) transport: Transport,
+    pub(crate) transfer: Arc<LeaderTransfer>,
+    pub(crate) storage: Storage,
+}
+
+impl RepairTrigger {
+    /// Waits until damage is found on this node's disk and the others form a quorum without it.
+    pub(crate) async fn must_step_aside(&self) -> Rot {
+        let mut found = self.storage.rot();
+        let rot = match found.wait_for(Option::is_some).await {
+            Ok(rot) => rot.clone(),
+            // The storage has closed, which is reported elsewhere.
+            Err(_) => None,
+        };
+        let Some(rot) = rot else {
+            return std::future::pending().await;
+        };
+        let mut checks: u32 = 0;
+        loop {
+            let jitter_ms = self.env.random_nonzero() % CHECK_INTERVAL.as_millis() as u64;
+            self.env.sleep(Duration::from_millis(jitter_ms)).await;
+            match self.check_quorum_without_self().await {
+                Ok(()) => break,
+                Err(why) if checks.is_multiple_of(LOG_EVERY_CHECKS) => tracing::error!(
+                    path = %rot.path.display(),
+                    "what rotted is repaired once the others can do without this node: {why}"
+                ),
+                Err(_) => {}
+            }
+            checks = checks.wrapping_add(1);
+            self.env.sleep(CHECK_INTERVAL).await;
+        }
+        self.transfer.hand_over().await;
+        rot
+    }
+
+    /// Checks that the other voters that respond form a quorum.
+    async fn check_quorum_without_self(&self) -> Result<(), String> {
+        let raft = self.consensus.raft().map_err(|e| e.to_string())?;
+        let membership = raft.metrics().borrow_watched().membership_config.clone();
+        let me = self.consensus.identity().node.get();
+        let others: Vec<(u64, Peer)> = membership
+            .membership()
+            .nodes()
+            .filter(|(id, _)| **id != me)
+            .map(|(id, peer)| (*id, peer.clone()))
+            .collect();
+        let requests = others
+            .iter()
+            .map(|(id, peer)| async move { self.transport.check_responds(*id, peer).await.map(|()| *id) });
+        let responses = join_all(requests).await;
+        let responding: BTreeSet<u64> = responses
+            .iter()
+            .filter_map(|a| a.as_ref().ok().copied())
+            .collect();
+        let configs = membership.membership().get_joint_config();
+        if has_joint_majority(configs, |id| responding.contains(&id)) {
+            Ok(())
+        } else {
+            let why: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
+            Err(format!(
+                "{} of {} others answer {}",
+                responding.len(),
+                others.len(),
+                why.join(" ")
+            ))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_dispensable_only_if_the_rest_is_a_majority_of_all() {
+        let set = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
+        let is_majority = |responding: &BTreeSet<u64>, voters: &BTreeSet<u64>| {
+            has_joint_majority(std::slice::from_ref(voters), |id| responding.contains(&id))
+        };
+        assert!(is_majority(&set(&[2, 3]), &set(&[1, 2, 3])));
+        assert!(!is_majority(&set(&[3]), &set(&[1, 2, 3])), "one of three");
+        assert!(!is_majority(&set(&[]), &set(&[1])), "the only one");
+        assert!(!is_majority(&set(&[2, 9]), &set(&[1, 2, 3])), "9 has no vote");
+        assert!(!is_majority(&set(&[2, 3]), &set(&[1, 2, 3, 4])), "two of four");
+    }
+}

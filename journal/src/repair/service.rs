@@ -1,0 +1,138 @@
+//! Serves peers while a node repairs its log.
+
+use super::{KnownPeers, fetch_refused, fetch_response, lock};
+use crate::raft::members::addresses::Caller;
+use crate::raft::transport::envelope::check_envelope;
+use crate::storage::Salvage;
+use futures_util::stream::BoxStream;
+use redoubt_proto::v1;
+use redoubt_proto::v1::raft_server::Raft;
+use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
+use std::sync::{Arc, Mutex, Weak};
+use tonic::{Request, Response, Status, Streaming};
+
+/// The Raft service of a node under repair.
+pub struct RepairService {
+    pub(super) caller: Caller,
+    pub(super) others: Arc<Mutex<KnownPeers>>,
+    /// A weak reference, because a connection that outlives the repair must not keep the directory locked.
+    pub(super) salvage: Weak<Mutex<Salvage>>,
+}
+
+impl RepairService {
+    fn fetch(&self, request: &v1::RaftFetchRequest) -> Result<v1::RaftFetchResponse, String> {
+        let cluster = self.caller.cluster.to_string();
+        check_envelope(request.envelope.as_ref(), &cluster, self.caller.me)?;
+        let salvage = self.salvage.upgrade().ok_or("the repair is over")?;
+        let salvage = salvage.try_lock().map_err(|_| "it is writing a patch")?;
+        let before = request.first.checked_sub(1).and_then(|i| salvage.log_id_at(i));
+        let records = salvage
+            .read(request.first, request.end, RAFT_BATCH_BYTES_MAX as u64)
+            .map_err(|e| e.to_string())?;
+        // Send no last record: the end of a log with gaps proves nothing.
+        fetch_response(records, before, None, salvage.committed_end())
+    }
+
+    /// Returns this node's identity and the members that it knows. Nodes that are all under repair find each other this way.
+    fn handle_meet(&self, request: &v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
+        let to = request.envelope.as_ref().map_or(0, |e| e.to_node);
+        let addressed = request.envelope.as_ref().map(|e| v1::RaftEnvelope {
+            to_node: if to == 0 { self.caller.me.get() } else { to },
+            ..e.clone()
+        });
+        check_envelope(
+            addressed.as_ref(),
+            &self.caller.cluster.to_string(),
+            self.caller.me,
+        )?;
+        let others = lock(&self.others).clone().into_iter();
+        let members = others.map(|(node_id, other)| v1::Member {
+            node_id,
+            name: other.name,
+            address: other.address,
+        });
+        Ok(self.caller.build_response(members.collect(), false))
+    }
+}
+
+/// Refuses a request with the status of an unreachable node. During a repair, only `FetchEntries` and `Meet` are served.
+fn unavailable<T>() -> Result<Response<T>, Status> {
+    Err(Status::unavailable("this node is repairing its log"))
+}
+
+#[tonic::async_trait]
+impl Raft for RepairService {
+    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
+
+    async fn append_entries(
+        &self,
+        _: Request<Streaming<v1::RaftAppendRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        unavailable()
+    }
+
+    async fn vote(&self, _: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        unavailable()
+    }
+
+    async fn pre_vote(
+        &self,
+        _: Request<v1::RaftVoteRequest>,
+    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
+        unavailable()
+    }
+
+    async fn transfer_leader(
+        &self,
+        _: Request<v1::RaftTransferRequest>,
+    ) -> Result<Response<v1::RaftTransferResponse>, Status> {
+        unavailable()
+    }
+
+    async fn read_index(
+        &self,
+        _: Request<v1::RaftReadIndexRequest>,
+    ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
+        unavailable()
+    }
+
+    async fn current_vote(
+        &self,
+        _: Request<v1::RaftCurrentVoteRequest>,
+    ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
+        unavailable()
+    }
+
+    async fn fetch_entries(
+        &self,
+        request: Request<v1::RaftFetchRequest>,
+    ) -> Result<Response<v1::RaftFetchResponse>, Status> {
+        let response = self.fetch(request.get_ref());
+        Ok(Response::new(response.unwrap_or_else(fetch_refused)))
+    }
+
+    async fn meet(
+        &self,
+        request: Request<v1::RaftMeetRequest>,
+    ) -> Result<Response<v1::RaftMeetResponse>, Status> {
+        let met = self.handle_meet(request.get_ref());
+        Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
+            refused: Some(why),
+            ..Default::default()
+        })))
+    }
+
+    async fn install_snapshot(
+        &self,
+        _: Request<v1::RaftSnapshotRequest>,
+    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
+        unavailable()
+    }
+
+    async fn holds_base(
+        &self,
+        _: Request<v1::RaftHoldsBaseRequest>,
+    ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
+        unavailable()
+    }
+}

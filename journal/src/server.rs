@@ -1,0 +1,216 @@
+//! The gRPC server of a node. It converts requests to the crate's types, and results to responses.
+
+mod appends;
+pub(crate) mod audit;
+mod authorize;
+mod base;
+pub(crate) mod cells;
+pub(crate) mod cluster;
+mod connection;
+mod connection_limits;
+mod health;
+pub(crate) mod journal;
+mod lease;
+pub(crate) mod listing;
+mod meter;
+mod metrics;
+mod own_certificate;
+mod port;
+mod readiness;
+pub(crate) mod replicas;
+mod request;
+mod responses;
+mod route;
+mod watch_writer;
+
+pub use connection_limits::ConnectionLimits;
+
+use crate::host::copies::CopyTasks;
+use crate::host::{CopyState, Host, heartbeats, lifecycle, poll_copies, sync_members};
+use crate::raft::{CopyConfig, NodeConfig, NodeError};
+use crate::storage::Options;
+use authorize::is_open_to_all;
+use futures_util::future::maybe_done;
+use redoubt_env::net::BoxFuture;
+use redoubt_env::{Env, ServiceState, Task};
+use redoubt_metrics::MetricsPort;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The default size of a named journal's editlogs. Even an empty journal takes the disk space of four editlogs.
+const NAMED_EDITLOG_BYTES: u32 = 4 * 1024 * 1024;
+
+/// How long a node waits for its named journals before it reports that it is ready.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs a node until `stop` resolves or the node can't continue. Dropping the future stops the node as a crash would.
+///
+/// Both futures are boxed. Otherwise each program that polls this one would compile the whole node again.
+///
+/// # Errors
+/// When the node can't start, or must end. A failed disk is final for the process.
+pub fn run(
+    env: Env,
+    config: NodeConfig,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> BoxFuture<'static, Result<(), NodeError>> {
+    run_with(env, config, None, Box::pin(stop))
+}
+
+/// Runs a node like [`run`], and also sets the size of the named journals' editlogs.
+///
+/// # Errors
+/// The same as for [`run`].
+pub fn run_with(
+    env: Env,
+    config: NodeConfig,
+    named_editlog_bytes: Option<u32>,
+    stop: BoxFuture<'static, ()>,
+) -> BoxFuture<'static, Result<(), NodeError>> {
+    let default_options = config.storage;
+    let editlog = named_editlog_bytes.unwrap_or(default_options.segment_bytes.min(NAMED_EDITLOG_BYTES));
+    let named = Options {
+        segment_bytes: editlog,
+        reserve_bytes: default_options.reserve_bytes.min(2 * u64::from(editlog)),
+        // A trim removes only whole files, so a journal needs small files to stay within its quota.
+        merge_bytes: default_options.merge_bytes.min(editlog.into()),
+        ..default_options
+    };
+    Box::pin(run_until(env, config, named, stop))
+}
+
+async fn run_until(
+    env: Env,
+    config: NodeConfig,
+    named: Options,
+    stop: BoxFuture<'static, ()>,
+) -> Result<(), NodeError> {
+    let env = config
+        .tls
+        .reloadable_towards_nodes(&env, &config.ports.reloads)
+        .map_err(NodeError::Tls)?;
+    if is_open_to_all(&config) {
+        tracing::warn!(
+            address = config.address,
+            "without TLS, whoever reaches this address may read and write the journal, and remove its nodes (--cluster-ca)"
+        );
+    }
+    let host = Host::new(env.clone(), config.clone(), named);
+    let _metrics = match &config.metrics {
+        None => None,
+        Some(place) => Some(serve_metrics(&host, place.clone()).await?),
+    };
+    env.notify_service_manager(ServiceState::Doing("opens its log"));
+    let mut roster = CopyTasks::new(host.clone());
+    let copy = CopyConfig {
+        env,
+        config,
+        named: None,
+        disk_needs: host.disk_needs.clone(),
+    };
+    let stop = async {
+        stop.await;
+        host.env.notify_service_manager(ServiceState::Stopping);
+        heartbeats::hand_over_all(&host).await;
+    };
+    let mut default = pin!(maybe_done(lifecycle::run(&host, &host.default, copy)));
+    let served = tokio::select! {
+        biased; // an ordered stop is not a failure
+        () = stop => Ok(()),
+        () = &mut default => Ok(()),
+        served = serve(&host, &mut roster) => served,
+    };
+    host.default.stop();
+    tokio::join!(&mut default, roster.stop());
+    default.take_output().unwrap_or(Ok(())).and(served)
+}
+
+/// Runs all tasks of the process except the copy of `default`.
+async fn serve(host: &Arc<Host>, roster: &mut CopyTasks) -> Result<(), NodeError> {
+    let mut states = host.default.state.subscribe();
+    // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
+    host.default.wait_for_first_open().await;
+    roster.find_copies();
+    if host.named().is_empty() {
+        // Don't listen yet. Peers would wait on a connection that is not served, instead of trying another node.
+        while matches!(
+            *states.borrow_and_update(),
+            CopyState::Opening | CopyState::WaitingForSpace
+        ) {
+            report_state(host);
+            drop(states.changed().await);
+        }
+    }
+    let listener = port::listen(host).await?;
+    own_certificate::check(host);
+    let reporting = async {
+        // A rolling restart stops the next node once this node reports that it is ready. So wait for the named journals first.
+        let opened = async {
+            for slot in host.named() {
+                slot.wait_for_first_open().await;
+            }
+        };
+        let _in_time = host.env.timeout(OPEN_TIMEOUT, opened).await;
+        loop {
+            states.mark_unchanged();
+            report_state(host);
+            drop(states.changed().await);
+        }
+    };
+    let (heartbeat_host, members_host) = (host.clone(), host.clone());
+    let _heartbeats = host
+        .env
+        .spawn(async move { heartbeats::run(&heartbeat_host).await });
+    let _members = host.env.spawn(async move {
+        tokio::join!(poll_copies::run(&members_host), sync_members::run(&members_host))
+    });
+    let never: Infallible = tokio::select! {
+        biased; // only one of them ends
+        never = reporting => never,
+        never = roster.follow_catalog() => never,
+        served = port::serve(host, listener) => return served.map_err(|e| NodeError::Server(e.to_string())),
+    };
+    match never {}
+}
+
+/// Reports the state of `default` to the log and the service manager.
+fn report_state(host: &Host) {
+    let NodeConfig { name, address, .. } = &host.config;
+    let status_text = match &*host.default.state.borrow() {
+        CopyState::Open(copy) => {
+            let id = copy.node.identity().node;
+            tracing::info!(name, %id, address, "listening");
+            host.env.notify_service_manager(ServiceState::Ready);
+            &format!("listens at {address}")
+        }
+        CopyState::Repairing(_) => "repairs its log with what other nodes have",
+        CopyState::WaitingForSpace => "waits for room on the disk",
+        CopyState::Opening | CopyState::Failed(_) => "opens its log",
+    };
+    host.env.notify_service_manager(ServiceState::Doing(status_text));
+}
+
+async fn serve_metrics(host: &Arc<Host>, place: MetricsPort) -> Result<Task<()>, NodeError> {
+    let (address, page_host) = (place.address.clone(), host.clone());
+    let readiness = readiness::Readiness::new(host.clone());
+    let page = move || metrics::page(page_host.clone());
+    let ready = move |path, query| readiness.clone().respond(path, query);
+    let serving = redoubt_metrics::serve_with(&host.env, place, page, ready).await;
+    serving.map_err(|source| NodeError::Listen { address, source })
+}
+
+/// Formats an error and its causes. Omits each cause that the text already includes.
+pub fn with_causes(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut cause = error.source();
+    while let Some(e) = cause {
+        let cause_text = e.to_string();
+        if !text.contains(&cause_text) {
+            text = format!("{text}: {cause_text}");
+        }
+        cause = e.source();
+    }
+    text
+}

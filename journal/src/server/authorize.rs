@@ -1,0 +1,300 @@
+//! Authorizes requests by the certificate of their connection.
+//!
+//! Without TLS every request is allowed. With TLS a request passes only if the caller's role covers it. This layer can't see which journal
+//! a request names, so the services check that through [`Access`].
+
+use super::connection_limits::{Peer, Quotas};
+use super::meter::Meter;
+use super::request::meant;
+use crate::budget::{Account, Budget, Exhausted};
+use crate::raft::NodeConfig;
+use futures_util::TryFutureExt;
+use futures_util::future::{Either, Ready, ready};
+use redoubt_env::Env;
+use redoubt_env::net::tls::TlsServer;
+use redoubt_env::net::{BoxFuture, Conn, Listener, Prepare, Prepared, host_of, is_loopback};
+use redoubt_security::limits::{Eviction, UnauthenticatedConnections};
+use redoubt_security::{Caller, PacedLog, Role, needed};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::{fmt, io};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tower::{Layer, Service};
+
+/// The journal that holds the operator's state. A write there can start servers with any settings on every host, so it needs an admin.
+pub(crate) const OPERATOR_JOURNAL: &str = "operator";
+
+/// An accepted connection. If the node uses TLS, the connection has passed the handshake.
+pub(crate) struct Accepted {
+    pub(crate) conn: Box<dyn Conn>,
+    pub(crate) peer: Arc<Peer>,
+    pub(crate) eviction: Eviction,
+    /// Resolves when the connection must close to keep the readers within their memory budget.
+    pub(crate) over_budget: BoxFuture<'static, ()>,
+}
+
+/// A listener that accepts connections and identifies their callers.
+pub(crate) struct Acceptor(Prepared<Accepted>);
+
+impl Acceptor {
+    /// Wraps `listener`. If `tls` is given, it checks each caller's certificate.
+    pub(crate) fn new(
+        env: &Env,
+        config: &NodeConfig,
+        budget: Budget,
+        listener: Box<dyn Listener>,
+        tls: Option<TlsServer>,
+    ) -> Self {
+        let limited_log = PacedLog::new(env);
+        let unauthenticated = UnauthenticatedConnections::new(env, config.limits.waiting_max());
+        let quotas = Arc::new(Quotas::new(env, &config.ports, config.limits));
+        let prepare: Prepare<Accepted> = Box::new(move |conn, address| {
+            let (ticket, mut eviction) = unauthenticated.enter(&address);
+            let (tls, limited_log, quotas) = (tls.clone(), limited_log.clone(), Arc::clone(&quotas));
+            let (account, closed) = budget.account();
+            Box::pin(async move {
+                let (conn, caller) = eviction.race(identify(tls, conn)).await?.inspect_err(|error| {
+                    let host = host_of(&address);
+                    let hint = match error.to_string().contains("InvalidContentType") {
+                        true => " (it does not use TLS: give that program --cluster-ca, --cluster-cert and --cluster-key)",
+                        false => "",
+                    };
+                    limited_log.warn(format!("a connection from {host} was refused: {error}{hint}"));
+                })?;
+                let host = host_of(&address).to_owned();
+                let over_budget = Box::pin(async move {
+                    if closed.await.is_ok() {
+                        limited_log.warn(format!("a connection from {host} was closed: {Exhausted}"));
+                    }
+                });
+                let peer = Arc::new(Peer::new(address, caller, account, quotas, ticket));
+                Ok(Accepted {
+                    conn,
+                    peer,
+                    eviction,
+                    over_budget,
+                })
+            })
+        });
+        Acceptor(Prepared::new(env.clone(), listener, prepare))
+    }
+
+    /// Returns the next connection. Cancel-safe.
+    pub(crate) async fn accept(&mut self) -> io::Result<Accepted> {
+        self.0.next().await
+    }
+}
+
+async fn identify(
+    tls: Option<TlsServer>,
+    conn: Box<dyn Conn>,
+) -> io::Result<(Box<dyn Conn>, Option<Caller>)> {
+    let Some(tls) = tls else { return Ok((conn, None)) };
+    let (conn, certificate) = tls.accept_known(conn).await?;
+    let caller = certificate.as_deref().map(Caller::of).transpose()?;
+    Ok((conn, Some(caller.unwrap_or_default())))
+}
+
+/// Whether the node has no TLS and listens beyond loopback, so that any caller may do everything.
+pub(crate) fn is_open_to_all(config: &NodeConfig) -> bool {
+    !config.tls.is_set() && is_exposed(&config.address)
+}
+
+fn is_exposed(address: &str) -> bool {
+    !is_loopback(host_of(address))
+}
+
+/// A layer that passes only authorized requests.
+#[derive(Clone)]
+pub(crate) struct AuthorizeLayer(PacedLog);
+
+impl AuthorizeLayer {
+    pub(crate) fn new(env: &Env) -> Self {
+        AuthorizeLayer(PacedLog::new(env))
+    }
+
+    /// Authorizes a call of the method at `path` that does not come by gRPC.
+    pub(crate) fn admit(&self, peer: &Arc<Peer>, path: &str) -> Result<Access, Status> {
+        admit(peer, path, &self.0)
+    }
+}
+
+impl<S> Layer<S> for AuthorizeLayer {
+    type Service = Authorized<S>;
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized {
+            inner,
+            limited_log: self.0.clone(),
+        }
+    }
+}
+
+/// A service that receives only authorized requests.
+#[derive(Clone)]
+pub(crate) struct Authorized<S> {
+    inner: S,
+    limited_log: PacedLog,
+}
+
+/// A request's caller, and the role that the request needs.
+#[derive(Clone)]
+pub(crate) struct Access {
+    peer: Arc<Peer>,
+    needed: Role,
+    limited_log: PacedLog,
+}
+
+fn unknown_caller() -> Status {
+    Status::permission_denied("it is not known who asks")
+}
+
+impl Access {
+    pub(crate) fn from_request<T>(request: &tonic::Request<T>) -> Result<Access, Status> {
+        request.extensions().get().cloned().ok_or_else(unknown_caller)
+    }
+
+    /// The caller's share of the readers' budget.
+    pub(crate) fn account(&self) -> Arc<Account> {
+        self.peer.account.clone()
+    }
+
+    /// The common name of the caller's certificate. `None` without TLS.
+    pub(crate) fn caller_name(&self) -> Option<&str> {
+        Some(&self.peer.caller.as_ref()?.name)
+    }
+
+    pub(crate) fn address(&self) -> &str {
+        &self.peer.address
+    }
+
+    /// Whether the caller's certificate has the role admin in `journal`.
+    pub(crate) fn is_admin_of(&self, journal: &str) -> bool {
+        let caller = self.peer.caller.as_ref();
+        caller.is_some_and(|caller_identity| caller_identity.may_in(Role::Admin, journal))
+    }
+
+    /// Whether the caller has the needed role in `journal`.
+    pub(crate) fn covers(&self, journal: &str) -> bool {
+        self.peer
+            .caller
+            .as_ref()
+            .is_none_or(|caller_identity| caller_identity.may_in(self.needed, journal))
+    }
+
+    /// Refuses the request unless the caller has the needed role in the journal that the request's field `journal` names.
+    pub(crate) fn require_journal(&self, journal: &str) -> Result<(), Status> {
+        let (needed, journal) = match (self.needed, meant(journal)) {
+            (Role::Writer, OPERATOR_JOURNAL) => (Role::Admin, OPERATOR_JOURNAL),
+            other => other,
+        };
+        self.require(
+            |caller_identity| caller_identity.may_in(needed, journal),
+            format_args!("the request needs the role {needed} of {journal:.64}"),
+        )
+    }
+
+    /// Refuses the request unless the caller has the needed role in all journals.
+    pub(crate) fn require_all_journals(&self) -> Result<(), Status> {
+        let needed = self.needed;
+        self.require(
+            |caller_identity| caller_identity.may(needed),
+            format_args!("the request needs the role {needed} of all journals"),
+        )
+    }
+
+    /// Refuses unless `is_allowed` accepts the caller. Without TLS every caller is accepted.
+    fn require(&self, is_allowed: impl Fn(&Caller) -> bool, rule: fmt::Arguments<'_>) -> Result<(), Status> {
+        let Some(caller_identity) = self
+            .peer
+            .caller
+            .as_ref()
+            .filter(|caller_identity| !is_allowed(caller_identity))
+        else {
+            return Ok(());
+        };
+        let why = format!("{caller_identity}; {rule}");
+        let host = host_of(&self.peer.address);
+        self.limited_log.warn(format!("refused: {why} (from {host})"));
+        Err(Status::permission_denied(why))
+    }
+}
+
+fn admit(peer: &Arc<Peer>, path: &str, limited_log: &PacedLog) -> Result<Access, Status> {
+    let needed = needed(path);
+    let method = path.rsplit('/').next().unwrap_or_default();
+    let access = Access {
+        peer: peer.clone(),
+        needed,
+        limited_log: limited_log.clone(),
+    };
+    access.require(
+        |caller_identity| caller_identity.may_in_some(needed),
+        format_args!("{method} is for the role {needed}"),
+    )?;
+    let Err((role, refusal)) = peer.admit(method, needed) else {
+        return Ok(access);
+    };
+    let why = format!("the limit for the role {role} is reached: {refusal}");
+    let host = host_of(&peer.address);
+    limited_log.warn(format!("a connection from {host} was refused: {why}"));
+    Err(Status::resource_exhausted(why))
+}
+
+impl<S> Service<Request<Body>> for Authorized<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future =
+        Either<Ready<Result<Response<Body>, S::Error>>, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let (peer, path) = (
+            request.extensions().get().ok_or_else(unknown_caller),
+            request.uri().path(),
+        );
+        let admitted = peer.and_then(|peer| {
+            let access = admit(peer, path, &self.limited_log)?;
+            let meter = Meter::start(peer, path, access.needed);
+            Ok((
+                access,
+                meter.map_err(|e| Status::resource_exhausted(e.to_string()))?,
+            ))
+        });
+        let (access, meter) = match admitted {
+            Ok(admitted) => admitted,
+            Err(refusal) => return Either::Left(ready(Ok(refusal.into_http()))),
+        };
+        request.extensions_mut().insert(access);
+        Either::Right(match meter {
+            None => Box::pin(self.inner.call(request)),
+            Some(meter) => {
+                let response_future = self.inner.call(request.map(|body| meter.charge_request(body)));
+                Box::pin(response_future.map_ok(|response| response.map(|body| meter.charge_response(body))))
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_address_except_loopback_is_exposed() {
+        for address in ["127.0.0.1:7101", "localhost:1", "[::1]:7101", "127.8.0.1:2"] {
+            assert!(!is_exposed(address), "{address}");
+        }
+        for address in ["0.0.0.0:7101", "10.0.0.3:1", "[::]:7101", "journal-1:2"] {
+            assert!(is_exposed(address), "{address}");
+        }
+    }
+}

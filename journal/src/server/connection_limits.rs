@@ -1,0 +1,163 @@
+//! Limits the connections that a node admits.
+//!
+//! Each role has its own quota, so readers can't lock out the writer or other nodes. A new connection waits until one of its requests gets
+//! a slot in a quota. The connection's role comes from its certificate. Without TLS, it is the role that the request needs.
+
+use crate::budget::Account;
+use redoubt_env::Env;
+use redoubt_security::limits::{
+    LOBBY_MAX, Limiter, PortOptions, ROLE_CONNECTIONS_MAX, Refusal, Slot, Ticket,
+};
+use redoubt_security::{Caller, Role};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The lower bound of a connection limit that is derived from the limit on open files.
+const LIMIT_MIN: usize = 128;
+
+/// The limits on a node's nonessential connections: those of readers, and those that wait to be admitted.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionLimits {
+    readers: usize,
+    waiting_max: usize,
+    reader_memory_bytes: usize,
+}
+
+impl ConnectionLimits {
+    /// The default memory for all readers together: a quarter of the memory recommended for a node's host.
+    pub const READER_MEMORY_BYTES: u64 = 128 * 1024 * 1024;
+    /// The least memory in which a few readers can still make progress.
+    pub const READER_MEMORY_BYTES_MIN: u64 = 16 * 1024 * 1024;
+
+    /// Returns limits that leave enough file descriptors for editlogs, peers and the writer. `files` is the process's limit on open files.
+    /// `readers` overrides the default number of reader connections.
+    pub fn fitting(readers: Option<usize>, files: Option<u64>) -> Self {
+        let files = files
+            .and_then(|files| usize::try_from(files).ok())
+            .unwrap_or(usize::MAX);
+        ConnectionLimits {
+            readers: readers.unwrap_or((files / 3).clamp(LIMIT_MIN, ROLE_CONNECTIONS_MAX)),
+            waiting_max: (files / 8).clamp(LIMIT_MIN, LOBBY_MAX),
+            reader_memory_bytes: Self::READER_MEMORY_BYTES as usize,
+        }
+    }
+
+    /// The same limits with this much memory for all readers together.
+    #[must_use]
+    pub fn with_reader_memory(self, bytes: u64) -> Self {
+        ConnectionLimits {
+            reader_memory_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+            ..self
+        }
+    }
+
+    pub(crate) fn reader_memory_bytes(self) -> usize {
+        self.reader_memory_bytes
+    }
+
+    pub(crate) fn waiting_max(self) -> usize {
+        self.waiting_max
+    }
+}
+
+impl Default for ConnectionLimits {
+    fn default() -> Self {
+        ConnectionLimits::fitting(None, None)
+    }
+}
+
+/// A limiter for each role.
+pub(crate) struct Quotas {
+    readers: Limiter,
+    writers: Limiter,
+    admins: Limiter,
+    nodes: Limiter,
+}
+
+impl Quotas {
+    pub(crate) fn new(env: &Env, ports: &PortOptions, limits: ConnectionLimits) -> Self {
+        let limiter = |connections: usize| Limiter::new(env, ports.limits(connections, connections / 4));
+        Quotas {
+            readers: limiter(limits.readers),
+            writers: limiter(ROLE_CONNECTIONS_MAX),
+            admins: limiter(ROLE_CONNECTIONS_MAX),
+            nodes: limiter(ROLE_CONNECTIONS_MAX),
+        }
+    }
+
+    fn limiter_for(&self, role: Role) -> &Limiter {
+        match role {
+            Role::Reader => &self.readers,
+            Role::Writer => &self.writers,
+            Role::Admin => &self.admins,
+            Role::Node => &self.nodes,
+        }
+    }
+}
+
+/// The other end of a connection.
+pub(crate) struct Peer {
+    pub(crate) address: String,
+    /// `None` without TLS.
+    pub(crate) caller: Option<Caller>,
+    pub(crate) account: Arc<Account>,
+    is_privileged: AtomicBool,
+    quotas: Arc<Quotas>,
+    state: Mutex<ConnectionState>,
+}
+
+enum ConnectionState {
+    Waiting { _ticket: Ticket },
+    Admitted { _slot: Slot },
+}
+
+impl Peer {
+    pub(crate) fn new(
+        address: String,
+        caller: Option<Caller>,
+        account: Arc<Account>,
+        quotas: Arc<Quotas>,
+        ticket: Ticket,
+    ) -> Self {
+        Peer {
+            address,
+            caller,
+            account,
+            is_privileged: AtomicBool::new(false),
+            quotas,
+            state: Mutex::new(ConnectionState::Waiting { _ticket: ticket }),
+        }
+    }
+
+    /// Whether the connection has made a call that a reader may not make.
+    pub(crate) fn is_privileged(&self) -> bool {
+        self.is_privileged.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_privileged_call(&self) {
+        self.is_privileged.store(true, Ordering::Relaxed);
+    }
+
+    /// Admits the connection, if it is not admitted yet, for a call of `method` that needs the role `required_role`.
+    pub(crate) fn admit(&self, method: &str, required_role: Role) -> Result<(), (Role, Refusal)> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*state, ConnectionState::Admitted { .. }) {
+            return Ok(());
+        }
+        let certificate_role = self.caller.as_ref().and_then(|caller| caller.all_roles().max());
+        let role = certificate_role.unwrap_or(required_role);
+        match self.quotas.limiter_for(role).admit(&self.address) {
+            Ok(slot) => *state = ConnectionState::Admitted { _slot: slot },
+            // Writers, nodes and admins begin with these calls, and without TLS they look like readers at that point. So serve these calls
+            // even when the readers' quota is full. The connection keeps waiting for a slot.
+            Err(_)
+                if certificate_role.is_none()
+                    && matches!(
+                        method,
+                        "Identify" | "Describe" | "Status" | "WatchWriter" | "ListJournals"
+                    ) => {}
+            Err(refusal) => return Err((role, refusal)),
+        }
+        Ok(())
+    }
+}

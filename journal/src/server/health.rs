@@ -1,0 +1,61 @@
+//! The standard gRPC services: health and reflection.
+
+use crate::host::Host;
+use redoubt_env::Task;
+use std::sync::Arc;
+use std::time::Duration;
+use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::{Health, HealthServer};
+use tonic_health::server::health_reporter;
+use tonic_reflection::server::{Builder, Error, v1, v1alpha};
+
+/// The service name for a health check of whether this node can read and write the journal.
+const JOURNAL_SERVICE: &str = "redoubt.v1.Journal";
+/// The interval between health checks, and also the deadline for a quorum's confirmation.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns `grpc.health.v1.Health` and the task that updates it, which the caller must keep. The node is healthy while any journal is open.
+/// The journal service is healthy while a quorum confirms `default`.
+pub(crate) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) {
+    let (reporter, health) = health_reporter();
+    let (env, host) = (&host.env, host.clone());
+    let update_task = env.spawn(async move {
+        loop {
+            let confirmed = async { host.default.open_copy().ok()?.node.confirm().await.ok() };
+            let status = match host.env.timeout(CHECK_INTERVAL, confirmed).await {
+                Ok(Some(())) => ServingStatus::Serving,
+                _ => ServingStatus::NotServing,
+            };
+            let is_open =
+                host.default.open_copy().is_ok() || host.named().iter().any(|slot| slot.open_copy().is_ok());
+            reporter
+                .set_service_status(
+                    "",
+                    if is_open {
+                        ServingStatus::Serving
+                    } else {
+                        ServingStatus::NotServing
+                    },
+                )
+                .await;
+            reporter.set_service_status(JOURNAL_SERVICE, status).await;
+            host.env.sleep(CHECK_INTERVAL).await;
+        }
+    });
+    (health, update_task)
+}
+
+fn reflection_builder() -> Builder<'static> {
+    Builder::configure().register_encoded_file_descriptor_set(redoubt_proto::DESCRIPTORS)
+}
+
+/// `grpc.reflection.v1.ServerReflection`.
+pub(crate) fn reflection() -> Result<v1::ServerReflectionServer<impl v1::ServerReflection>, Error> {
+    reflection_builder().build_v1()
+}
+
+/// The reflection service under the name that older tools use.
+pub(crate) fn older_reflection()
+-> Result<v1alpha::ServerReflectionServer<impl v1alpha::ServerReflection>, Error> {
+    reflection_builder().build_v1alpha()
+}

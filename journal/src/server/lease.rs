@@ -1,0 +1,210 @@
+//! Handles requests for the writer's lease on the leader. The final decision on whether the lease is free is made in log order.
+
+use super::journal::JournalService;
+use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_length};
+use super::responses::{self, invalid, proposal_refusal, refusal, unexpected_outcome};
+use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
+use crate::raft::JournalState;
+use redoubt_proto::{InvalidField, holder, lineage_to, v1};
+use redoubt_types::{HolderId, WallTime};
+use std::time::Duration;
+use v1::Reason;
+
+/// The longest lease that is granted. A dead writer blocks all other cells for a whole lease.
+const LEASE_MAX: Duration = Duration::from_secs(600);
+/// The shortest lease that is granted. No writer could renew a shorter lease in time over a network.
+const LEASE_MIN: Duration = Duration::from_millis(100);
+/// How long a request for the lease waits if it comes from the cell that takes over in a handover. It is less than the request's deadline.
+const HAND_OVER_WAIT: Duration = Duration::from_secs(1);
+/// How often a node checks that it still leads while such a request waits.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum length of one message in a cell's report.
+const MESSAGE_BYTES_MAX: usize = 1024;
+/// The maximum number of settings, or of warnings, in a cell's report.
+const SETTINGS_MAX: usize = 32;
+
+impl JournalService {
+    pub(crate) async fn acquire(&self, r: &v1::AcquireWriterRequest) -> Result<v1::Grant, v1::Refusal> {
+        self.check(&r.cluster_id, &r.journal)?;
+        let requester = holder("holder", r.holder).map_err(invalid)?;
+        let lease = Duration::from_millis(r.lease_ms);
+        if !(LEASE_MIN..=LEASE_MAX).contains(&lease) {
+            let why = format!("must be {LEASE_MIN:?} to {LEASE_MAX:?}, not {lease:?}");
+            return Err(invalid(InvalidField::new("lease_ms", why)));
+        }
+        check_length("holder_name", &r.holder_name, NAME_BYTES_MAX).map_err(invalid)?;
+        // The name, a tab and the address must together fit in the log entry.
+        check_length("holder_address", &r.holder_address, NAME_BYTES_MAX - 1).map_err(invalid)?;
+        self.wait_for_handover(requester).await;
+        let claim = |state: &JournalState| self.claim(state, requester, r, lease);
+        match self.node.propose_if(claim).await.map_err(proposal_refusal)?? {
+            AdmissionOutcome::Granted(g) => Ok(v1::Grant {
+                epoch: g.epoch.get(),
+                position: Some(responses::position(&g.position)),
+                lineage: lineage_to(&g.lineage),
+                session: g.session.as_ref().map(responses::session),
+                previous_wall_ms: g.previous.as_ref().map_or(0, |w| w.renewed_wall.ms()),
+                previous_lease_ms: g
+                    .previous
+                    .as_ref()
+                    .map_or(0, |w| self.served_after_renewal(w).as_millis() as u64),
+            }),
+            other => Err(unexpected_outcome(&other)),
+        }
+    }
+
+    /// Makes the successor of a handover wait briefly for the lease, so that it gets the lease as soon as the writer releases it.
+    async fn wait_for_handover(&self, requester: HolderId) {
+        let env = self.node.env();
+        let until = env.now().plus(HAND_OVER_WAIT);
+        let mut progress = self.node.progress();
+        loop {
+            progress.mark_unchanged();
+            let now = env.now();
+            let remaining = {
+                let state = self.node.state();
+                let writer = state.admission.writer();
+                let is_successor = writer.is_some_and(|w| self.cells.is_successor(requester, w.epoch, now));
+                match state.lease.decide(writer, requester, now) {
+                    LeaseDecision::Held { remaining } if is_successor => remaining,
+                    // Either `requester` is not the successor, or the lease is free: released, or expired because its holder died.
+                    _ => return,
+                }
+            };
+            if now >= until || self.node.leads().is_err() {
+                return;
+            }
+            // An isolated leader makes no progress, so wake up periodically to check the leadership.
+            let wait = until.since(now).min(LEADER_CHECK_INTERVAL).min(remaining);
+            if let Ok(Err(_)) = env.timeout(wait, progress.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// Returns how long `writer` may have served after its last renewal, by its own wall clock (H10). This is the whole lease, unless the
+    /// writer reported when it stopped.
+    fn served_after_renewal(&self, writer: &WriterState) -> Duration {
+        let ended = self
+            .cells
+            .end_time(writer.epoch, writer.holder)
+            .filter(|_| writer.released);
+        // If the stop time is earlier than the renewal time, the renewal time came from another cell whose clock was ahead.
+        let served_ms = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
+        served_ms.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
+    }
+
+    fn claim(
+        &self,
+        state: &JournalState,
+        requester: HolderId,
+        r: &v1::AcquireWriterRequest,
+        lease: Duration,
+    ) -> Result<Command, v1::Refusal> {
+        let (writer, now) = (state.admission.writer(), self.node.env().now());
+        let decision = state.lease.decide(writer, requester, now);
+        if matches!(decision, LeaseDecision::Free { .. })
+            && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))
+        {
+            return Err(v1::Refusal {
+                retry_after_ms: Some(remaining.as_millis() as u64 + 1),
+                ..refusal(Reason::LeaseHeld, "another cell is to take over")
+            });
+        }
+        match decision {
+            LeaseDecision::Free { seen_renewals } => Ok(Command::Acquire(Acquire {
+                holder: requester,
+                name: match &*r.holder_address {
+                    "" => r.holder_name.clone(),
+                    address => format!("{}\t{address}", r.holder_name),
+                },
+                lease,
+                seen_renewals,
+                sent: WallTime::from_ms(r.sent_wall_ms),
+            })),
+            LeaseDecision::Held { remaining } => {
+                let name = writer.map(|w| w.called()).unwrap_or_default();
+                let message = format!("{name:?} holds the lease for another {remaining:?}");
+                let retry_after_ms = Some(remaining.as_millis() as u64 + 1);
+                Err(v1::Refusal {
+                    retry_after_ms,
+                    ..refusal(Reason::LeaseHeld, message)
+                })
+            }
+        }
+    }
+
+    /// Records a cell's report. Returns the cell's epoch if it must hand over now.
+    pub(crate) fn record_cell_report(
+        &self,
+        cluster: &str,
+        journal: &str,
+        cell: Option<v1::Cell>,
+    ) -> Result<Option<u64>, v1::Refusal> {
+        self.check(cluster, journal)?;
+        self.node.leads().map_err(proposal_refusal)?;
+        let cell = cell.ok_or_else(|| invalid(InvalidField::new("cell", "is missing")))?;
+        check_cell(&cell).map_err(invalid)?;
+        let (holder, now) = (cell.holder, self.node.env().now());
+        self.cells.put(cell, now);
+        let state = self.node.state();
+        let writer = state
+            .admission
+            .writer()
+            .filter(|w| w.holder.get() == holder && !w.released);
+        Ok(writer
+            .filter(|w| self.cells.must_hand_over(w.epoch, now))
+            .map(|w| w.epoch.get()))
+    }
+
+    pub(crate) fn plan_hand_over(&self, r: &v1::HandOverRequest) -> Result<v1::Cell, v1::Refusal> {
+        self.check(&r.cluster_id, &r.journal)?;
+        self.node.leads().map_err(proposal_refusal)?;
+        let state = self.node.state();
+        let writer = state.admission.writer().filter(|w| !w.released);
+        let writer = writer.ok_or_else(|| refusal(Reason::NotReady, "nobody writes at the moment"))?;
+        if r.to.as_deref() == Some(writer.called()) {
+            let why = format!("{} serves already", writer.called());
+            return Err(invalid(InvalidField::new("to", why)));
+        }
+        let planned = self.cells.plan(
+            (writer.epoch, writer.holder, state.admission.position().tail),
+            r.to.as_deref(),
+            self.node.env().now(),
+        );
+        planned.map_err(|why| refusal(Reason::Invalid, why))
+    }
+}
+
+/// Checks the size limits of a cell's report, since it is kept in memory.
+fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
+    holder("cell.holder", cell.holder)?;
+    check_length("cell.name", &cell.name, NAME_BYTES_MAX)?;
+    check_length("cell.address", &cell.address, ADDRESS_BYTES_MAX)?;
+    check_length("cell.sentinel", &cell.sentinel, ADDRESS_BYTES_MAX)?;
+    for text in cell
+        .upstream
+        .iter()
+        .flat_map(|u| [&u.address, &u.network, &u.cell_host])
+    {
+        check_length("cell.upstream", text, ADDRESS_BYTES_MAX)?;
+    }
+    check_length("cell.server", &cell.server, NAME_BYTES_MAX)?;
+    check_length("cell.unfit", &cell.unfit, MESSAGE_BYTES_MAX)?;
+    check_length("cell.stale_reads", &cell.stale_reads, ADDRESS_BYTES_MAX)?;
+    check_length("cell.tls_address", &cell.tls_address, ADDRESS_BYTES_MAX)?;
+    check_length("cell.tls_sentinel", &cell.tls_sentinel, ADDRESS_BYTES_MAX)?;
+    check_length("cell.tls_stale_reads", &cell.tls_stale_reads, ADDRESS_BYTES_MAX)?;
+    for (field, list) in [
+        ("cell.settings", &cell.settings),
+        ("cell.warnings", &cell.warnings),
+    ] {
+        if list.len() > SETTINGS_MAX {
+            let why = format!("lists {}, at most {SETTINGS_MAX} are taken", list.len());
+            return Err(InvalidField::new(field, why));
+        }
+        list.iter()
+            .try_for_each(|s| check_length(field, s, MESSAGE_BYTES_MAX))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Converts admission results and errors to gRPC responses.
+
+use crate::admission::{AdmissionOutcome, Position, Refused, Session, WriterState};
+use crate::raft::ProposeError;
+use crate::tail::TailError;
+use redoubt_proto::{InvalidField, v1};
+use redoubt_types::Epoch;
+use std::time::Duration;
+use v1::Reason;
+
+/// The retry delay after a refusal whose cause is expected to pass quickly.
+const RETRY_SOON: Duration = Duration::from_millis(50);
+/// The retry delay when an administrator may have to free space.
+const RETRY_WHEN_FULL: Duration = Duration::from_millis(500);
+
+pub(crate) fn refusal(reason: Reason, message: impl Into<String>) -> v1::Refusal {
+    v1::Refusal {
+        reason: reason as i32,
+        message: message.into(),
+        ..Default::default()
+    }
+}
+
+pub(crate) fn invalid(e: InvalidField) -> v1::Refusal {
+    refusal(Reason::Invalid, e.to_string())
+}
+
+pub(crate) fn proposal_refusal(e: ProposeError) -> v1::Refusal {
+    let message = e.to_string();
+    match e {
+        ProposeError::NotBootstrapped => refusal(Reason::NotBootstrapped, message),
+        ProposeError::NotLeader { leader } => v1::Refusal {
+            leader,
+            ..refusal(Reason::NotLeader, message)
+        },
+        ProposeError::NotReady(_) => retryable_refusal(Reason::NotReady, message, RETRY_SOON),
+        ProposeError::NoRoom | ProposeError::OverQuota { .. } => {
+            retryable_refusal(Reason::NoRoom, message, RETRY_WHEN_FULL)
+        }
+    }
+}
+
+fn retryable_refusal(reason: Reason, message: String, after: Duration) -> v1::Refusal {
+    v1::Refusal {
+        retry_after_ms: Some(after.as_millis() as u64),
+        ..refusal(reason, message)
+    }
+}
+
+pub(crate) fn admission_refusal(r: &Refused) -> v1::Refusal {
+    let (reason, at) = match r {
+        Refused::NotBootstrapped => (Reason::NotBootstrapped, None),
+        Refused::OtherCluster(_) => (Reason::WrongCluster, None),
+        Refused::Fenced { .. } => (Reason::Fenced, None),
+        Refused::NeverGranted(_) => (Reason::Invalid, None),
+        Refused::LeaseRenewed => (Reason::LeaseRenewed, None),
+        Refused::Lineage(_) | Refused::SessionNotAtTail { .. } => (Reason::Lineage, None),
+        Refused::Mismatch { at, .. } => (Reason::Mismatch, Some(position(at))),
+        Refused::Checksum { .. } => (Reason::Checksum, None),
+        Refused::Framing(_) => (Reason::Framing, None),
+        Refused::Base(_) => (Reason::BadBase, None),
+    };
+    v1::Refusal {
+        position: at,
+        ..refusal(reason, r.to_string())
+    }
+}
+
+pub(crate) fn tail_refusal(e: TailError) -> v1::Refusal {
+    let message = e.to_string();
+    match e {
+        TailError::NotReady(e) => proposal_refusal(e),
+        TailError::BeforeBeginning { .. } => refusal(Reason::BeforeBeginning, message),
+        TailError::BeyondEnd { .. } => refusal(Reason::BeyondEnd, message),
+        TailError::Damaged { .. } | TailError::Confused { .. } => refusal(Reason::Damaged, message),
+    }
+}
+
+pub(crate) fn position(p: &Position) -> v1::Position {
+    v1::Position {
+        tail: p.tail.get(),
+        tail_chain: p.tail_chain.get(),
+        pending_end: p.pending_end.get(),
+        pending_chain: p.pending_chain.get(),
+        groups: p.groups,
+        db: p.db.get(),
+    }
+}
+
+pub(crate) fn session(s: &Session) -> v1::Session {
+    v1::Session {
+        epoch: s.epoch.get(),
+        run_id: s.run_id.to_string(),
+        at: s.at.get(),
+        server: s.server.clone(),
+    }
+}
+
+pub(crate) fn writer(
+    w: Option<&WriterState>,
+    s: Option<&Session>,
+    lease_remaining: Option<Duration>,
+) -> v1::Writer {
+    v1::Writer {
+        epoch: w.map_or(0, |w| Epoch::get(w.epoch)),
+        holder: w.map_or(0, |w| w.holder.get()),
+        holder_name: w.map(|w| w.called().to_owned()).unwrap_or_default(),
+        holder_address: w.and_then(|w| w.address()).unwrap_or_default().to_owned(),
+        since_wall_ms: w.map_or(0, |w| w.since.ms()),
+        lease_ms: w.map_or(0, |w| w.lease.as_millis() as u64),
+        released: w.is_some_and(|w| w.released),
+        session: s.map(session),
+        lease_remaining_ms: lease_remaining.map(|d| d.as_millis() as u64),
+        renewed_wall_ms: w.map_or(0, |w| w.renewed_wall.ms()),
+    }
+}
+
+pub(crate) fn unexpected_outcome(verdict: &AdmissionOutcome) -> v1::Refusal {
+    match verdict {
+        AdmissionOutcome::Refused(r) => admission_refusal(r),
+        other => refusal(Reason::NotReady, format!("the log answered {other:?}")),
+    }
+}

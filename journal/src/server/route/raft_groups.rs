@@ -1,0 +1,70 @@
+//! Implements the gRPC service `redoubt.v1.Groups`, with which nodes manage the Raft groups of named journals.
+
+use super::{Router, RpcResult};
+use crate::host::catalog::member_from_wire;
+use crate::host::heartbeats;
+use crate::raft::ChangeProgress;
+use crate::storage::ClusterMembershipSeed;
+use redoubt_proto::v1::groups_server::Groups;
+use redoubt_proto::{cluster_id, replid, v1};
+use tonic::{Request, Response, Status};
+use tracing::Instrument;
+
+impl Router {
+    /// Invites a copy to join its Raft group. The journal's own task performs the join. Otherwise a caller could interrupt Raft's start by
+    /// disconnecting.
+    fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
+        let join = request.join.ok_or("field `join` is missing")?;
+        let slot = self
+            .0
+            .slot_by_number(request.number)
+            .ok_or("this node has no such journal")?;
+        let copy = slot.open_copy().map_err(|status| status.message().to_owned())?;
+        if copy.node.identity().node.get() != join.node_id {
+            return Err("another copy is meant".to_owned());
+        }
+        slot.invitation.send_replace(Some(ClusterMembershipSeed {
+            cluster: cluster_id("cluster_id", &join.cluster_id).map_err(|e| e.to_string())?,
+            replid: replid("replid", &join.replid).map_err(|e| e.to_string())?,
+            members: Vec::new(),
+        }));
+        Ok(())
+    }
+}
+
+#[tonic::async_trait]
+impl Groups for Router {
+    async fn beat(&self, request: Request<v1::BeatRequest>) -> RpcResult<v1::BeatResponse> {
+        Ok(Response::new(heartbeats::respond(&self.0, request.get_ref())))
+    }
+
+    async fn join_group(&self, request: Request<v1::JoinGroupRequest>) -> RpcResult<v1::JoinGroupResponse> {
+        let refused = self.invite(request.into_inner()).err();
+        Ok(Response::new(v1::JoinGroupResponse { refused }))
+    }
+
+    async fn align_group(
+        &self,
+        request: Request<v1::AlignGroupRequest>,
+    ) -> RpcResult<v1::AlignGroupResponse> {
+        let v1::AlignGroupRequest { envelope, voters } = request.into_inner();
+        let voters = voters.iter().map(member_from_wire).collect::<Result<_, _>>();
+        let voters = voters.map_err(|e| Status::invalid_argument(e.to_string()))?;
+        let slot = self.target_copy(envelope.as_ref());
+        if slot.name.is_default() {
+            return Err(Status::not_found("the journal's leader has no copy any more"));
+        }
+        let copy = slot.open_copy()?;
+        let (note, done) = match copy
+            .node
+            .member_changes
+            .align(envelope.as_ref(), voters)
+            .instrument(slot.span.clone())
+            .await
+        {
+            Ok(ChangeProgress::Done) => (String::new(), true),
+            Ok(ChangeProgress::GoesOn(note)) | Err(note) => (note, false),
+        };
+        Ok(Response::new(v1::AlignGroupResponse { note, done }))
+    }
+}

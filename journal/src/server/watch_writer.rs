@@ -1,0 +1,119 @@
+//! Streams the current writer, and the history of writers, to watchers.
+
+use super::responses::{self, proposal_refusal};
+use crate::raft::{JournalCopy, WriterSummary, event_to_wire};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use redoubt_proto::v1;
+use redoubt_types::BootTime;
+use redoubt_types::limits::TAIL_MARK_EVERY;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tonic::Status;
+
+/// One watcher of the writer.
+struct WriterWatch {
+    node: Arc<JournalCopy>,
+    last_sent: Option<WriterSummary>,
+    /// The time at which a quorum must confirm this node's state again.
+    confirm_at: BootTime,
+    has_ended: bool,
+}
+
+impl WriterWatch {
+    /// Returns the next event, or `None` when the watch has ended.
+    async fn next(&mut self) -> Option<v1::watch_writer_response::Event> {
+        use v1::watch_writer_response::Event;
+        if self.has_ended {
+            return None;
+        }
+        let mut changes = self.node.writer_changes();
+        loop {
+            changes.mark_unchanged();
+            let now = self.node.env().now();
+            // Confirm the first event too, since the watcher may send clients to that writer.
+            let is_due = now >= self.confirm_at;
+            if is_due && let Err(error) = self.node.confirm().await {
+                self.has_ended = true;
+                return Some(Event::Refused(proposal_refusal(error)));
+            }
+            let current = WriterSummary::of(&self.node.state());
+            if is_due || self.last_sent != Some(current) {
+                if is_due {
+                    self.confirm_at = now.plus(TAIL_MARK_EVERY);
+                }
+                self.last_sent = Some(current);
+                let state = self.node.state();
+                let (writer, session) = (state.admission.writer(), state.admission.session());
+                return Some(Event::Writer(responses::writer(writer, session, None)));
+            }
+            let wait = self.confirm_at.since(now);
+            let changed = self.node.env().timeout(wait, changes.changed()).await;
+            if changed.is_ok_and(|alive| alive.is_err()) {
+                return None;
+            }
+        }
+    }
+}
+
+/// Streams the current writer until the caller disconnects or this node loses its quorum.
+pub(crate) fn writer(node: Arc<JournalCopy>) -> BoxStream<'static, Result<v1::WatchWriterResponse, Status>> {
+    let watch = WriterWatch {
+        node,
+        last_sent: None,
+        confirm_at: BootTime::default(),
+        has_ended: false,
+    };
+    stream::unfold(watch, |mut watch| async move {
+        let event = watch.next().await?;
+        Some((Ok(v1::WatchWriterResponse { event: Some(event) }), watch))
+    })
+    .boxed()
+}
+
+/// Streams the events whose numbers are greater than `last_number`. With `follow`, it also streams future events.
+pub(crate) fn events(
+    node: Arc<JournalCopy>,
+    last_number: u64,
+    follow: bool,
+) -> BoxStream<'static, Result<v1::WatchEventsResponse, Status>> {
+    use v1::watch_events_response::Event;
+    let start = (node, last_number, VecDeque::new(), false);
+    stream::unfold(
+        start,
+        move |(node, mut last_number, mut ready, mut has_ended)| async move {
+            let mut progress = node.progress();
+            loop {
+                progress.mark_unchanged();
+                if let Some(event) = ready.pop_front() {
+                    let event = Some(event);
+                    return Some((
+                        Ok(v1::WatchEventsResponse { event }),
+                        (node, last_number, ready, has_ended),
+                    ));
+                }
+                if has_ended {
+                    return None;
+                }
+                // Only a one-time listing needs a confirmation. With `follow`, later events arrive as they are applied.
+                if !follow && let Err(error) = node.confirm().await {
+                    ready.push_back(Event::Refused(proposal_refusal(error)));
+                }
+                {
+                    let state = node.state();
+                    let events = state.admission.events();
+                    ready.extend(
+                        events
+                            .behind(last_number)
+                            .map(|event| Event::Happened(event_to_wire(event))),
+                    );
+                    last_number = last_number.max(events.last());
+                }
+                has_ended = !follow;
+                if follow && ready.is_empty() && progress.changed().await.is_err() {
+                    return None;
+                }
+            }
+        },
+    )
+    .boxed()
+}

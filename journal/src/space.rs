@@ -1,0 +1,5 @@
+//! Tracks the space on a node's disk, and divides it between logs, bases and journals.
+
+pub(crate) mod budget;
+pub mod disk_state;
+pub mod quota;

@@ -1,0 +1,305 @@
+//! Streams the journal to readers, from any node.
+//!
+//! A reader gets only admitted records of whole transactions, in order and as they are stored. Each record's checksum is verified as it is
+//! read. The reader also gets each change of lineage at its offset. If a record is damaged here, the read is refused and the reader tries
+//! another node.
+//!
+//! This module knows no socket: it yields events.
+
+use crate::admission::{AppendEntry, Command, IndexEntry, Seek};
+use crate::budget::{Account, BufferCharge};
+use crate::raft::{JournalCopy, ProposeError};
+use crate::storage::{ReadError, RecordKind};
+use redoubt_types::limits::TAIL_MARK_EVERY;
+use redoubt_types::{BootTime, Chain, Lineage, LineageStep, Offset};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The bytes of records that are read at a time.
+const READ_BYTES: usize = 1024 * 1024;
+/// The number of index entries that are read at a time.
+const READ_ENTRIES: usize = 1024;
+/// The factor by which reads shrink while the readers' memory budget is nearly used up.
+const TIGHT_DIVISOR: usize = 16;
+
+/// An event for a reader.
+#[derive(Debug)]
+pub enum TailEvent {
+    /// An admitted entry.
+    Entry(IndexEntry, AppendEntry),
+    /// A new replid. It follows all entries before its offset.
+    Lineage(LineageStep),
+    /// All entries up to this tail have been sent.
+    Mark(Offset, Chain),
+    /// The reader has reached the confirmed tail, and did not ask to follow new entries.
+    End,
+}
+
+/// The reason why a tail can't begin or continue.
+#[derive(Debug, thiserror::Error)]
+pub enum TailError {
+    /// No quorum confirmed that the offset exists.
+    #[error(transparent)]
+    NotReady(#[from] ProposeError),
+    /// The offset lies beyond the confirmed tail.
+    #[error("offset {from} lies beyond the tail {tail}, which a quorum confirmed")]
+    BeyondEnd {
+        /// The offset asked for.
+        from: Offset,
+        /// The confirmed tail.
+        tail: Offset,
+    },
+    /// The offset lies before the first editlog.
+    #[error("offset {from} lies before the first editlog, which begins at {beginning}")]
+    BeforeBeginning {
+        /// The offset that the reader asked for or has reached.
+        from: Offset,
+        /// Where the log begins here.
+        beginning: Offset,
+    },
+    /// A record can't be read here.
+    #[error("this node's copy can't be read at offset {at}: {source}")]
+    Damaged {
+        /// Offset of the record.
+        at: Offset,
+        /// The cause.
+        source: ReadError,
+    },
+    /// A record does not match the index.
+    #[error("this node's copy is not what its index says at offset {at}: {what}")]
+    Confused {
+        /// Offset of the record.
+        at: Offset,
+        /// A description of the record.
+        what: String,
+    },
+}
+
+impl TailError {
+    /// Whether the error shows damage on this node's disk.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            TailError::Damaged { source, .. } => matches!(source, ReadError::Damaged { .. }),
+            TailError::Confused { .. } => true,
+            TailError::NotReady(_) | TailError::BeyondEnd { .. } | TailError::BeforeBeginning { .. } => false,
+        }
+    }
+}
+
+/// One reader's position.
+pub struct Cursor {
+    node: Arc<JournalCopy>,
+    /// The position of the next read.
+    seek: Seek,
+    at: Offset,
+    lineage_steps_sent: usize,
+    /// The offset at which the stream ends, or `None` if the reader follows new entries.
+    until: Option<Offset>,
+    ready: VecDeque<(IndexEntry, AppendEntry)>,
+    account: Option<Arc<Account>>,
+    /// The memory of `ready`, as charged to the readers' budget.
+    read_ahead: Option<BufferCharge>,
+    /// The tail in the last `Mark` event, and the time when the next mark is due.
+    last_mark: Option<(Offset, BootTime)>,
+}
+
+impl Cursor {
+    /// Opens a cursor at the entry that holds the byte after `from`. Also returns the current lineage and tail.
+    ///
+    /// # Errors
+    /// When `from` is before the log's beginning or beyond the tail, or a needed confirmation fails. A restarted node may be behind, so it
+    /// reports an offset as beyond the tail only after a quorum has confirmed that tail (H8).
+    pub async fn open(
+        node: Arc<JournalCopy>,
+        from: Offset,
+        follow: bool,
+    ) -> Result<(Self, Lineage, Offset), TailError> {
+        let mut tail = node.state().admission.position().tail;
+        if from > tail || !follow {
+            node.confirm().await?;
+            tail = node.state().admission.position().tail;
+        }
+        if from > tail {
+            return Err(TailError::BeyondEnd { from, tail });
+        }
+        let beginning = node.state().beginning();
+        if from < beginning {
+            return Err(TailError::BeforeBeginning { from, beginning });
+        }
+        let lineage = node.state().admission.lineage().cloned();
+        let lineage = lineage.ok_or(ProposeError::NotBootstrapped)?;
+        let cursor = Cursor {
+            node,
+            seek: Seek::Offset(from),
+            at: from,
+            lineage_steps_sent: lineage.len(),
+            until: if follow { None } else { Some(tail) },
+            ready: VecDeque::new(),
+            account: None,
+            read_ahead: None,
+            last_mark: None,
+        };
+        Ok((cursor, lineage, tail))
+    }
+
+    /// Charges the records that this cursor reads ahead to `account`.
+    pub(crate) fn charged_to(self, account: Arc<Account>) -> Self {
+        Cursor {
+            account: Some(account),
+            ..self
+        }
+    }
+
+    /// Returns the next event. While nothing is new, it repeats the last mark every [`TAIL_MARK_EVERY`].
+    ///
+    /// # Errors
+    /// When a record can't be read or was trimmed, the readers' budget is used up, or the node ends.
+    pub async fn next(&mut self) -> Result<TailEvent, TailError> {
+        let mut progress = self.node.progress();
+        loop {
+            progress.mark_unchanged();
+            if let Some(step) = self.next_lineage_step() {
+                return Ok(TailEvent::Lineage(step));
+            }
+            if let Some((index, entry)) = self.ready.pop_front() {
+                self.at = entry.end();
+                if self.ready.is_empty() {
+                    // An idle tail keeps no memory.
+                    (self.ready, self.read_ahead) = (VecDeque::new(), None);
+                }
+                return Ok(TailEvent::Entry(index, entry));
+            }
+            if self.until.is_some_and(|until| self.at >= until) {
+                return Ok(TailEvent::End);
+            }
+            if self.fill().await? {
+                continue;
+            }
+            let (tail, chain) = {
+                let state = self.node.state();
+                (
+                    state.admission.position().tail,
+                    state.admission.position().tail_chain,
+                )
+            };
+            let now = self.node.env().now();
+            if self.at >= tail && self.last_mark.is_none_or(|(at, due)| at != tail || now >= due) {
+                self.last_mark = Some((tail, now.plus(TAIL_MARK_EVERY)));
+                return Ok(TailEvent::Mark(tail, chain));
+            }
+            // A lease renewal also wakes this loop without moving the tail, so keep the next mark's original deadline.
+            let wait = self.last_mark.map_or(TAIL_MARK_EVERY, |(_, due)| due.since(now));
+            let env = self.node.env().clone();
+            if env
+                .timeout(wait, progress.changed())
+                .await
+                .is_ok_and(|alive| alive.is_err())
+            {
+                return Err(ProposeError::NotReady("the node ends".into()).into());
+            }
+        }
+    }
+
+    /// Returns the next unsent lineage step, if all entries before it have been sent.
+    fn next_lineage_step(&mut self) -> Option<LineageStep> {
+        let state = self.node.state();
+        let step = *state.admission.lineage()?.steps().nth(self.lineage_steps_sent)?;
+        let next = self
+            .ready
+            .front()
+            .map_or(self.at, |(index, _)| index.start.max(self.at));
+        if next < step.from {
+            return None;
+        }
+        self.lineage_steps_sent += 1;
+        Some(step)
+    }
+
+    /// Reads more entries. Returns `false` if there are none.
+    async fn fill(&mut self) -> Result<bool, TailError> {
+        // The reader may have waited at the start of an empty journal. If `redoubt adopt` has filled the journal since, it now begins at a
+        // later offset.
+        let (beginning, _) = self.node.state().admission.begins();
+        if self.at < beginning {
+            let from = self.at;
+            return Err(TailError::BeforeBeginning { from, beginning });
+        }
+        let read = self.read_next_entries().await;
+        // A reader may be so slow that the log is trimmed past it.
+        let beginning = self.node.state().beginning();
+        match read {
+            Err(TailError::Damaged {
+                source: ReadError::NotFound { .. },
+                ..
+            }) if self.at < beginning => Err(TailError::BeforeBeginning {
+                from: self.at,
+                beginning,
+            }),
+            read => read,
+        }
+    }
+
+    async fn read_next_entries(&mut self) -> Result<bool, TailError> {
+        let is_tight = self
+            .account
+            .as_ref()
+            .is_some_and(|account| account.is_half_used());
+        let divisor = if is_tight { TIGHT_DIVISOR } else { 1 };
+        let index_entries = self.node.index(self.seek, READ_ENTRIES / divisor).await;
+        let index_entries = index_entries.map_err(|source| TailError::Damaged { at: self.at, source })?;
+        let (Some(first), Some(last)) = (index_entries.first(), index_entries.last()) else {
+            return Ok(false);
+        };
+        let bytes_to_tail = self
+            .node
+            .state()
+            .admission
+            .position()
+            .tail
+            .get()
+            .saturating_sub(first.start.get());
+        let bytes_max = READ_BYTES / divisor;
+        let expected = bytes_to_tail.min(bytes_max as u64) as usize;
+        let reservation = self
+            .account
+            .as_ref()
+            .map(|account| account.reserve(expected))
+            .transpose();
+        let reservation = reservation.map_err(|e| ProposeError::NotReady(e.to_string()))?;
+        let records = self
+            .node
+            .records(first.log_index, last.log_index + 1, bytes_max as u64)
+            .await;
+        drop(reservation);
+        let records = records.map_err(|source| TailError::Damaged {
+            at: first.start,
+            source,
+        })?;
+        let record_bytes: usize = records.iter().map(|record| record.payload.len()).sum();
+        let mut index_entries = index_entries.into_iter().peekable();
+        for record in records {
+            let Some(index) = index_entries.next_if(|index| index.log_index == record.id.index) else {
+                continue;
+            };
+            let index_mismatch = |what: String| TailError::Confused {
+                at: index.start,
+                what,
+            };
+            if record.kind != RecordKind::Normal {
+                return Err(index_mismatch("a record of another kind".into()));
+            }
+            match Command::decode(&record.payload) {
+                Ok(Command::Append(entry)) if entry.start == index.start => {
+                    self.ready.push_back((index, entry))
+                }
+                Ok(other) => return Err(index_mismatch(format!("{other:?}"))),
+                Err(e) => return Err(index_mismatch(e.to_string())),
+            }
+            self.seek = Seek::Log(record.id.index + 1);
+        }
+        let bytes = record_bytes + self.ready.capacity() * size_of::<(IndexEntry, AppendEntry)>();
+        let account = self.account.as_ref().filter(|_| !self.ready.is_empty());
+        self.read_ahead = account.map(|account| account.hold(bytes));
+        Ok(!self.ready.is_empty())
+    }
+}

@@ -1,0 +1,238 @@
+//! Processes one batch of operations: performs each on disk, and decides when it completes.
+
+use super::{Done, Op, WriteQueue, WriterState};
+use crate::files::log_end::END;
+use crate::files::metadata;
+use crate::files::vote_and_identity::{IDENTITY, VOTE, encode_identity, encode_vote};
+use crate::log::writer::Writer;
+use crate::mutex::lock;
+use crate::record::error::Failure;
+use crate::record::types::LogId;
+use std::sync::atomic::Ordering;
+
+type Completion = (Done, Result<(), Failure>);
+
+/// Performs `ops` and makes them durable. Returns their callbacks and results, in order.
+pub(super) fn process_ops(core: &WriteQueue, io: &mut Option<WriterState>, ops: Vec<Op>) -> Vec<Completion> {
+    let mut run = BatchRun {
+        core,
+        waiting: Vec::new(),
+        completions: Vec::new(),
+        number: 0,
+    };
+    for op in ops {
+        run.perform(io, op);
+    }
+    if let Some(open) = io.as_mut() {
+        run.flush_and_complete(&mut open.writer);
+    }
+    run.completions
+}
+
+/// A batch in progress.
+struct BatchRun<'a> {
+    core: &'a WriteQueue,
+    /// The callbacks that wait for the next sync.
+    waiting: Vec<Done>,
+    completions: Vec<Completion>,
+    /// The cache's sequence number of the last record that was passed to the writer.
+    number: u64,
+}
+
+impl BatchRun<'_> {
+    fn perform(&mut self, slot: &mut Option<WriterState>, op: Op) {
+        let failed = self.core.failed.borrow().clone();
+        let op = match op {
+            // Close even after a failure, because the process may continue and the background work must end.
+            Op::Close(done) if slot.is_none() || failed.is_some() => return self.close(slot, done),
+            op => op,
+        };
+        let (Some(io), None) = (slot.as_mut(), &failed) else {
+            let failure = failed.unwrap_or_else(|| self.core.closed());
+            if let Some(done) = op.into_callback() {
+                self.completions.push((done, Err(failure)));
+            }
+            return;
+        };
+        match op {
+            Op::Append {
+                records,
+                last_number,
+                done,
+            } => {
+                self.waiting.push(done);
+                for record in &records {
+                    if let Err(failure) = io.writer.append(record) {
+                        return self.fail(failure);
+                    }
+                    if io.writer.batch_bytes() >= self.core.options.batch_bytes
+                        && let Err(failure) = io.writer.flush()
+                    {
+                        return self.fail(failure);
+                    }
+                }
+                self.number = last_number;
+            }
+            Op::Truncate { first_removed, done } => {
+                io.writer.truncate(first_removed);
+                self.waiting.push(done);
+            }
+            Op::Trim { trimmed, state, done } => self.trim(io, trimmed, state, done),
+            Op::Committed { end } => io.writer.set_committed(end),
+            Op::PutMetadata { key, value } => {
+                if let Err(error) = io.metadata.put(&key, &value) {
+                    tracing::warn!(%error, "the metadata can't be written: what it lacks is rebuilt");
+                }
+            }
+            Op::RemoveMetadata { key } => {
+                if let Err(error) = io.metadata.remove(&key) {
+                    tracing::warn!(%error, "the metadata can't be written: what it has too much takes room");
+                }
+            }
+            Op::RemoveMetadataRange { from, to } => metadata::remove_between(&*io.metadata, &from, &to),
+            Op::Vote(vote, done) => self.save_slots(io, done, |io| io.vote.save(&encode_vote(Some(vote)))),
+            Op::Identity(identity, done) => {
+                self.save_slots(io, done, |io| io.identity.save(&encode_identity(&identity)));
+            }
+            Op::CheckSlots(callback) => self.check_slots(io, callback),
+            Op::Close(done) => self.close(slot, done),
+        }
+    }
+
+    /// Saves the vote or the identity, but only after all earlier operations are durable.
+    fn save_slots(
+        &mut self,
+        io: &mut WriterState,
+        done: Done,
+        save: impl FnOnce(&mut WriterState) -> Result<(), Failure>,
+    ) {
+        self.flush_and_complete(&mut io.writer);
+        self.waiting.push(done);
+        if self.core.failed.borrow().is_some() {
+            return self.flush_and_complete(&mut io.writer);
+        }
+        match save(io) {
+            Ok(()) => self.flush_and_complete(&mut io.writer),
+            Err(failure) => self.fail(failure),
+        }
+    }
+
+    /// Makes the log begin after `trimmed`, in the file that holds the next record. If the log has no later record, it begins in a new
+    /// editlog.
+    ///
+    /// The order matters: the new beginning must be durable before readers see the trim, and before any file is removed. The test
+    /// `every_call_may_fail…` checks this.
+    fn trim(&mut self, io: &mut WriterState, trimmed: LogId, state: Vec<u8>, done: Done) {
+        self.flush_and_complete(&mut io.writer);
+        self.waiting.push(done);
+        if self.core.failed.borrow().is_none() {
+            let result = self.try_trim(io, trimmed, state);
+            if let Err(failure) = result {
+                return self.fail(failure);
+            }
+        }
+        self.flush_and_complete(&mut io.writer);
+    }
+
+    fn try_trim(&mut self, io: &mut WriterState, trimmed: LogId, state: Vec<u8>) -> Result<(), Failure> {
+        let core = self.core;
+        let next = trimmed.index + 1;
+        let has_later_records = lock(&core.shared).ids.end > next;
+        let new_editlog = match has_later_records {
+            true => None,
+            false => Some(io.writer.restart_at(next)?),
+        };
+        core.publish_written(&mut io.writer, self.number);
+        let mut waited = false;
+        loop {
+            let mut result = core.trim_log(new_editlog, trimmed, &state);
+            if matches!(&result, Err(failure) if failure.is_out_of_space()) {
+                // Wait outside `Held::run_if_locked`, because freeing space may need its lock.
+                match core.space.free_or_wait_for_space() {
+                    Ok(true) => {
+                        waited = true;
+                        continue;
+                    }
+                    Ok(false) => {}
+                    Err(failure) => result = Err(failure),
+                }
+            }
+            if waited {
+                core.space.release_claim();
+            }
+            return result;
+        }
+    }
+
+    fn check_slots(&mut self, io: &mut WriterState, callback: Box<dyn FnOnce(Vec<&'static str>) + Send>) {
+        let mut repaired = Vec::new();
+        for (name, slots) in [(VOTE, &mut io.vote), (IDENTITY, &mut io.identity)] {
+            match slots.repair() {
+                Ok(true) => repaired.push(name),
+                Ok(false) => {}
+                Err(failure) => return self.fail(failure),
+            }
+        }
+        match io.writer.repair_end_file() {
+            Ok(true) => repaired.push(END),
+            Ok(false) => {}
+            Err(failure) => return self.fail(failure),
+        }
+        callback(repaired);
+    }
+
+    fn close(&mut self, slot: &mut Option<WriterState>, done: Done) {
+        if let Some(io) = slot.as_mut() {
+            self.flush_and_complete(&mut io.writer);
+            if self.core.failed.borrow().is_none()
+                && let Err(failure) = io.writer.write_mark().and_then(|()| io.writer.save_end_file())
+            {
+                match failure.is_out_of_space() {
+                    // Every acknowledged operation is durable. The next start only has to read more.
+                    true => tracing::warn!(%failure, "the log's end is not noted"),
+                    false => self.fail(failure),
+                }
+            }
+            if let Err(error) = io.metadata.flush() {
+                tracing::warn!(%error, "could not flush the metadata: what it lacks is rebuilt");
+            }
+        }
+        *slot = None;
+        self.core.closed.store(true, Ordering::SeqCst);
+        let result = self.core.failed.borrow().clone().map_or(Ok(()), Err);
+        self.completions.push((done, result));
+    }
+
+    /// Makes the batch durable and completes all operations that wait for it.
+    fn flush_and_complete(&mut self, writer: &mut Writer) {
+        if self.core.failed.borrow().is_none() {
+            match writer.flush() {
+                Ok(()) => self.core.publish_written(writer, self.number),
+                Err(failure) => self.core.fail(failure),
+            }
+        }
+        let result = self.core.failed.borrow().clone().map_or(Ok(()), Err);
+        self.completions
+            .extend(self.waiting.drain(..).map(|done| (done, result.clone())));
+    }
+
+    fn fail(&mut self, failure: Failure) {
+        self.core.fail(failure.clone());
+        self.completions
+            .extend(self.waiting.drain(..).map(|done| (done, Err(failure.clone()))));
+    }
+}
+
+impl Op {
+    fn into_callback(self) -> Option<Done> {
+        match self {
+            Op::Append { done, .. } | Op::Truncate { done, .. } | Op::Trim { done, .. } => Some(done),
+            Op::Vote(_, done) | Op::Identity(_, done) | Op::Close(done) => Some(done),
+            Op::Committed { .. }
+            | Op::PutMetadata { .. }
+            | Op::RemoveMetadata { .. }
+            | Op::RemoveMetadataRange { .. }
+            | Op::CheckSlots(_) => None,
+        }
+    }
+}

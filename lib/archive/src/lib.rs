@@ -1,0 +1,35 @@
+//! Keeps the journal's stream and bases in an object store, so that any moment can be restored even if all journal nodes are lost.
+//!
+//! [`write()`] reads the journal like any other reader and stores what it reads. [`serve`] presents an archive as a read-only journal node.
+//! [`verify()`] checks an archive for damage. The module `format` and docs/archive.md define the objects, and `store` names them.
+//!
+//! This crate never writes to a journal, and it archives only bytes that a quorum has committed. An object never changes. Concurrent
+//! writers know nothing of each other.
+
+mod contents;
+mod convert;
+mod format;
+mod limits;
+mod retention;
+mod serve;
+mod span;
+mod store;
+mod timeouts;
+mod url;
+mod verify;
+mod write;
+
+mod compat;
+pub use compat::*;
+
+pub use contents::Contents;
+pub use format::FormatError;
+pub use limits::{SPAN_AGE_MAX, SPAN_BYTES, VERIFY_BYTES_PER_SECOND};
+pub use serve::{ENDPOINT, serve};
+pub use span::{Gap, Piece, Place, Span};
+pub use store::{Archive, ArchiveError, JournalArchive};
+pub use verify::{Verified, verify};
+pub use write::{ArchiveConfig, write};
+
+#[cfg(test)]
+mod tests;

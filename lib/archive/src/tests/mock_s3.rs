@@ -1,0 +1,261 @@
+//! A mock store on loopback that implements enough of S3 to write and read an object. A test can make it slow or faulty.
+
+use super::{DEADLINE, PutPolicy, cluster, entries, gathered, seed};
+use crate::timeouts::TimeoutConnector;
+use crate::url::store_at;
+use crate::{Archive, JournalArchive, format};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use object_store::ObjectStoreScheme;
+use redoubt_types::{BaseName, JournalName, Offset};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpSocket, TcpStream};
+
+/// The behaviour of the mock store.
+#[derive(Clone, Copy, Debug)]
+struct StoreBehaviour {
+    /// The upload and download rate, in bytes per second.
+    rate: usize,
+    /// The store stops reading an upload after this many bytes.
+    upload_bytes_max: usize,
+    condition: ConditionalPut,
+}
+
+/// How the store treats `If-None-Match`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConditionalPut {
+    Honoured,
+    Ignored,
+    Refused,
+}
+
+const GOOD: StoreBehaviour = StoreBehaviour {
+    rate: usize::MAX,
+    upload_bytes_max: usize::MAX,
+    condition: ConditionalPut::Honoured,
+};
+
+/// The bytes that the store reads or writes at a time.
+const CHUNK: usize = 64 * 1024;
+
+type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
+
+/// Starts a mock store and returns an archive in it. The client times out after `timeout` of silence, and expects at least `bytes_per_second_min`
+/// bytes per second.
+async fn store(behaviour: StoreBehaviour, timeout: Duration, bytes_per_second_min: usize) -> JournalArchive {
+    let socket = TcpSocket::new_v4().unwrap();
+    // A small buffer keeps the operating system from accepting bytes ahead of the store.
+    socket.set_recv_buffer_size(CHUNK as u32).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let listener = socket.listen(16).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let objects = Objects::default();
+    tokio::spawn(async move {
+        while let Ok((conn, _)) = listener.accept().await {
+            tokio::spawn(serve(conn, objects.clone(), behaviour));
+        }
+    });
+    let variables = [
+        ("AWS_ENDPOINT_URL", format!("http://127.0.0.1:{port}")),
+        ("AWS_ALLOW_HTTP", "true".to_owned()),
+        ("AWS_ACCESS_KEY_ID", "anybody".to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", "anything".to_owned()),
+        ("AWS_REGION", "us-east-1".to_owned()),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value));
+    let connector = TimeoutConnector {
+        silence_max: timeout,
+        upload_grace: timeout,
+        bytes_per_second_min,
+    };
+    let url = "s3://bucket".parse().unwrap();
+    let store = store_at(&url, &ObjectStoreScheme::AmazonS3, variables.into(), connector).unwrap();
+    Archive::in_store(store).journal_archive(cluster(), &JournalName::default())
+}
+
+async fn throttle(behaviour: StoreBehaviour, bytes: usize) {
+    let due = Duration::from_secs_f64(bytes as f64 / behaviour.rate as f64);
+    if due > Duration::from_millis(1) {
+        tokio::time::sleep(due).await;
+    }
+}
+
+/// Answers requests in order until the connection closes.
+async fn serve(conn: TcpStream, objects: Objects, behaviour: StoreBehaviour) -> Option<()> {
+    let mut conn = BufReader::new(conn);
+    loop {
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(conn.read_u8().await.ok()?);
+        }
+        let head = String::from_utf8(head).ok()?;
+        let (method, rest) = head.split_once(' ')?;
+        let name = rest.split_once(' ')?.0.to_owned();
+        let header = |name: &str| {
+            let lines = head.lines().filter_map(|line| line.split_once(": "));
+            let found = lines
+                .into_iter()
+                .find(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
+            found.map(|(_, value)| value.to_owned())
+        };
+        let len: usize = header("content-length").and_then(|n| n.parse().ok()).unwrap_or(0);
+        let mut body = Vec::with_capacity(len);
+        while body.len() < len {
+            if body.len() > behaviour.upload_bytes_max {
+                std::future::pending::<()>().await;
+            }
+            let mut chunk = vec![0; CHUNK.min(len - body.len())];
+            conn.read_exact(&mut chunk).await.ok()?;
+            throttle(behaviour, chunk.len()).await;
+            body.extend(chunk);
+        }
+        let condition = header("if-none-match").map(|_| behaviour.condition);
+        let (status, extra_headers, body) = {
+            let mut objects = objects.lock().unwrap();
+            match (method, objects.get(&name)) {
+                ("PUT", _) if condition == Some(ConditionalPut::Refused) => {
+                    ("400 Bad Request", String::new(), Vec::new())
+                }
+                ("PUT", Some(_)) if condition == Some(ConditionalPut::Honoured) => {
+                    ("412 Precondition Failed", String::new(), Vec::new())
+                }
+                ("PUT", _) => {
+                    objects.insert(name, body);
+                    ("200 OK", String::new(), Vec::new())
+                }
+                (_, Some(object)) => {
+                    let range = header("range").unwrap();
+                    let (from, to) = range.strip_prefix("bytes=")?.split_once('-')?;
+                    let (from, size) = (from.parse::<usize>().ok()?, object.len());
+                    let to = to.parse::<usize>().ok()?.min(size - 1);
+                    let extra_headers = format!("Content-Range: bytes {from}-{to}/{size}\r\n");
+                    ("206 Partial Content", extra_headers, object[from..=to].to_vec())
+                }
+                _ => ("404 Not Found", String::new(), Vec::new()),
+            }
+        };
+        let head = format!(
+            "HTTP/1.1 {status}\r\nETag: \"x\"\r\nLast-Modified: Sat, 19 Dec 2026 00:00:00 GMT\r\n{extra_headers}Content-Length: {}\r\n\r\n",
+            body.len()
+        );
+        conn.write_all(head.as_bytes()).await.ok()?;
+        for chunk in body.chunks(CHUNK) {
+            conn.write_all(chunk).await.ok()?;
+            throttle(behaviour, chunk.len()).await;
+        }
+    }
+}
+
+/// Returns a large object with invalid content.
+fn large() -> [Bytes; 2] {
+    [vec![7; 9 << 20].into(), vec![8; 9 << 20].into()]
+}
+
+#[tokio::test]
+async fn a_request_may_take_as_long_as_a_slow_connection_needs() {
+    let (timeout, started_at) = (Duration::from_secs(2), Instant::now());
+    let behaviour = StoreBehaviour {
+        rate: 6 << 20,
+        ..GOOD
+    };
+    let journal_archive = store(behaviour, timeout, 1 << 20).await;
+    assert!(
+        journal_archive
+            .put_span(Offset::ZERO, &large(), PutPolicy::CreateOnly)
+            .await
+            .unwrap()
+    );
+    assert!(
+        started_at.elapsed() > timeout,
+        "it was too quick to show anything"
+    );
+    let started_at = Instant::now();
+    // The object is invalid. The reader finds that out only after it has read all of it, in several requests.
+    let read = tokio::time::timeout(DEADLINE, journal_archive.read_chunk(Offset::ZERO, Offset::ZERO))
+        .await
+        .unwrap();
+    assert!(matches!(read, Err(e) if e.is_damage()));
+    assert!(
+        started_at.elapsed() > timeout,
+        "it was too quick to show anything"
+    );
+}
+
+#[tokio::test]
+async fn a_stalled_upload_times_out() {
+    let behaviour = StoreBehaviour {
+        upload_bytes_max: 1 << 20,
+        ..GOOD
+    };
+    let journal_archive = store(behaviour, Duration::from_millis(500), 64 << 20).await;
+    let put = tokio::time::timeout(
+        DEADLINE,
+        journal_archive.put_span(Offset::ZERO, &large(), PutPolicy::CreateOnly),
+    )
+    .await;
+    let error = put.unwrap().unwrap_err();
+    assert!(
+        format!("{error:?}").contains("were not taken within"),
+        "{error:?}"
+    );
+}
+
+#[tokio::test]
+async fn support_for_conditional_writes_is_detected() {
+    for condition in [
+        ConditionalPut::Honoured,
+        ConditionalPut::Ignored,
+        ConditionalPut::Refused,
+    ] {
+        let journal_archive = store(StoreBehaviour { condition, ..GOOD }, DEADLINE, 1 << 20).await;
+        for _ in 0..2 {
+            let is_supported = journal_archive.can_put_once().await.unwrap();
+            assert_eq!(
+                is_supported,
+                condition == ConditionalPut::Honoured,
+                "{condition:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_written_object_can_be_read_back() {
+    let journal_archive = store(GOOD, DEADLINE, 1 << 20).await;
+    let (span, sealed) = gathered(&entries(&seed(30)));
+    let object = format::seal_span(&span, sealed);
+    assert!(
+        journal_archive
+            .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
+            .await
+            .unwrap()
+    );
+    assert!(
+        !journal_archive
+            .put_span(Offset::ZERO, &object, PutPolicy::CreateOnly)
+            .await
+            .unwrap()
+    );
+    assert_eq!(journal_archive.span(Offset::ZERO).await.unwrap(), span);
+    assert_eq!(
+        journal_archive
+            .read_chunk(Offset::ZERO, span.end.at)
+            .await
+            .unwrap()
+            .end(),
+        span.end.at
+    );
+    let missing = BaseName {
+        at: Offset::ZERO,
+        checksum: 1,
+    };
+    let read = journal_archive.rdb(&missing, 0).await;
+    let read = match read {
+        Ok(chunks) => chunks.try_collect::<Vec<_>>().await.map(drop),
+        Err(e) => Err(e),
+    };
+    assert!(matches!(read, Err(e) if e.is_not_found()));
+}

@@ -1,0 +1,500 @@
+//! Copies the journal into an archive continuously. This module writes the stream and schedules verification. [`bases`] copies bases and
+//! removes expired objects.
+//!
+//! The stream is stored as a sequence of objects, called *spans*. A span that is too large keeps its entries in further objects, called
+//! *pieces*. Any number of writers may run at once without knowing of each other. An object is created only if its name is free. A writer
+//! that loses the race continues from the end of the winner's object.
+
+mod bases;
+pub(crate) mod batch;
+mod next;
+
+use crate::format;
+use crate::limits::{
+    CONFIRM_DEADLINE, GAP_WAIT_MAX, PIECE_SPANS, REPORT_EVERY, RETRY_PAUSE, STANDBY_PAUSE,
+    VERIFY_BYTES_PER_SECOND,
+};
+use crate::span::{Piece, Span};
+use crate::store::{Archive, ArchiveError, JournalArchive, PutPolicy};
+use crate::verify::verify;
+use crate::write::batch::{FinishedSpan, GatherError, SpanBuilder};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use next::NextSpan;
+use redoubt_client::{Client, ClientError, ReplicaReport, TailError, TailEvent, Tailer};
+use redoubt_env::Env;
+use redoubt_env::net::BoxFuture;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, ClusterId, JournalName, Offset};
+use std::convert::Infallible;
+use std::num::NonZeroU64;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How an archive is written.
+#[derive(Clone, Debug)]
+pub struct ArchiveConfig {
+    /// The journal's nodes as `host:port`, the same as the client's endpoints.
+    pub endpoints: Vec<String>,
+    /// The journal.
+    pub journal: JournalName,
+    /// The name that `redoubt status` shows for this writer.
+    pub name: String,
+    /// An object is written once it has this many bytes of the stream.
+    pub bytes_max: usize,
+    /// A smaller object is written once its first entry has waited this long.
+    pub age_max: Duration,
+    /// How far back restores must be possible. `None` keeps everything.
+    pub keep: Option<Duration>,
+    /// How often the whole archive is verified. `None` means never.
+    pub verify_every: Option<Duration>,
+}
+
+/// Why archiving is interrupted.
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("the journal: {0}")]
+    Journal(#[from] ClientError),
+    #[error("the journal can't be followed: {0}")]
+    Tail(#[from] TailError),
+    #[error(transparent)]
+    Gather(#[from] GatherError),
+    #[error("the journal begins at {0}, behind the archive's end, and no node holds a base to go on from")]
+    NoBase(Offset),
+    #[error("the nodes that answer have trimmed what is to be archived next; another one may still have it")]
+    Trimmed,
+}
+
+/// The state that `redoubt status` shows while this replay leaves the archive to another replay.
+const STANDBY: &str = "standby";
+
+/// The writer's progress.
+#[derive(Clone, Debug, Default)]
+struct WriterProgress {
+    /// The newest object's header.
+    last: Option<Span>,
+    /// Whether archiving is failing. The log has the reason.
+    failing: bool,
+    /// Whether this writer waits because another replay may be writing the archive.
+    standby: bool,
+}
+
+/// Archives the journal of `client` until the future is dropped. Logs every failure and retries. The future is boxed so that only this
+/// crate compiles it.
+pub fn write(
+    env: Env,
+    client: Client,
+    archive: Archive,
+    config: ArchiveConfig,
+) -> BoxFuture<'static, Infallible> {
+    Box::pin(write_for_ever(env, client, archive, config))
+}
+
+async fn write_for_ever(env: Env, client: Client, archive: Archive, config: ArchiveConfig) -> Infallible {
+    let cluster = loop {
+        match client.describe(CONFIRM_DEADLINE).await {
+            Ok(journal) => break journal.cluster,
+            Err(e) => tracing::warn!("nothing is archived before the journal answers: {e}"),
+        }
+        env.sleep(RETRY_PAUSE).await;
+    };
+    let journal_archive = archive.journal_archive(cluster, &config.journal);
+    tracing::info!(url = archive.url(), %cluster, "archiving the journal");
+    let state = watch::Sender::new(WriterProgress::default());
+    let _bases = env.spawn(bases::archive_bases(
+        env.clone(),
+        client.clone(),
+        journal_archive.clone(),
+        config.keep,
+        state.subscribe(),
+    ));
+    let _verifying = config
+        .verify_every
+        .map(|every| env.spawn(verify_periodically(env.clone(), journal_archive.clone(), every)));
+    let _reporting = env.spawn(report(
+        env.clone(),
+        client.clone(),
+        config.name.clone(),
+        archive.url().to_owned(),
+        state.subscribe(),
+    ));
+    let writer = ArchiveWriter {
+        env,
+        client,
+        journal_archive,
+        url: archive.url().to_owned(),
+        cluster,
+        config,
+        state,
+        newest: None,
+        lost_last_race: false,
+        trimmed_since: None,
+        put: None,
+        swept_to: Offset::ZERO,
+    };
+    writer.run().await
+}
+
+struct ArchiveWriter {
+    env: Env,
+    client: Client,
+    journal_archive: JournalArchive,
+    url: String,
+    cluster: ClusterId,
+    config: ArchiveConfig,
+    state: watch::Sender<WriterProgress>,
+    /// The name of the newest known object.
+    newest: Option<Offset>,
+    /// Whether another writer won the race for the last object.
+    lost_last_race: bool,
+    /// When the writer first found that all responding nodes had trimmed the next bytes to archive.
+    trimmed_since: Option<BootTime>,
+    /// The write mode, once the store has been tested.
+    put: Option<PutPolicy>,
+    /// Orphaned pieces before this offset have been removed.
+    swept_to: Offset,
+}
+
+impl ArchiveWriter {
+    async fn run(mut self) -> Infallible {
+        let mut last_logged = String::new();
+        loop {
+            let Err(error) = self.write().await;
+            // Log once per reason, not once per attempt.
+            let text = error.to_string();
+            if text != last_logged || !self.state.borrow().failing {
+                tracing::error!("the journal is not archived for now: {text}");
+                last_logged = text;
+            }
+            self.state.send_modify(|state| state.failing = true);
+            self.env.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn write(&mut self) -> Result<Infallible, WriteError> {
+        let put = self.put_policy().await?;
+        loop {
+            let next = self.find_next_span().await?;
+            self.remove_orphaned_pieces(next.name).await?;
+            self.write_until_race_lost(next, put).await?;
+        }
+    }
+
+    /// Returns the write mode for this store. If the store has no conditional writes, first waits until no other replay archives there.
+    async fn put_policy(&mut self) -> Result<PutPolicy, WriteError> {
+        if let Some(put) = self.put {
+            return Ok(put);
+        }
+        let put = if self.journal_archive.can_put_once().await? {
+            PutPolicy::CreateOnly
+        } else {
+            tracing::warn!(
+                "the store overwrites objects that are to be made only if there are none (If-None-Match): so one replay archives there at a \
+                 time, and whoever finds another one stands by (docs/archive.md)"
+            );
+            self.state.send_modify(|state| state.standby = true);
+            self.stand_by().await;
+            self.state.send_modify(|state| state.standby = false);
+            PutPolicy::Overwrite
+        };
+        self.put = Some(put);
+        Ok(put)
+    }
+
+    /// Waits until the journal's nodes report no other replay that archives to the same URL.
+    async fn stand_by(&self) {
+        let mut last_logged = String::new();
+        loop {
+            // The pause gives a replay that started at the same time a chance to report, and lets the last uploads of a stopped replay
+            // arrive.
+            self.env.sleep(STANDBY_PAUSE).await;
+            let responses = self.client.status().await;
+            let statuses: Vec<_> = responses
+                .iter()
+                .filter_map(|(_, node)| node.as_ref().ok())
+                .collect();
+            if 2 * statuses.len() <= responses.len() {
+                continue;
+            }
+            let reports = statuses.iter().flat_map(|node| &node.replicas);
+            let same_url = reports.filter(|(_, report, _)| report.address == self.url);
+            let own_name = &self.config.name;
+            let has_priority =
+                |replay: &String, report: &ReplicaReport| report.state != STANDBY || replay < own_name;
+            let mut others =
+                same_url.filter(|(replay, report, _)| replay != own_name && has_priority(replay, report));
+            let Some((other, ..)) = others.next() else {
+                return;
+            };
+            if *other != last_logged {
+                tracing::info!(other, "standing by: another replay archives there");
+                last_logged.clone_from(other);
+            }
+        }
+    }
+
+    /// Removes orphaned pieces, left by a writer that was killed or lost a race. Keeps the pieces from `end` on, because their span may
+    /// still be written.
+    async fn remove_orphaned_pieces(&mut self, end: Offset) -> Result<(), WriteError> {
+        for (name, mut pieces) in self.journal_archive.pieces(self.swept_to).await? {
+            if name >= end {
+                break;
+            }
+            match self.journal_archive.span(name).await {
+                Ok(span) => pieces.retain(|name| span.pieces.iter().all(|piece| piece.name != *name)),
+                Err(e) if e.is_not_found() => {}
+                Err(e) => return Err(e.into()),
+            }
+            for name in pieces {
+                self.journal_archive.remove_piece(&name).await?;
+            }
+        }
+        self.swept_to = self.swept_to.max(end);
+        Ok(())
+    }
+
+    /// Finds where the archive continues.
+    async fn find_next_span(&mut self) -> Result<NextSpan, WriteError> {
+        if let Some(newest) = self.journal_archive.spans(self.newest).await?.last() {
+            let last = self.journal_archive.span(*newest).await?;
+            self.newest = Some(*newest);
+            self.state.send_modify(|state| state.last = Some(last));
+        }
+        let mut next = self.choose().await?;
+        if next.leaves_gap() {
+            // A gap is permanent. A node that is briefly away may still have the bytes that the others have trimmed.
+            let since = *self.trimmed_since.get_or_insert(self.env.now());
+            if self.env.now().since(since) < GAP_WAIT_MAX && !self.all_nodes_respond().await {
+                return Err(WriteError::Trimmed);
+            }
+            // Choose again, because a node that missed the first request may have come back since then, and may have the bytes.
+            next = self.choose().await?;
+        }
+        if next.leaves_gap() {
+            tracing::error!(
+                archived_until = %next.name,
+                goes_on_from = %next.start.at,
+                "the journal was trimmed before it was archived: what lies between can't be restored from the archive"
+            );
+        } else {
+            self.trimmed_since = None;
+        }
+        Ok(next)
+    }
+
+    async fn choose(&self) -> Result<NextSpan, WriteError> {
+        let (bases, beginning) = self.client.bases().await?;
+        let last = self.state.borrow().last.clone();
+        NextSpan::choose(last.as_ref(), beginning, &bases).ok_or(WriteError::NoBase(beginning))
+    }
+
+    async fn all_nodes_respond(&self) -> bool {
+        let endpoints = self.config.endpoints.iter();
+        let responses = join_all(endpoints.map(|endpoint| self.client.describe_node(endpoint, false))).await;
+        responses.iter().all(Result::is_ok)
+    }
+
+    /// Writes consecutive objects until another writer wins a race.
+    async fn write_until_race_lost(&mut self, mut next: NextSpan, put: PutPolicy) -> Result<(), WriteError> {
+        let mut tail = self.client.tail(next.start.at, true);
+        loop {
+            let Some((gathered, pieces)) = self.gather(&mut tail, &next).await? else {
+                self.lost_last_race = true;
+                return Ok(());
+            };
+            // Check first whether another writer has won, to avoid uploading a whole object in vain.
+            if !self.journal_archive.spans(self.newest).await?.is_empty()
+                || (put == PutPolicy::Overwrite && self.is_overwritten().await?)
+            {
+                self.lost_last_race = true;
+                return Ok(());
+            }
+            // A restore needs to know which server version wrote the stream. Record the newest session, or else the last known session.
+            let journal = self.client.describe(RPC_DEADLINE).await.ok();
+            let Some(lineage) = tail.lineage() else {
+                continue;
+            };
+            let span = Span {
+                cluster: self.cluster,
+                journal: self.config.journal.clone(),
+                start: gathered.start,
+                end: gathered.end,
+                captured: gathered.captured,
+                lineage: lineage.clone(),
+                session: journal.and_then(|j| j.writer.session).or(next.session),
+                gaps: next.gaps,
+                pieces,
+            };
+            let object = format::seal_span(&span, gathered.entries);
+            self.lost_last_race = !self.put_with_retry(next.name, &object, put).await?;
+            if self.lost_last_race {
+                return Ok(());
+            }
+            tracing::debug!(from = %span.start.at, to = %span.end.at, "archived");
+            self.newest = Some(next.name);
+            next = NextSpan::after(&span);
+            self.state.send_replace(WriterProgress {
+                last: Some(span),
+                ..WriterProgress::default()
+            });
+        }
+    }
+
+    /// Whether another writer has overwritten the newest object. If so, the next listing looks for the newest object again.
+    async fn is_overwritten(&mut self) -> Result<bool, WriteError> {
+        let last = self.state.borrow().last.clone();
+        let Some((newest, last)) = self.newest.zip(last) else {
+            return Ok(false);
+        };
+        let is_overwritten = self.journal_archive.span(newest).await? != last;
+        if is_overwritten {
+            self.newest = None;
+        }
+        Ok(is_overwritten)
+    }
+
+    /// Writes an object. Returns `false` if the store refused it because it exists.
+    async fn put_with_retry(
+        &self,
+        name: Offset,
+        object: &[Bytes],
+        put: PutPolicy,
+    ) -> Result<bool, WriteError> {
+        loop {
+            match self.journal_archive.put_span(name, object, put).await {
+                // The failed write may still arrive later and replace the object. So the retry must write the same bytes.
+                Err(e) if put == PutPolicy::Overwrite => {
+                    tracing::error!("the journal is not archived for now: {e}");
+                    self.state.send_modify(|state| state.failing = true);
+                    self.env.sleep(RETRY_PAUSE).await;
+                }
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    /// Gathers enough entries for an object, and writes oversized content as pieces on the way. Returns `None` if another writer wins
+    /// meanwhile.
+    async fn gather(
+        &self,
+        tail: &mut Tailer,
+        next: &NextSpan,
+    ) -> Result<Option<(FinishedSpan, Vec<Piece>)>, WriteError> {
+        let (mut bytes_max, mut age_max) = (self.config.bytes_max, self.config.age_max);
+        if self.lost_last_race {
+            // Raise the limits, so that the other writer keeps winning for as long as it runs.
+            bytes_max += bytes_max / 4;
+            age_max += age_max / 4;
+        }
+        let mut builder = SpanBuilder::new(next.start, next.captured);
+        let (writer, mut pieces) = (self.env.random_nonzero(), Vec::new());
+        let piece_bytes = PIECE_SPANS * self.config.bytes_max;
+        let mut due = None;
+        loop {
+            let event = match due {
+                Some(due) if builder.ends_at_boundary() => {
+                    let remaining = BootTime::since(due, self.env.now());
+                    if remaining.is_zero() || builder.bytes() >= bytes_max {
+                        if !pieces.is_empty() {
+                            pieces.push(
+                                self.journal_archive
+                                    .put_piece(next.name, writer, builder.take_piece())
+                                    .await?,
+                            );
+                        }
+                        return Ok(Some((builder.finish(), pieces)));
+                    }
+                    match self.env.timeout(remaining, tail.next()).await {
+                        Ok(event) => event?,
+                        Err(_due) => continue,
+                    }
+                }
+                _ => tail.next().await?,
+            };
+            if let TailEvent::Entry(entry) = event {
+                builder.push(&entry)?;
+                due.get_or_insert_with(|| self.env.now().plus(age_max));
+                if builder.overflows(piece_bytes) {
+                    pieces.push(
+                        self.journal_archive
+                            .put_piece(next.name, writer, builder.take_piece())
+                            .await?,
+                    );
+                    if !self.journal_archive.spans(self.newest).await?.is_empty() {
+                        return Ok(None);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Verifies the whole archive periodically and logs the result.
+async fn verify_periodically(env: Env, journal_archive: JournalArchive, every: Duration) {
+    // Start early. Otherwise a replay that restarts every day would never verify.
+    env.sleep(every / 24).await;
+    loop {
+        match verify(
+            &env,
+            &journal_archive,
+            NonZeroU64::new(VERIFY_BYTES_PER_SECOND),
+            |_| (),
+        )
+        .await
+        {
+            Ok(found) if found.damage.is_empty() => tracing::info!(
+                bytes = found.bytes,
+                bases = found.bases,
+                until = %found.end,
+                "the archive was read again, and is whole"
+            ),
+            Ok(found) => {
+                for problem in &found.damage {
+                    tracing::error!("the archive is damaged: {problem}");
+                }
+            }
+            Err(e) => tracing::warn!("the archive could not be verified: {e}"),
+        }
+        env.sleep(every).await;
+    }
+}
+
+/// Reports the archive's progress to the nodes, so that `redoubt status` lists it with the replicas.
+async fn report(env: Env, client: Client, name: String, url: String, state: watch::Receiver<WriterProgress>) {
+    loop {
+        env.sleep(REPORT_EVERY).await;
+        let WriterProgress {
+            last,
+            failing,
+            standby,
+        } = state.borrow().clone();
+        let (at, replid, gaps) = match last {
+            Some(last) => (last.end.at, last.lineage.last().replid, last.gaps.len()),
+            // The archive is still empty, and the status should show why.
+            None if failing || standby => match client.describe(RPC_DEADLINE).await {
+                Ok(journal) => (Offset::ZERO, journal.lineage.last().replid, 0),
+                Err(_) => continue,
+            },
+            None => continue,
+        };
+        let report = ReplicaReport {
+            address: url.clone(),
+            acked: at,
+            sent: at,
+            replid,
+            state: match (failing, gaps) {
+                _ if standby => STANDBY.to_owned(),
+                (true, _) => "failing".to_owned(),
+                (false, 0) => "archive".to_owned(),
+                (false, 1) => "archive with a gap".to_owned(),
+                (false, gaps) => format!("archive with {gaps} gaps"),
+            },
+            full_syncs: 0,
+        };
+        let _timed_out = env
+            .timeout(RPC_DEADLINE, client.report_replicas(&name, &[report], &[]))
+            .await;
+    }
+}

@@ -1,0 +1,157 @@
+//! Copies bases into an archive, and removes expired objects from it.
+
+use super::WriterProgress;
+use crate::limits::{BASE_CHUNK_DEADLINE, BASES_EVERY};
+use crate::retention::needed_from;
+use crate::span::{Gap, Span};
+use crate::store::{ArchiveError, JournalArchive};
+use futures_util::stream;
+use redoubt_client::{Client, ClientError};
+use redoubt_env::Env;
+use redoubt_types::{Base, BaseName, Offset};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Why copying bases or removing objects failed.
+#[derive(Debug, thiserror::Error)]
+enum BaseArchiverError {
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("the journal's bases: {0}")]
+    Journal(#[from] ClientError),
+}
+
+/// The state of the task that maintains the archive's bases.
+struct BaseArchiver {
+    env: Env,
+    client: Client,
+    journal_archive: JournalArchive,
+    keep: Option<Duration>,
+    archived: BTreeMap<BaseName, Base>,
+    /// Whether the archive's bases have been listed yet.
+    listed: bool,
+    /// The objects before this offset have been removed.
+    removed_to: Offset,
+}
+
+/// Archives each base that the journal's nodes hold, and removes the objects that `keep` no longer needs. Runs for ever.
+pub(super) async fn archive_bases(
+    env: Env,
+    client: Client,
+    journal_archive: JournalArchive,
+    keep: Option<Duration>,
+    mut state: watch::Receiver<WriterProgress>,
+) {
+    let mut archiver = BaseArchiver {
+        env: env.clone(),
+        client,
+        journal_archive,
+        keep,
+        archived: BTreeMap::new(),
+        listed: false,
+        removed_to: Offset::ZERO,
+    };
+    loop {
+        let last = state.borrow_and_update().last.clone();
+        if let Some(last) = last
+            && let Err(e) = archiver.update(&last).await
+        {
+            tracing::warn!("the archive's bases: {e}");
+        }
+        // Check again even if no object was written, because the journal may have a new base.
+        let _changed = env.timeout(BASES_EVERY, state.changed()).await;
+    }
+}
+
+impl BaseArchiver {
+    async fn update(&mut self, last: &Span) -> Result<(), BaseArchiverError> {
+        let (held, _) = self.client.bases().await?;
+        // Skip a base that the archived stream has not reached yet, or that lies in a gap. A restore could not use it.
+        let missing = |base: &&Base| !self.archived.contains_key(&base.name) && is_reached(base, last);
+        let missing: Vec<_> = held.iter().filter(missing).cloned().collect();
+        if !missing.is_empty() || !self.listed {
+            self.list_archived().await?;
+        }
+        let from = self.needed_from();
+        for base in missing {
+            if base.at() >= from && !self.archived.contains_key(&base.name) {
+                self.copy(&base).await?;
+                self.archived.insert(base.name, base);
+            }
+        }
+        let from = self.needed_from();
+        if from > self.removed_to {
+            self.remove_before(from).await?;
+            self.removed_to = from;
+        }
+        Ok(())
+    }
+
+    fn needed_from(&self) -> Offset {
+        self.keep.map_or(Offset::ZERO, |keep| {
+            needed_from(self.archived.values(), keep, self.env.wall())
+        })
+    }
+
+    async fn list_archived(&mut self) -> Result<(), BaseArchiverError> {
+        let (complete, _) = self.journal_archive.base_names().await?;
+        self.archived.retain(|name, _| complete.contains(name));
+        for name in complete {
+            if !self.archived.contains_key(&name) {
+                self.archived
+                    .insert(name, self.journal_archive.base(&name).await?);
+            }
+        }
+        self.listed = true;
+        Ok(())
+    }
+
+    async fn copy(&self, base: &Base) -> Result<(), BaseArchiverError> {
+        let reader = self.client.read_base(base, 0, BASE_CHUNK_DEADLINE);
+        let rdb = stream::try_unfold(reader, |mut reader| async {
+            let chunk = reader.next().await?;
+            Ok::<_, ClientError>(chunk.map(|chunk| (chunk, reader)))
+        });
+        let copied = self.journal_archive.put_base(base, rdb).await;
+        copied.map_err(|e| e.map_or_else(BaseArchiverError::from, BaseArchiverError::from))?;
+        tracing::info!(base = %base.name, bytes = base.bytes, "archived a base");
+        Ok(())
+    }
+
+    async fn remove_before(&self, from: Offset) -> Result<(), BaseArchiverError> {
+        let (complete, without_manifest) = self.journal_archive.base_names().await?;
+        for name in complete
+            .iter()
+            .chain(&without_manifest)
+            .filter(|name| name.at < from)
+        {
+            self.journal_archive.remove_base(name).await?;
+        }
+        // Each object ends at the next object's name. Remove the oldest first, so that a crash leaves a contiguous stream.
+        let spans: Vec<_> = self.journal_archive.spans(None).await?.into_iter().collect();
+        let old = spans.windows(2).filter(|pair| pair[1] <= from);
+        let mut removed = 0;
+        for pair in old {
+            self.journal_archive.remove_span(pair[0]).await?;
+            removed += 1;
+        }
+        // Remove the pieces of the removed spans only. The first remaining span still needs its pieces.
+        let first_kept = spans.windows(2).find(|pair| pair[1] > from).map(|pair| pair[0]);
+        let Some(first) = first_kept.or(spans.last().copied()) else {
+            return Ok(());
+        };
+        for (_, pieces) in self.journal_archive.pieces(Offset::ZERO).await?.range(..first) {
+            for piece in pieces {
+                self.journal_archive.remove_piece(piece).await?;
+            }
+        }
+        tracing::info!(before = %from, objects = removed, "removed what is too old from the archive");
+        Ok(())
+    }
+}
+
+fn is_reached(base: &Base, last: &Span) -> bool {
+    let contains_base = |gap: &Gap| gap.from < base.at() && base.at() < gap.to;
+    base.at() <= last.end.at && !last.gaps.iter().any(contains_base)
+}

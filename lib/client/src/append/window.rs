@@ -1,0 +1,280 @@
+//! Tracks the *window*: the unanswered entries of an append stream. Decides what to send next and what a response means.
+//!
+//! Every pushed byte is admitted exactly once and in order, however often streams break. This holds because a resent entry is the *same*
+//! entry, with the same epoch, offset, chain and boundaries. Only an `Admitted` response advances `committed`. A refusal also names a tail,
+//! but another writer may have written that tail (H2).
+//!
+//! This module is pure: it knows no stream, clock or node.
+
+use crate::error::AppendError;
+use crate::reason::Reason;
+use crate::refusal::Refusal;
+use crate::types::Position;
+use bytes::Bytes;
+use redoubt_env::planted;
+use redoubt_types::{BootTime, Chain, Epoch, Offset, ReplId, WallTime, payload_crc};
+use std::collections::VecDeque;
+
+/// Where an append stream begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AppendStart {
+    /// The writer's epoch.
+    pub epoch: Epoch,
+    /// The lineage's last replid.
+    pub replid: ReplId,
+    /// The journal's pending end.
+    pub start: Offset,
+    /// The chain of the stream before `start`.
+    pub chain: Chain,
+}
+
+/// An admitted entry. All bytes before `end` are committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// The end of the entry.
+    pub end: Offset,
+    /// The journal's tail after it.
+    pub tail: Offset,
+    /// Whether the entry had been admitted before. Its bytes are then committed, but this response does not renew the lease.
+    pub duplicate: bool,
+    /// When the attempt that got this response was sent. The time may be too early, but never too late.
+    pub sent_at: BootTime,
+}
+
+/// An entry that is ready to be sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OutgoingEntry {
+    pub(crate) id: u64,
+    pub(crate) start: Offset,
+    pub(crate) chain: Chain,
+    pub(crate) payload: Bytes,
+    pub(crate) crc: u32,
+    pub(crate) captured: WallTime,
+}
+
+struct UnansweredEntry {
+    entry: OutgoingEntry,
+    end: Offset,
+    chain_end: Chain,
+    /// When the entry was passed to the current stream.
+    sent_at: BootTime,
+}
+
+/// A node's decoded response to an append.
+#[derive(Clone, Debug)]
+pub(crate) enum AppendResponse {
+    Admitted {
+        id: u64,
+        end: Offset,
+        tail: Offset,
+        duplicate: bool,
+    },
+    Refused {
+        id: u64,
+        refused: Refusal,
+    },
+}
+
+/// The meaning of a response.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ResponseOutcome {
+    /// The first unanswered entry is committed.
+    Appended(Appended),
+    /// Nothing is lost. All unanswered entries must be sent again on a new stream.
+    Resend(Refusal),
+    /// Like `Resend`, but the quorum's position may show that resending is useless: see [`Window::is_retry_useless`].
+    CheckQuorum(Refusal),
+    /// The append stream ends for good.
+    Final(AppendError),
+    /// The node broke the protocol, so its stream can't be trusted any more.
+    ProtocolViolation(String),
+}
+
+/// The unanswered entries of one append stream, and the state of their retries.
+pub(crate) struct Window {
+    end: Offset,
+    end_chain: Chain,
+    committed: Offset,
+    unanswered: VecDeque<UnansweredEntry>,
+    /// How many of `unanswered` have been passed to the current stream.
+    sent: usize,
+    next_id: u64,
+    /// Whether the first unanswered entry got a refusal that may be permanent. The entry is then sent alone until it is admitted, so that
+    /// no other entry can cause its next refusal.
+    probing: bool,
+    /// How many times in a row the first entry got such a refusal while it was sent alone.
+    probe_refusals: u32,
+}
+
+/// The stream ends when an entry that is sent alone is refused this many times in a row.
+const PROBE_REFUSALS_MAX: u32 = 2;
+
+impl Window {
+    pub(crate) fn new(start: Offset, chain: Chain) -> Self {
+        Window {
+            end: start,
+            end_chain: chain,
+            committed: start,
+            unanswered: VecDeque::new(),
+            sent: 0,
+            next_id: 1,
+            probing: false,
+            probe_refusals: 0,
+        }
+    }
+
+    /// Adds the next bytes of the stream as one entry. Its boundaries never change.
+    pub(crate) fn push(&mut self, payload: Bytes, captured: WallTime) {
+        let (start, chain) = (self.end, self.end_chain);
+        self.end = start.advance(payload.len() as u64);
+        self.end_chain = chain.extend(&payload);
+        let crc = payload_crc(&payload);
+        let entry = OutgoingEntry {
+            id: self.next_id,
+            start,
+            chain,
+            payload,
+            crc,
+            captured,
+        };
+        self.next_id += 1;
+        self.unanswered.push_back(UnansweredEntry {
+            entry,
+            end: self.end,
+            chain_end: self.end_chain,
+            sent_at: BootTime::default(),
+        });
+    }
+
+    /// Records that a new stream is open, on which nothing has been sent yet.
+    pub(crate) fn on_stream_opened(&mut self) {
+        self.sent = 0;
+    }
+
+    /// Returns the next entry to send, if any. The caller MUST read `now` before it sends the entry. The writer uses this time to decide
+    /// whether it may release replies (H14), so an earlier time is safe and a later time is not.
+    pub(crate) fn next_to_send(&mut self, now: BootTime) -> Option<OutgoingEntry> {
+        if self.probing && self.sent > 0 {
+            return None;
+        }
+        let next = self.unanswered.get_mut(self.sent)?;
+        next.sent_at = now;
+        self.sent += 1;
+        Some(next.entry.clone())
+    }
+
+    /// Returns when the first unanswered entry was sent.
+    pub(crate) fn waiting_since(&self) -> Option<BootTime> {
+        let first = self.unanswered.front()?;
+        (self.sent > 0).then_some(first.sent_at)
+    }
+
+    /// Whether all entries have been admitted.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.unanswered.is_empty()
+    }
+
+    /// Returns the end of the bytes that are known to be committed.
+    pub(crate) fn committed(&self) -> Offset {
+        self.committed
+    }
+
+    /// Handles the next response of the current stream.
+    pub(crate) fn on_response(&mut self, response: AppendResponse) -> ResponseOutcome {
+        let id = match &response {
+            AppendResponse::Admitted { id, .. } | AppendResponse::Refused { id, .. } => *id,
+        };
+        let first = match self.unanswered.front() {
+            Some(first) if self.sent > 0 && first.entry.id == id => first,
+            Some(first) => {
+                let (expected, sent) = (first.entry.id, self.sent);
+                return ResponseOutcome::ProtocolViolation(format!(
+                    "answered request {id}, not {expected} ({sent} were sent)"
+                ));
+            }
+            None => {
+                return ResponseOutcome::ProtocolViolation(format!(
+                    "answered request {id}, though nothing was asked"
+                ));
+            }
+        };
+        match response {
+            AppendResponse::Admitted { end, .. } if end != first.end => ResponseOutcome::ProtocolViolation(
+                format!("admitted request {id} up to {end}, not to {}", first.end),
+            ),
+            AppendResponse::Admitted { tail, duplicate, .. } => self.on_admitted(tail, duplicate),
+            AppendResponse::Refused { refused, .. } => self.refused(refused),
+        }
+    }
+
+    fn on_admitted(&mut self, tail: Offset, duplicate: bool) -> ResponseOutcome {
+        let Some(first) = self.unanswered.pop_front() else {
+            return ResponseOutcome::ProtocolViolation("admitted an entry that was never sent".to_owned());
+        };
+        self.sent -= 1;
+        self.committed = first.end;
+        self.probing = false;
+        self.probe_refusals = 0;
+        ResponseOutcome::Appended(Appended {
+            end: first.end,
+            tail,
+            duplicate,
+            sent_at: first.sent_at,
+        })
+    }
+
+    fn refused(&mut self, refused: Refusal) -> ResponseOutcome {
+        match refused.reason {
+            Reason::Fenced => return ResponseOutcome::Final(AppendError::Fenced(refused.message)),
+            // These conditions are temporary.
+            Reason::NotReady | Reason::NoRoom => {
+                self.probe_refusals = 0;
+                return ResponseOutcome::Resend(refused);
+            }
+            // These refusals concern the node, not the entry.
+            Reason::NotLeader | Reason::NotBootstrapped | Reason::WrongCluster | Reason::UnknownJournal => {
+                return ResponseOutcome::Resend(refused);
+            }
+            _ => {}
+        }
+        if planted::on("h02_refusal_releases")
+            && let (Some(first), Some(position)) = (self.unanswered.front(), refused.position)
+            && position.tail >= first.end
+        {
+            return self.on_admitted(position.tail, true);
+        }
+        // Other entries may have caused the refusal, for example an earlier entry that was lost with the old stream. A refusal is about
+        // this entry only if the entry was sent alone.
+        if !self.probing {
+            self.probing = true;
+            self.probe_refusals = 0;
+            return ResponseOutcome::Resend(refused);
+        }
+        self.probe_refusals += 1;
+        if self.probe_refusals < PROBE_REFUSALS_MAX {
+            return ResponseOutcome::Resend(refused);
+        }
+        if refused.reason == Reason::Mismatch {
+            // A deposed leader that has not noticed yet may refuse an entry that the quorum would accept. So ask the quorum.
+            self.probe_refusals = 0;
+            return ResponseOutcome::CheckQuorum(refused);
+        }
+        ResponseOutcome::Final(AppendError::Refused {
+            reason: refused.reason,
+            message: refused.message,
+        })
+    }
+
+    /// Whether every retry will be refused, given the quorum's `position`. A retry can succeed only if the position is the start of the
+    /// first unanswered entry, or the end of any unanswered entry.
+    pub(crate) fn is_retry_useless(&self, position: &Position) -> bool {
+        let at = (position.pending_end, position.pending_chain);
+        match self.unanswered.front() {
+            None => false,
+            Some(first) => {
+                at != (first.entry.start, first.entry.chain)
+                    && !self.unanswered.iter().any(|e| at == (e.end, e.chain_end))
+            }
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Downloads a base from any node that holds it, uploads a base to a node, and commits a base.
+
+pub(crate) mod upload;
+
+use crate::client::{Client, NodeResponse};
+use crate::error::{ClientError, WriterError};
+use crate::health::{NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::NodeFault;
+use crate::refusal::{NodeFailures, Refusal, RefusalScope};
+use crate::types::CompactionReport;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use redoubt_proto::v1::{self, get_base_response, offer_fold_response, put_base_request, put_base_response};
+use redoubt_types::limits::{BASE_SILENCE_MAX, RPC_DEADLINE};
+use redoubt_types::{Base, BaseChecksum, BaseName, Epoch, HolderId, Offset, payload_crc};
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+/// The number of chunks that an upload queues for sending.
+const CHUNKS_AHEAD: usize = 8;
+
+/// The chunks of an RDB, starting at a given byte. Each is at most [`redoubt_types::limits::BASE_CHUNK_BYTES`] long. The caller produces
+/// the chunks, and therefore sets the upload rate.
+pub type Chunks = mpsc::Receiver<io::Result<Bytes>>;
+
+/// Downloads a base's RDB in order and verifies each chunk's checksum. If a node fails, it continues from another node at the same byte.
+pub struct BaseReader {
+    client: Client,
+    base: Base,
+    at: u64,
+    /// The checksum of all bytes before `at`. `None` if reading did not start at the first byte.
+    checksum: Option<BaseChecksum>,
+    search: NodeSearch,
+    download: Option<(usize, Streaming<v1::GetBaseResponse>)>,
+    deadline: Duration,
+}
+
+impl BaseReader {
+    /// Returns the next chunk. Returns `None` after the last chunk, once the checksum of the whole RDB has matched.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when no node sent a byte within the deadline, or the whole RDB has the wrong checksum.
+    /// [`ClientError::Refused`] when every node refused permanently. Errors are final.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
+        if self.at == self.base.bytes {
+            let expected = self.base.name.checksum;
+            return match self.checksum {
+                Some(found) if found.get() != expected => Err(ClientError::Unavailable(format!(
+                    "base {} was read with checksum {:016x}",
+                    self.base.name,
+                    found.get()
+                ))),
+                _ => Ok(None),
+            };
+        }
+        let client = self.client.clone();
+        let nodes = &client.inner.nodes;
+        let until = client.inner.env.now().plus(self.deadline);
+        let mut failures = NodeFailures::new(nodes.len());
+        while let Some(left) = client.time_left(until) {
+            let node = match &self.download {
+                Some((node, _)) => *node,
+                None => match nodes.next_step(&mut self.search) {
+                    SearchStep::Node(node) => node,
+                    SearchStep::Pause(pause) => {
+                        client.inner.env.sleep(pause.min(left)).await;
+                        continue;
+                    }
+                },
+            };
+            match self.read(node, left.min(BASE_SILENCE_MAX)).await {
+                Ok(NodeResponse::Done(chunk)) => {
+                    nodes.health().record_response(node);
+                    self.at += chunk.len() as u64;
+                    self.checksum = self.checksum.map(|c| c.extend(&chunk));
+                    return Ok(Some(chunk));
+                }
+                Ok(NodeResponse::Refused(refused)) => {
+                    self.download = None;
+                    let is_permanent = refused.scope() == RefusalScope::Everywhere;
+                    failures.record_refusal(nodes, node, refused);
+                    if !is_permanent {
+                        // The node is up but will refuse again for a while, so try the others first.
+                        nodes.health().record_failure(node, client.inner.env.now());
+                    }
+                }
+                Err(fault) => {
+                    self.download = None;
+                    failures.record_fault(nodes, node, fault);
+                }
+            }
+            if let Some(refused) = failures.permanent_refusal() {
+                return Err(refused.into());
+            }
+        }
+        Err(ClientError::Unavailable(failures.summary(nodes)))
+    }
+
+    async fn read(&mut self, node: usize, timeout: Duration) -> Result<NodeResponse<Bytes>, NodeFault> {
+        let inner = self.client.inner.clone();
+        if self.download.is_none() {
+            let request = v1::GetBaseRequest {
+                start: None,
+                cluster_id: inner.cluster_id(),
+                journal: inner.journal.clone(),
+                name: Some(redoubt_proto::base_name(&self.base.name)),
+                from: self.at,
+            };
+            let mut journal = inner
+                .nodes
+                .journal_for_tail(node, self.client.read_ahead.window_bytes)?;
+            let chunks = inner
+                .nodes
+                .await_response(timeout, journal.get_base(request))
+                .await?;
+            self.download = Some((node, chunks));
+        }
+        let Some((_, chunks)) = &mut self.download else {
+            return Err(NodeFault("its stream has ended".to_owned()));
+        };
+        let event = inner.env.timeout(timeout, chunks.message()).await;
+        let event = event.map_err(|elapsed| NodeFault(elapsed.to_string()))??;
+        match event.and_then(|e| e.event) {
+            Some(get_base_response::Event::Chunk(chunk)) => {
+                let end = chunk.from.saturating_add(chunk.bytes.len() as u64);
+                if chunk.from != self.at || chunk.bytes.is_empty() || end > self.base.bytes {
+                    let (from, at) = (chunk.from, self.at);
+                    return Err(NodeFault(format!(
+                        "it gave bytes {from}..{end} of a base where {at} was next"
+                    )));
+                }
+                if payload_crc(&chunk.bytes) != chunk.crc {
+                    return Err(NodeFault(format!(
+                        "a chunk of a base at {} was damaged on its way",
+                        chunk.from
+                    )));
+                }
+                Ok(NodeResponse::Done(chunk.bytes))
+            }
+            Some(get_base_response::Event::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+            None => Err(NodeFault(format!("its base ended at byte {}", self.at))),
+        }
+    }
+}
+
+impl Client {
+    /// Starts a download of the RDB of `base` at byte `from`. The whole RDB's checksum is verified only if `from` is 0. The reader gives up
+    /// if a chunk takes longer than `deadline`.
+    pub fn read_base(&self, base: &Base, from: u64, deadline: Duration) -> BaseReader {
+        BaseReader {
+            client: self.clone(),
+            base: base.clone(),
+            at: from,
+            checksum: (from == 0).then(BaseChecksum::default),
+            search: self.inner.nodes.new_search(SearchTarget::Any),
+            download: None,
+            deadline,
+        }
+    }
+
+    /// Returns the starting points for restores: the bases that any node holds, oldest first, and the lowest offset from which any node has
+    /// the stream.
+    ///
+    /// # Errors
+    /// When every node fails or refuses. The error is that of one node.
+    pub async fn bases(&self) -> Result<(Vec<Base>, Offset), ClientError> {
+        let nodes = &self.inner.nodes;
+        let responses = join_all((0..nodes.len()).map(|node| async move {
+            let request = v1::ListBasesRequest {
+                cluster_id: self.inner.cluster_id(),
+                journal: self.inner.journal.clone(),
+            };
+            let listing = async {
+                let mut journal = nodes.journal(node)?;
+                let response = nodes
+                    .await_response(RPC_DEADLINE, journal.list_bases(request))
+                    .await?;
+                let bases = response.bases.iter().map(redoubt_proto::base_from);
+                let bases = bases.collect::<Result<Vec<_>, _>>();
+                let bases = bases.map_err(|e| NodeFault(e.to_string()))?;
+                Ok::<_, NodeFault>((bases, Offset::new(response.beginning), response.refused))
+            };
+            match listing.await {
+                Ok((bases, beginning, None)) => Ok((bases, beginning)),
+                Ok((_, _, Some(refused))) => Err(ClientError::from(Refusal::from_wire(&refused))),
+                Err(fault) => Err(ClientError::Unavailable(fault.0)),
+            }
+        }))
+        .await;
+        let (mut all, mut lowest_beginning, mut failed) = (BTreeMap::new(), None, None);
+        for response in responses {
+            match response {
+                Ok((bases, beginning)) => {
+                    all.extend(bases.into_iter().map(|base| (base.name, base)));
+                    lowest_beginning = Some(lowest_beginning.map_or(beginning, |b: Offset| b.min(beginning)));
+                }
+                Err(e) => failed = Some(e),
+            }
+        }
+        match (lowest_beginning, failed) {
+            (Some(lowest_beginning), _) => Ok((all.into_values().collect(), lowest_beginning)),
+            (None, failed) => {
+                Err(failed.unwrap_or_else(|| ClientError::Unavailable("no endpoints".to_owned())))
+            }
+        }
+    }
+
+    /// Uploads the missing part of `base`'s RDB to the node at `endpoint`. Calls `open` once, with the first byte that the node lacks. On
+    /// success, the node has the whole RDB on disk and has verified its checksum. After a failure, another call resumes the upload.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when the node does not respond or the chunks can't be read. [`ClientError::Refused`] when the node
+    /// refuses.
+    pub async fn put_base(
+        &self,
+        endpoint: &str,
+        base: &Base,
+        open: impl FnOnce(u64) -> Chunks,
+    ) -> Result<(), ClientError> {
+        self.put(endpoint, base, open)
+            .await
+            .unwrap_or_else(|fault| Err(ClientError::Unavailable(format!("{endpoint}: {}", fault.0))))
+    }
+
+    async fn put(
+        &self,
+        endpoint: &str,
+        base: &Base,
+        open: impl FnOnce(u64) -> Chunks,
+    ) -> Result<Result<(), ClientError>, NodeFault> {
+        let node = match self.node(endpoint) {
+            Ok(node) => node,
+            Err(e) => return Ok(Err(e)),
+        };
+        let nodes = &self.inner.nodes;
+        if let NodeResponse::Refused(refused) = self.ensure_cluster_known(node, BASE_SILENCE_MAX).await? {
+            return Ok(Err(refused.into()));
+        }
+        let mut journal = nodes.journal(node)?;
+        let (parts, part_receiver) = mpsc::channel(CHUNKS_AHEAD);
+        let start = v1::PutBaseStart {
+            cluster_id: self.inner.cluster_id(),
+            journal: self.inner.journal.clone(),
+            base: Some(redoubt_proto::base(base)),
+        };
+        let send = |part| {
+            let parts = parts.clone();
+            async move { parts.send(v1::PutBaseRequest { part: Some(part) }).await.is_ok() }
+        };
+        let is_start_queued = send(put_base_request::Part::Start(start)).await;
+        debug_assert!(is_start_queued, "the channel has room for its first part");
+        let request = journal.put_base(ReceiverStream::new(part_receiver));
+        let mut responses = nodes.await_response(BASE_SILENCE_MAX, request).await?;
+        let mut open = Some(open);
+        let mut chunks: Option<(u64, Chunks)> = None;
+        loop {
+            let next_response = self.inner.env.timeout(BASE_SILENCE_MAX, responses.message());
+            let next = async {
+                match &mut chunks {
+                    // All chunks are sent, or the node has not asked for any yet.
+                    None => std::future::pending().await,
+                    Some((_, chunks)) => {
+                        let has_space = parts.reserve().await;
+                        (has_space.is_ok(), chunks.recv().await)
+                    }
+                }
+            };
+            tokio::select! {
+                biased; // a refusal before more is sent
+                response = next_response => {
+                    let response = response.map_err(|elapsed| NodeFault(elapsed.to_string()))??;
+                    match response.and_then(|a| a.outcome) {
+                        Some(put_base_response::Outcome::Stored(stored)) => {
+                            if let Some(open) = open.take() {
+                                chunks = Some((stored, open(stored)));
+                            }
+                        }
+                        Some(put_base_response::Outcome::Held(_)) => return Ok(Ok(())),
+                        Some(put_base_response::Outcome::Refused(r)) => {
+                            return Ok(Err(Refusal::from_wire(&r).into()));
+                        }
+                        None => return Err(NodeFault("it ended the transfer of a base".to_owned())),
+                    }
+                }
+                (has_space, chunk) = next => {
+                    let Some((from, _)) = &mut chunks else { continue };
+                    match chunk {
+                        None => chunks = None,
+                        Some(Err(e)) => return Err(NodeFault(format!("the base can't be read: {e}"))),
+                        Some(Ok(bytes)) if has_space => {
+                            let chunk = v1::BaseChunk {
+                                from: *from,
+                                crc: payload_crc(&bytes),
+                                bytes,
+                            };
+                            *from += chunk.bytes.len() as u64;
+                            // This does not wait: the slot reserved above is free again.
+                            send(put_base_request::Part::Chunk(chunk)).await;
+                        }
+                        // The node has closed the stream. Its last response says why.
+                        Some(Ok(_)) => chunks = None,
+                    }
+                }
+            }
+        }
+    }
+
+    /// Makes `base` the journal's base in place of `previous`. A majority of the nodes must hold it. Repeating a successful call succeeds
+    /// again.
+    ///
+    /// # Errors
+    /// [`WriterError::Refused`] when the journal refuses the base. After [`WriterError::Unavailable`] the base may still have been
+    /// committed.
+    pub async fn commit_base(
+        &self,
+        base: &Base,
+        previous: Option<BaseName>,
+        deadline: Duration,
+    ) -> Result<(), WriterError> {
+        let previous = previous.as_ref().map(redoubt_proto::base_name);
+        self.commit(base, previous, None, deadline).await
+    }
+
+    /// Starts an empty journal from `base`, the dataset of an existing server. A majority of the nodes must hold the base, and `epoch` must
+    /// be the writer's. Repeating a successful call succeeds again.
+    ///
+    /// # Errors
+    /// The same as for [`Client::commit_base`].
+    pub async fn adopt_base(&self, base: &Base, epoch: Epoch, deadline: Duration) -> Result<(), WriterError> {
+        self.commit(base, None, Some(epoch.get()), deadline).await
+    }
+
+    async fn commit(
+        &self,
+        base: &Base,
+        previous: Option<v1::BaseName>,
+        adopt_as: Option<u64>,
+        deadline: Duration,
+    ) -> Result<(), WriterError> {
+        let (base, previous) = (&redoubt_proto::base(base), &previous);
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::CommitBaseRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                base: Some(base.clone()),
+                previous: *previous,
+                adopt_as,
+            };
+            self.await_outcome(timeout, journal.commit_base(request), |r| r.refused)
+                .await
+        };
+        self.call_leader(deadline, send_request).await.map(drop)
+    }
+
+    /// Tells the leader that `replay` can compact, or how its compaction is going. Returns whether it is this replay's turn to compact.
+    ///
+    /// `load` is the number of replicas that the replay feeds. `differing` lists replicas of other replays that it found to differ from the
+    /// journal; report each only once.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn offer_compaction(
+        &self,
+        replay: &str,
+        holder: HolderId,
+        load: u32,
+        report: &CompactionReport,
+        differing: &[String],
+        deadline: Duration,
+    ) -> Result<bool, WriterError> {
+        let (state, message) = match report {
+            CompactionReport::Idle => (v1::FoldState::Idle, ""),
+            CompactionReport::Folding(progress) => (v1::FoldState::Folding, progress.as_str()),
+            CompactionReport::Done => (v1::FoldState::Done, ""),
+            CompactionReport::Failed(why) => (v1::FoldState::Failed, why.as_str()),
+        };
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::OfferFoldRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                replay: replay.to_owned(),
+                holder: holder.get(),
+                load,
+                state: state.into(),
+                message: message.to_owned(),
+                differing: differing.to_vec(),
+            };
+            let response = self
+                .inner
+                .nodes
+                .await_response(timeout, journal.offer_fold(request))
+                .await?;
+            match response.outcome {
+                Some(offer_fold_response::Outcome::Yours(may_compact)) => Ok(NodeResponse::Done(may_compact)),
+                Some(offer_fold_response::Outcome::Refused(r)) => {
+                    Ok(NodeResponse::Refused(Refusal::from_wire(&r)))
+                }
+                None => Err(NodeFault("its answer to OfferFold is empty".to_owned())),
+            }
+        };
+        self.call_leader(deadline, send_request).await
+    }
+
+    /// Requests a compaction now, regardless of the journal's size.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn compact(&self, deadline: Duration) -> Result<(), WriterError> {
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::CompactRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+            };
+            self.await_outcome(timeout, journal.compact(request), |r| r.refused)
+                .await
+        };
+        self.call_leader(deadline, send_request).await.map(drop)
+    }
+}

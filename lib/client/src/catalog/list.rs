@@ -1,0 +1,311 @@
+//! Merges the nodes' lists of journals into one. This module is pure.
+//!
+//! One node's list decides which journals exist, and a confirmed list is preferred. Every node adds the state of its own copies.
+
+use crate::convert;
+use crate::printable::printable;
+use crate::types::{Member, NodeStatus, Writer};
+use redoubt_proto::{InvalidField, v1};
+use redoubt_types::{ClusterId, JournalName, Offset, Quota};
+
+/// The journals of a set of nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JournalList {
+    /// Whether a quorum confirmed that these are exactly the journals that the caller may read.
+    pub confirmed: bool,
+    /// The journals in order of creation, beginning with `default`.
+    pub journals: Vec<ListedJournal>,
+    /// The names of the members that did not answer.
+    pub silent: Vec<String>,
+}
+
+impl JournalList {
+    /// Returns the journal of this name.
+    pub fn get(&self, name: &JournalName) -> Option<&ListedJournal> {
+        self.journals.iter().find(|journal| journal.name == *name)
+    }
+}
+
+/// One journal, as all nodes that answered see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedJournal {
+    /// Its name.
+    pub name: JournalName,
+    /// Its creation number, which is never reused. `default` has 0.
+    pub number: u64,
+    /// Its limits.
+    pub quota: Quota,
+    /// Its open copies, by node name.
+    pub copies: Vec<JournalCopy>,
+    /// The name of each node whose copy is not open, with the reason.
+    pub troubles: Vec<(String, String)>,
+    /// Whether this journal has the same voters as `default`. `None` if the leader of `default` did not report it.
+    pub members_done: Option<bool>,
+    /// The step that this journal's membership change is taking or waiting for.
+    pub members_note: String,
+}
+
+impl ListedJournal {
+    /// Returns the leader's copy, if the leader responded.
+    pub fn leader(&self) -> Option<&JournalCopy> {
+        let leaders = self.copies.iter().filter(|copy| copy.role == "leader");
+        leaders.max_by_key(|copy| copy.term)
+    }
+
+    /// Returns the copy that describes the journal best: the leader's, or else the most advanced.
+    pub fn described(&self) -> Option<&JournalCopy> {
+        let joined = self.copies.iter().filter(|copy| copy.cluster.is_some());
+        self.leader()
+            .or_else(|| joined.max_by_key(|copy| (copy.tail, copy.term)))
+    }
+}
+
+/// One node's copy of a journal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JournalCopy {
+    /// The node's name.
+    pub node: String,
+    /// The journal's own cluster id. `None` until the copy has joined.
+    pub cluster: Option<ClusterId>,
+    /// The copy's Raft role, as in [`NodeStatus::role`].
+    pub role: String,
+    /// Voters and learners.
+    pub members: Vec<Member>,
+    /// The tail that this copy has applied.
+    pub tail: Offset,
+    /// The journal's writer.
+    pub writer: Option<Writer>,
+    /// The size of the editlogs and bases on this node. `None` from a node of an older version.
+    pub disk_bytes: Option<u64>,
+    /// The state of the disk, as in [`crate::DiskStatus::condition`].
+    pub condition: String,
+    /// The Raft term. If two copies claim to lead, the copy with the higher term is right.
+    term: u64,
+}
+
+/// One node's list of journals.
+#[derive(Clone, Debug)]
+pub(super) struct NodeList {
+    node: String,
+    pub(super) confirmed: bool,
+    has_catalog: bool,
+    journals: Vec<ListedJournal>,
+}
+
+impl NodeList {
+    pub(super) fn from_wire(list: &v1::ListJournalsResponse) -> Result<Self, InvalidField> {
+        let node = list
+            .node
+            .as_ref()
+            .ok_or_else(|| InvalidField::new("list.node", "is missing"))?;
+        let name = printable(&node.name);
+        let journals = list.journals.iter().map(|listed| journal(&name, listed));
+        Ok(NodeList {
+            node: name.clone(),
+            confirmed: list.confirmed,
+            has_catalog: true,
+            journals: journals.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Builds the list of a node without the Catalog service. Such a node has only `default`.
+    pub(super) fn from_older_node(status: NodeStatus) -> Self {
+        let described = status.description.as_ref();
+        let copy = JournalCopy {
+            node: status.identity.name.clone(),
+            cluster: status.identity.cluster,
+            role: status.role,
+            members: status.members,
+            tail: described.map_or(Offset::ZERO, |d| d.position.tail),
+            writer: described.map(|d| d.writer.clone()),
+            disk_bytes: None,
+            condition: status.disk.condition,
+            term: 0,
+        };
+        NodeList {
+            node: status.identity.name,
+            confirmed: described.is_some_and(|d| d.confirmed),
+            has_catalog: false,
+            journals: vec![ListedJournal {
+                name: JournalName::default(),
+                number: 0,
+                quota: Quota::default(),
+                copies: vec![copy],
+                troubles: Vec::new(),
+                members_done: None,
+                members_note: String::new(),
+            }],
+        }
+    }
+
+    pub(super) fn with_confirmed(self, confirmed: bool) -> Self {
+        NodeList { confirmed, ..self }
+    }
+
+    /// Returns the cluster id of `default`, if the caller may read that journal.
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        let default = self.journals.iter().find(|journal| journal.name.is_default())?;
+        default.copies.first()?.cluster
+    }
+}
+
+fn journal(node: &str, listed: &v1::ListedJournal) -> Result<ListedJournal, InvalidField> {
+    let name =
+        JournalName::parse(&listed.name).map_err(|e| InvalidField::new("journal.name", e.to_string()))?;
+    let trouble = match (listed.trouble.as_str(), &listed.copy) {
+        ("", Some(_)) => None,
+        ("", None) => Some("its copy is not open"),
+        (trouble, _) => Some(trouble),
+    };
+    Ok(ListedJournal {
+        name,
+        number: listed.number,
+        quota: redoubt_proto::quota_from(listed.quota),
+        copies: listed
+            .copy
+            .iter()
+            .map(|c| copy(node, c))
+            .collect::<Result<_, _>>()?,
+        troubles: Vec::from_iter(trouble.map(|why| (node.to_owned(), printable(why)))),
+        members_done: listed.members_done,
+        members_note: printable(&listed.members_note),
+    })
+}
+
+fn copy(node: &str, copy: &v1::JournalCopy) -> Result<JournalCopy, InvalidField> {
+    let cluster = copy.cluster_id.as_deref();
+    let members = copy.membership.iter().flat_map(|membership| &membership.nodes);
+    Ok(JournalCopy {
+        node: node.to_owned(),
+        cluster: cluster
+            .map(|id| redoubt_proto::cluster_id("copy.cluster_id", id))
+            .transpose()?,
+        role: printable(&copy.role),
+        members: members.map(convert::member).collect::<Result<_, _>>()?,
+        tail: Offset::new(copy.tail),
+        writer: copy.writer.as_ref().map(convert::writer).transpose()?,
+        disk_bytes: Some(copy.disk_bytes),
+        condition: printable(&copy.condition),
+        term: copy.term,
+    })
+}
+
+/// Chooses the list that decides which journals exist. Among equal lists it prefers the list from the leader of `default`, which alone
+/// reports `members_done`.
+fn best(lists: &[NodeList]) -> Option<&NodeList> {
+    lists.iter().max_by_key(|list| {
+        let leads = list.journals.iter().any(|journal| journal.members_done.is_some());
+        let newest = list.journals.last().map(|journal| journal.number);
+        (list.confirmed, list.has_catalog, leads, newest)
+    })
+}
+
+/// Returns the members of all journals. A node may occur many times.
+fn members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
+    let journals = best(lists).into_iter().flat_map(|list| &list.journals);
+    journals
+        .flat_map(|journal| &journal.copies)
+        .flat_map(|copy| &copy.members)
+}
+
+/// Returns each member that has no list in `lists`, once.
+pub(super) fn missing_members(lists: &[NodeList]) -> impl Iterator<Item = &Member> {
+    let mut seen: std::collections::BTreeSet<_> = lists.iter().map(|list| &list.node).collect();
+    members(lists).filter(move |member| seen.insert(&member.name))
+}
+
+/// Merges the lists. Returns `None` if no node responded.
+pub(super) fn merge(lists: &[NodeList]) -> Option<JournalList> {
+    let best = best(lists)?;
+    // A removed node may still run. Its copies are stale.
+    let is_member = |list: &&NodeList| list.node == best.node || members(lists).any(|m| m.name == list.node);
+    let knows_no_members = members(lists).next().is_none();
+    let mut nodes: Vec<_> = lists
+        .iter()
+        .filter(|list| knows_no_members || is_member(list))
+        .collect();
+    nodes.sort_by_key(|list| (&list.node, !list.confirmed));
+    nodes.dedup_by_key(|list| &list.node);
+    let mut journals = best.journals.clone();
+    for merged in &mut journals {
+        (merged.copies, merged.troubles) = (Vec::new(), Vec::new());
+        for list in &nodes {
+            match list
+                .journals
+                .iter()
+                .find(|journal| journal.number == merged.number)
+            {
+                Some(journal) => {
+                    merged.copies.extend_from_slice(&journal.copies);
+                    merged.troubles.extend_from_slice(&journal.troubles);
+                }
+                None => merged
+                    .troubles
+                    .push((list.node.clone(), "it has no copy yet".to_owned())),
+            }
+        }
+    }
+    Some(JournalList {
+        confirmed: best.confirmed,
+        journals,
+        silent: missing_members(lists).map(|member| member.name.clone()).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(n: u64) -> v1::Member {
+        v1::Member {
+            node_id: n,
+            name: format!("n{n}"),
+            address: format!("n{n}:1"),
+        }
+    }
+
+    fn list(node: u64, confirmed: bool, number: u64, term: u64, done: Option<bool>) -> NodeList {
+        let copy = v1::JournalCopy {
+            role: "leader".to_owned(),
+            term,
+            membership: Some(v1::RaftMembership {
+                nodes: (1..=4).map(member).collect(),
+                configs: Vec::new(),
+            }),
+            ..Default::default()
+        };
+        let journal = v1::ListedJournal {
+            name: "orders".to_owned(),
+            number,
+            copy: Some(copy),
+            members_done: done,
+            ..Default::default()
+        };
+        let response = v1::ListJournalsResponse {
+            refused: None,
+            confirmed,
+            node: Some(member(node)),
+            journals: vec![journal],
+        };
+        NodeList::from_wire(&response).unwrap()
+    }
+
+    #[test]
+    fn stale_nodes_do_not_describe_a_journal() {
+        let lists = [
+            list(1, true, 2, 3, Some(false)),
+            list(2, true, 2, 4, None),
+            // This node still has the deleted journal of the same name.
+            list(3, false, 1, 9, Some(true)),
+            // This node was removed.
+            list(5, false, 2, 9, None),
+        ];
+        let merged = merge(&lists).unwrap();
+        let orders = &merged.journals[0];
+        assert!(merged.confirmed);
+        assert_eq!((orders.number, orders.members_done), (2, Some(false)));
+        assert_eq!(orders.leader().unwrap().node, "n2");
+        assert_eq!((orders.copies.len(), orders.troubles[0].0.as_str()), (2, "n3"));
+        assert_eq!(merged.silent, ["n4"]);
+    }
+}

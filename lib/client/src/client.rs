@@ -1,0 +1,445 @@
+//! The client type. It knows the nodes, queries the journal's state and opens streams.
+
+use crate::append::{AppendStart, Appender};
+use crate::convert;
+use crate::error::ClientError;
+use crate::health::{NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::{NodeFault, Nodes};
+use crate::printable::printable;
+use crate::reason::Reason;
+use crate::refusal::{NodeFailures, Refusal};
+use crate::tail::{ReadAhead, Tailer};
+use crate::types::{CheckFound, Description, Member, NodeIdentity, NodeStatus};
+use futures_util::future::join_all;
+use redoubt_env::Env;
+use redoubt_proto::v1::{self, describe_response};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, Chain, ClusterId, JournalName, Offset};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+/// Where the journal is.
+#[derive(Clone, Debug)]
+pub struct ClientConfig {
+    /// Every node's `host:port`.
+    pub endpoints: Vec<String>,
+    /// The journal's name.
+    pub journal: JournalName,
+    /// The expected cluster. With `None`, the client binds permanently to the first cluster that a quorum confirms.
+    pub cluster: Option<ClusterId>,
+}
+
+/// A client of the journal. Clones are cheap, and share connections and the nodes' health.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) inner: Arc<ClientShared>,
+    pub(crate) read_ahead: ReadAhead,
+}
+
+pub(crate) struct ClientShared {
+    pub(crate) env: Env,
+    pub(crate) nodes: Nodes,
+    pub(crate) name: JournalName,
+    /// The journal's name as a string, ready for requests.
+    pub(crate) journal: String,
+    /// The configured or first confirmed cluster. A client never talks to two clusters.
+    pub(crate) cluster: OnceLock<ClusterId>,
+    /// The cluster ids that configured nodes have reported before the client was bound to a cluster.
+    candidates: Mutex<Vec<ClusterId>>,
+    /// A counter that selects the first node of the next tail.
+    tail_counter: AtomicUsize,
+}
+
+impl ClientShared {
+    /// Returns the first node for a new tail. The nodes take turns, so that a process spreads its tails over them.
+    pub(crate) fn node_for_tail(&self) -> usize {
+        self.tail_counter.fetch_add(1, Ordering::Relaxed) % self.nodes.len().max(1)
+    }
+
+    /// Returns the cluster id for a request, or an empty string while it is unknown.
+    pub(crate) fn cluster_id(&self) -> String {
+        self.cluster.get().map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Records the cluster id from a response of `node`, and returns whether the response counts as confirmed (H26).
+    ///
+    /// Only a confirmed response binds the client to a cluster, because a single node may be left over from a cluster that was recovered,
+    /// or may still hold a deleted journal. A node that is not configured can bind the client only to an id that a configured node has also
+    /// reported. The reason is that the client knows such a node only from a leader hint, and another cluster may listen at that address by
+    /// now.
+    ///
+    /// # Errors
+    /// When another cluster is expected.
+    pub(crate) fn learn_cluster(
+        &self,
+        node: usize,
+        cluster: ClusterId,
+        confirmed: bool,
+    ) -> Result<bool, Refusal> {
+        if self.cluster.get().is_none() {
+            let mut candidates = self.candidates.lock().unwrap_or_else(PoisonError::into_inner);
+            if node < self.nodes.len() && !candidates.contains(&cluster) {
+                candidates.push(cluster);
+            }
+            if !confirmed || !candidates.contains(&cluster) {
+                return Ok(false);
+            }
+        }
+        self.bind_cluster(cluster).map(|()| confirmed)
+    }
+
+    /// Binds the client to a cluster.
+    ///
+    /// # Errors
+    /// When another cluster is expected.
+    pub(crate) fn bind_cluster(&self, cluster: ClusterId) -> Result<(), Refusal> {
+        self.cluster.get_or_init(|| cluster);
+        self.check_cluster(cluster)
+    }
+
+    /// Checks that `cluster` is the client's cluster. Any id passes while the client is not bound to a cluster.
+    ///
+    /// # Errors
+    /// When another cluster is expected.
+    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), Refusal> {
+        let Some(expected) = self.cluster.get().filter(|expected| **expected != cluster) else {
+            return Ok(());
+        };
+        let message = format!("the node belongs to cluster {cluster}, not to {expected}");
+        Err(Refusal {
+            reason: Reason::WrongCluster,
+            message,
+            ..Refusal::default()
+        })
+    }
+}
+
+/// How long a node may stay silent during a check. A node sends nothing while it waits for a slow disk.
+const CHECK_SILENCE_MAX: Duration = Duration::from_secs(60);
+
+fn unavailable(fault: NodeFault) -> ClientError {
+    ClientError::Unavailable(fault.0)
+}
+
+/// One node's response to a request.
+pub(crate) enum NodeResponse<T> {
+    /// The result.
+    Done(T),
+    /// A refusal.
+    Refused(Refusal),
+}
+
+impl Client {
+    /// A client of the nodes in `config`. Does no I/O: connections are made when they are first needed.
+    pub fn new(env: Env, config: ClientConfig) -> Self {
+        Client::with_user_agent(env, config, None)
+    }
+
+    /// Like [`Client::new`], for an administrator's command. The nodes add this client's reads to their audit records, whatever its
+    /// certificate, and also without TLS.
+    pub fn for_admin(env: Env, config: ClientConfig) -> Self {
+        Client::with_user_agent(env, config, Some(redoubt_proto::ADMIN_USER_AGENT))
+    }
+
+    pub(crate) fn with_user_agent(
+        env: Env,
+        mut config: ClientConfig,
+        user_agent: Option<&'static str>,
+    ) -> Self {
+        // Skip the empty item of a list that ends in a comma.
+        config.endpoints.retain(|endpoint| !endpoint.is_empty());
+        let nodes = Nodes::new(env.clone(), config.endpoints).with_user_agent(user_agent);
+        let cluster = config.cluster.map_or_else(OnceLock::new, OnceLock::from);
+        let journal = config.journal.as_str().to_owned();
+        Client {
+            read_ahead: ReadAhead::LARGE,
+            inner: Arc::new(ClientShared {
+                // A random start spreads the tails of many processes over the nodes.
+                tail_counter: AtomicUsize::new(env.random_nonzero() as u32 as usize),
+                env,
+                nodes,
+                name: config.journal,
+                journal,
+                cluster,
+                candidates: Mutex::default(),
+            }),
+        }
+    }
+
+    /// Returns the journal's state as a quorum confirms it. Asks the nodes in turn until a response is confirmed.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when no confirmed response came within `deadline`. [`ClientError::Refused`] when every node refused
+    /// permanently.
+    pub async fn describe(&self, deadline: Duration) -> Result<Description, ClientError> {
+        let nodes = &self.inner.nodes;
+        let until = self.inner.env.now().plus(deadline);
+        let mut failures = NodeFailures::new(nodes.len());
+        let mut search = nodes.new_search(SearchTarget::Leader);
+        while let Some((node, remaining)) = self.next_node(&mut search, until).await {
+            match self.describe_at(node, true, remaining.min(RPC_DEADLINE)).await {
+                Ok(NodeResponse::Done(found)) => {
+                    self.record_leader(node, &found);
+                    if found.confirmed {
+                        return Ok(found);
+                    }
+                    failures.record_transient(node, "its answer is not confirmed by a quorum".to_owned());
+                }
+                Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
+                Err(fault) => {
+                    failures.record_fault(nodes, node, fault);
+                }
+            }
+            if let Some(refused) = failures.permanent_refusal() {
+                return Err(refused.into());
+            }
+        }
+        Err(ClientError::Unavailable(failures.summary(nodes)))
+    }
+
+    /// Returns one node's view of the journal, confirmed or not.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Refused`] when it refuses.
+    pub async fn describe_node(&self, endpoint: &str, confirm: bool) -> Result<Description, ClientError> {
+        let node = self.node(endpoint)?;
+        match self.describe_at(node, confirm, RPC_DEADLINE).await {
+            Ok(NodeResponse::Done(found)) => Ok(found),
+            Ok(NodeResponse::Refused(refused)) => Err(refused.into()),
+            Err(fault) => Err(ClientError::Unavailable(fault.0)),
+        }
+    }
+
+    /// Opens an append stream of the current epoch at `start`. Dropping the appender ends its task.
+    pub fn appender(&self, start: AppendStart) -> Appender {
+        Appender::new(Arc::clone(&self.inner), start)
+    }
+
+    /// Opens a verified tail at `from`. With `follow` it never ends; otherwise it ends at the confirmed tail. Dropping the tailer ends its
+    /// task.
+    pub fn tail(&self, from: Offset, follow: bool) -> Tailer {
+        Tailer::new(self.clone(), self.inner.node_for_tail(), from, follow)
+    }
+
+    /// Opens a tail like [`Client::tail`] without `follow`, but asks the leader first. Use it for short reads that must be quick, because a
+    /// follower that has just rejoined responds only after it has caught up.
+    pub fn tail_at_leader(&self, from: Offset) -> Tailer {
+        let leader = self.inner.nodes.configured_leader();
+        let first = leader.unwrap_or_else(|| self.inner.node_for_tail());
+        Tailer::new(self.clone(), first, from, false)
+    }
+
+    /// Returns a clone whose tails and base readers each buffer about a tenth as much. They are slower when round trips are long.
+    pub fn with_small_buffers(&self) -> Client {
+        Client {
+            inner: Arc::clone(&self.inner),
+            read_ahead: ReadAhead::SMALL,
+        }
+    }
+
+    /// Returns the number of configured nodes.
+    pub fn nodes(&self) -> usize {
+        self.inner.nodes.len()
+    }
+
+    /// Returns each node's endpoint and status, in the configured order. A leader that is not configured is added at the end.
+    pub async fn status(&self) -> Vec<(String, Result<NodeStatus, ClientError>)> {
+        let nodes = &self.inner.nodes;
+        let mut asked = join_all((0..nodes.len()).map(|node| self.status_at(node))).await;
+        let statuses = || asked.iter().filter_map(|(_, status)| status.as_ref().ok());
+        if !statuses().any(|status| status.role == "leader") {
+            let named = statuses().find_map(|status| nodes.find_or_learn(status.leader.as_deref()?));
+            if let Some(leader) = named.filter(|node| *node >= nodes.len()) {
+                asked.push(self.status_at(leader).await);
+            }
+        }
+        asked
+    }
+
+    /// Returns the cluster's current members, including those that are not configured. Returns the configured nodes if no node lists the
+    /// members.
+    pub(crate) async fn members(&self) -> Vec<usize> {
+        let nodes = &self.inner.nodes;
+        let (mut reached, mut newest) = (BTreeMap::new(), (false, Vec::new()));
+        for (endpoint, status) in self.status().await {
+            let Ok(status) = status else { continue };
+            if let Some(node) = nodes.find(&endpoint) {
+                reached.insert(status.identity.node, node);
+            }
+            let leads = status.role == "leader";
+            if (leads, status.members.len()) > (newest.0, newest.1.len()) {
+                newest = (leads, status.members);
+            }
+        }
+        // The client may reach a member at another address than the member advertises.
+        let index_of = |m: &Member| {
+            reached
+                .get(&m.node)
+                .copied()
+                .or_else(|| nodes.find_or_learn(&m.address))
+        };
+        let found: Vec<usize> = newest.1.iter().filter_map(index_of).collect();
+        match found.is_empty() {
+            true => (0..nodes.len()).collect(),
+            false => found,
+        }
+    }
+
+    pub(crate) async fn status_at(&self, node: usize) -> (String, Result<NodeStatus, ClientError>) {
+        let nodes = &self.inner.nodes;
+        let request = v1::StatusRequest {
+            journal: self.inner.journal.clone(),
+        };
+        let asked = async {
+            let mut cluster = nodes.cluster(node)?;
+            nodes.await_response(RPC_DEADLINE, cluster.status(request)).await
+        };
+        let status = match asked.await {
+            Ok(status) => convert::status(&status).map_err(ClientError::from),
+            Err(fault) => Err(ClientError::Unavailable(fault.0)),
+        };
+        (nodes.endpoint(node).to_owned(), status)
+    }
+
+    /// Makes the node at `endpoint` verify all its data, reading the journal up to `until`. Calls `on_finding` with each finding.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when the node does not respond or falls silent. [`ClientError::Refused`] when it refuses.
+    pub async fn check(
+        &self,
+        endpoint: &str,
+        until: Offset,
+        mut on_finding: impl FnMut(CheckFound),
+    ) -> Result<(), ClientError> {
+        use v1::check_response::Found;
+        let nodes = &self.inner.nodes;
+        let mut cluster = nodes.cluster(self.node(endpoint)?).map_err(unavailable)?;
+        let request = v1::CheckRequest {
+            journal: self.inner.journal.clone(),
+            until: until.get(),
+        };
+        let opened = nodes
+            .await_response(CHECK_SILENCE_MAX, cluster.check(request))
+            .await;
+        let mut events = opened.map_err(unavailable)?;
+        loop {
+            let event = self.inner.env.timeout(CHECK_SILENCE_MAX, events.message()).await;
+            let event = event.map_err(|e| ClientError::Unavailable(e.to_string()))?;
+            let event = event.map_err(|status| unavailable(status.into()))?;
+            match event.and_then(|e| e.found) {
+                Some(Found::Read(read)) => on_finding(CheckFound::Read {
+                    bytes: read.bytes,
+                    of: read.of,
+                }),
+                Some(Found::Damage(damage)) => on_finding(CheckFound::Damage(printable(&damage))),
+                Some(Found::Unchecked(why)) => on_finding(CheckFound::Unchecked(printable(&why))),
+                Some(Found::Chain(chain)) => on_finding(CheckFound::Chain(Chain::from_u64(chain))),
+                Some(Found::Refused(refused)) => return Err(Refusal::from_wire(&refused).into()),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns the identity of the node at `endpoint`.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Invalid`] when its response can't be read.
+    pub async fn identify(&self, endpoint: &str) -> Result<NodeIdentity, ClientError> {
+        let node = self.node(endpoint)?;
+        let found = self
+            .identify_at(node, RPC_DEADLINE)
+            .await
+            .map_err(|f| ClientError::Unavailable(f.0))?;
+        Ok(convert::identity(&found)?)
+    }
+
+    /// Returns the time left before `until`, or `None` if it has passed.
+    pub(crate) fn time_left(&self, until: BootTime) -> Option<Duration> {
+        let remaining = until.since(self.inner.env.now());
+        (!remaining.is_zero()).then_some(remaining)
+    }
+
+    /// Returns the next node to ask and the time that is left, or `None` once `until` has passed. Pauses after each round of the nodes.
+    pub(crate) async fn next_node(
+        &self,
+        search: &mut NodeSearch,
+        until: BootTime,
+    ) -> Option<(usize, Duration)> {
+        loop {
+            let remaining = self.time_left(until)?;
+            match self.inner.nodes.next_step(search) {
+                SearchStep::Node(node) => return Some((node, remaining)),
+                SearchStep::Pause(pause) => self.inner.env.sleep(pause.min(remaining)).await,
+            }
+        }
+    }
+
+    pub(crate) async fn identify_at(
+        &self,
+        node: usize,
+        timeout: Duration,
+    ) -> Result<v1::IdentifyResponse, NodeFault> {
+        let mut cluster = self.inner.nodes.cluster(node)?;
+        self.inner
+            .nodes
+            .await_response(timeout, cluster.identify(v1::IdentifyRequest {}))
+            .await
+    }
+
+    pub(crate) async fn describe_at(
+        &self,
+        node: usize,
+        confirm: bool,
+        timeout: Duration,
+    ) -> Result<NodeResponse<Description>, NodeFault> {
+        let nodes = &self.inner.nodes;
+        let request = v1::DescribeRequest {
+            cluster_id: self.inner.cluster_id(),
+            journal: self.inner.journal.clone(),
+            confirm,
+        };
+        let mut journal = nodes.journal(node)?;
+        match nodes
+            .await_response(timeout, journal.describe(request))
+            .await?
+            .outcome
+        {
+            Some(describe_response::Outcome::Description(d)) => {
+                let found = convert::description(&d)?;
+                Ok(
+                    match self.inner.learn_cluster(node, found.cluster, found.confirmed) {
+                        Ok(confirmed) => NodeResponse::Done(Description { confirmed, ..found }),
+                        Err(refused) => NodeResponse::Refused(refused),
+                    },
+                )
+            }
+            Some(describe_response::Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+            None => Err(NodeFault("its answer to Describe is empty".to_owned())),
+        }
+    }
+
+    pub(crate) fn record_leader(&self, node: usize, found: &Description) {
+        let nodes = &self.inner.nodes;
+        match found.leader.as_deref().and_then(|l| nodes.find_or_learn(l)) {
+            Some(leader) if leader == node => nodes.record_leader(node),
+            Some(_) => nodes.record_not_leader(node, found.leader.as_deref()),
+            None => nodes.health().record_response(node),
+        }
+    }
+
+    pub(crate) fn node(&self, endpoint: &str) -> Result<usize, ClientError> {
+        self.inner.nodes.find(endpoint).ok_or_else(|| {
+            ClientError::Unavailable(format!("`{endpoint}` is not among the configured endpoints"))
+        })
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client")
+            .field("journal", &self.inner.journal)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,41 @@
+//! Keeps the names that earlier releases exported. New code must not use them.
+#![allow(missing_docs, deprecated, reason = "each alias points to the documented item")]
+
+#[deprecated]
+pub use crate::{
+    CompactionReport as FoldReport, CompactionStatus as FoldStatus, EventKind as Happened,
+    ReplayResponse as ReplayAnswer,
+};
+
+impl crate::Appender {
+    #[deprecated = "use `has_space`"]
+    pub fn has_room(&self) -> bool {
+        self.has_space()
+    }
+}
+
+impl crate::Client {
+    #[deprecated = "use `offer_compaction`"]
+    pub async fn offer_fold(
+        &self,
+        replay: &str,
+        holder: redoubt_types::HolderId,
+        load: u32,
+        report: &crate::CompactionReport,
+        differing: &[String],
+        deadline: std::time::Duration,
+    ) -> Result<bool, crate::WriterError> {
+        self.offer_compaction(replay, holder, load, report, differing, deadline)
+            .await
+    }
+    #[deprecated = "use `upload_base`"]
+    pub async fn give_base(
+        &self,
+        base: &redoubt_types::Base,
+        path: &std::path::Path,
+        rate: Option<std::num::NonZeroU64>,
+        progress: impl FnMut(String) + Send,
+    ) -> Result<(), crate::NoMajority> {
+        self.upload_base(base, path, rate, progress).await
+    }
+}

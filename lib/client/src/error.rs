@@ -1,0 +1,114 @@
+//! One small error type for each kind of operation. Each variant is final for the call that returned it.
+
+use crate::reason::Reason;
+use crate::types::Position;
+use redoubt_proto::InvalidField;
+use redoubt_types::{Chain, Offset};
+use std::time::Duration;
+
+/// A request to the journal failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    /// No node gave a usable response in time. The text says what each node did.
+    #[error("the journal is unavailable: {0}")]
+    Unavailable(String),
+    /// The journal refused, and a retry would be refused too.
+    #[error("refused ({reason}): {message}")]
+    Refused {
+        /// The reason code.
+        reason: Reason,
+        /// A human-readable explanation.
+        message: String,
+    },
+    /// A response could not be read.
+    #[error("a node's answer can't be read: {0}")]
+    Invalid(#[from] InvalidField),
+}
+
+/// A writer operation failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WriterError {
+    /// A higher epoch exists. Final for this epoch.
+    #[error("fenced: {0}")]
+    Fenced(String),
+    /// Another holder's lease has not ended.
+    #[error("another writer's lease has not ended: {message}")]
+    LeaseHeld {
+        /// How long to wait before a retry.
+        retry_after: Duration,
+        /// A human-readable explanation.
+        message: String,
+    },
+    /// The other holder renewed its lease while the request was in flight.
+    #[error("the lease was renewed meanwhile")]
+    LeaseRenewed,
+    /// The journal refused, and a retry would be refused too.
+    #[error("refused ({reason}): {message}")]
+    Refused {
+        /// The reason code.
+        reason: Reason,
+        /// A human-readable explanation.
+        message: String,
+        /// The journal's position, if the refusal named it. A writer must never release a reply because of this position (H2).
+        position: Option<Position>,
+    },
+    /// The deadline passed. Whether the operation took effect is not known.
+    #[error("the journal is unavailable: {0}")]
+    Unavailable(String),
+}
+
+/// An append stream ended for good. An unavailable journal is not an error, because the stream waits for it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendError {
+    /// A higher epoch exists.
+    #[error("fenced: {0}")]
+    Fenced(String),
+    /// A pushed entry can never be admitted.
+    #[error("refused ({reason}): {message}")]
+    Refused {
+        /// The reason code.
+        reason: Reason,
+        /// A human-readable explanation.
+        message: String,
+    },
+}
+
+/// A tail ended for good. A failing, silent or damaged node is not an error while another node may serve the tail.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TailError {
+    /// The wanted offset lies beyond the quorum-confirmed tail.
+    #[error("the offset lies beyond the journal's confirmed tail {tail}")]
+    BeyondEnd {
+        /// The confirmed tail.
+        tail: Offset,
+    },
+    /// The wanted offset lies before the first editlog.
+    #[error("the offset lies before the journal's beginning {beginning}")]
+    BeforeBeginning {
+        /// The first offset that the journal still holds.
+        beginning: Offset,
+    },
+    /// A node's history differs from the bytes read so far.
+    #[error("node {node} holds another history at {at}: {what}")]
+    Forked {
+        /// The endpoint of that node.
+        node: String,
+        /// The offset at which the difference was found.
+        at: Offset,
+        /// The chain of the bytes read before `at`, if it is known.
+        chain: Option<Chain>,
+        /// A human-readable description of both values.
+        what: String,
+    },
+    /// Every node's copy is damaged at the offset.
+    #[error("every node's copy is damaged: {0}")]
+    DamagedEverywhere(String),
+    /// Every node refused, and a retry would be refused too.
+    #[error("refused ({reason}): {message}")]
+    Refused {
+        /// The reason code.
+        reason: Reason,
+        /// A human-readable explanation.
+        message: String,
+    },
+}

@@ -1,0 +1,57 @@
+//! The journal's client library.
+//!
+//! It decides which node to ask, and what a broken stream or a refusal means. An [`Appender`]'s bytes are admitted exactly once and in
+//! order, and a [`Tailer`] returns only bytes that it has verified. This crate knows nothing about RESP, Redis or Raft. The modules are
+//! listed in data-path order.
+
+mod address;
+mod client;
+mod nodes;
+mod tls_probe;
+
+mod audit;
+mod bootstrap;
+mod catalog;
+mod cells;
+mod member;
+mod replays;
+mod watch;
+mod writer;
+
+mod append;
+mod base;
+mod catch_up;
+mod tail;
+
+mod convert;
+mod error;
+mod health;
+mod printable;
+mod reason;
+mod refusal;
+mod types;
+
+mod compat;
+pub use compat::*;
+
+pub use address::{parse_address, parse_listed_address, refuse_url};
+pub use append::{AppendStart, Appended, Appender};
+pub use audit::{AdminAction, AuditBatch, AuditReader};
+pub use base::upload::NoMajority;
+pub use base::{BaseReader, Chunks};
+pub use catalog::{JournalCopy, JournalList, ListedJournal};
+pub use catch_up::CatchUp;
+pub use client::{Client, ClientConfig};
+pub use error::{AppendError, ClientError, TailError, WriterError};
+pub use member::{MemberChange, Replacing};
+pub use printable::{printable, printable_lines};
+pub use reason::Reason;
+pub use redoubt_proto::{ADOPTED, ADOPTING};
+pub use replays::{ReplayResponse, Upstream, own_network};
+pub use tail::{TailEvent, TailedEntry, Tailer};
+pub use types::{
+    Cell, CheckFound, CompactionReport, CompactionStatus, Description, DiskStatus, EventKind, Follows, Grant,
+    JournalEvent, Member, MemberStanding, NodeIdentity, NodeStatus, Position, Renewed, ReplicaReport,
+    Session, Writer,
+};
+pub use watch::WriterWatch;

@@ -1,0 +1,156 @@
+//! Adds, removes, replaces and moves members.
+
+use crate::client::{Client, NodeResponse};
+use crate::convert;
+use crate::error::{ClientError, WriterError};
+use crate::nodes::NodeFault;
+use crate::printable::printable;
+use crate::refusal::Refusal;
+use crate::types::Member;
+use redoubt_proto::v1;
+use redoubt_proto::v1::replace_member_response::Outcome;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, NodeId, ReplId};
+use std::time::Duration;
+
+/// How long the leader may take for one step of a change. Before it writes the step, it polls all members and has to wait for dead ones.
+const STEP_DEADLINE: Duration = RPC_DEADLINE.saturating_mul(5);
+
+/// The progress of a membership change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Replacing {
+    /// The change is unfinished, and another call continues it. The text describes the progress.
+    GoesOn(String),
+    /// The change is complete. After a replacement, the new node votes and the old node is no longer a member.
+    Done,
+}
+
+/// A requested membership change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MemberChange {
+    /// A node that has joined becomes a voter.
+    Add(Member),
+    /// The member with this name or id is removed.
+    Remove(String),
+    /// A member gets a new address.
+    Move {
+        /// Its name or id.
+        name: String,
+        /// The node that responds at the new address.
+        at: Member,
+    },
+}
+
+impl MemberChange {
+    fn to_wire(&self) -> v1::change_member_request::Change {
+        use v1::change_member_request::Change;
+        match self {
+            MemberChange::Add(new) => Change::Add(convert::member_to(new)),
+            MemberChange::Remove(name) => Change::Remove(name.clone()),
+            MemberChange::Move { name, at } => Change::Move(v1::MoveMember {
+                name: name.clone(),
+                at: Some(convert::member_to(at)),
+            }),
+        }
+    }
+}
+
+impl Client {
+    /// Prepares the empty node at `endpoint` to be added to `cluster`, whose journal began with `replid`. `node` is the expected node id.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] when the node does not respond. [`ClientError::Refused`] when it belongs to another cluster or has
+    /// another node id.
+    pub async fn join(
+        &self,
+        endpoint: &str,
+        cluster: ClusterId,
+        replid: ReplId,
+        node: NodeId,
+    ) -> Result<(), ClientError> {
+        let request = v1::JoinRequest {
+            cluster_id: cluster.to_string(),
+            replid: replid.to_string(),
+            node_id: node.get(),
+        };
+        let at = self.node(endpoint)?;
+        let nodes = &self.inner.nodes;
+        let joining = async {
+            let mut cluster = nodes.cluster(at)?;
+            nodes.await_response(RPC_DEADLINE, cluster.join(request)).await
+        };
+        match joining.await {
+            Ok(response) => response
+                .refused
+                .map_or(Ok(()), |r| Err(Refusal::from_wire(&r).into())),
+            Err(fault) => Err(ClientError::Unavailable(format!("{endpoint}: {}", fault.0))),
+        }
+    }
+
+    /// Takes the next step of replacing the voter named `old` with `new`, which has joined. Call it again until it is done.
+    ///
+    /// # Errors
+    /// [`WriterError::Refused`] when the replacement is not possible. After [`WriterError::Unavailable`], call it again.
+    pub async fn replace_member(
+        &self,
+        old: &str,
+        new: &Member,
+        deadline: Duration,
+    ) -> Result<Replacing, WriterError> {
+        let send_request = |node, cluster_id, _| async move {
+            let mut cluster = self.inner.nodes.cluster(node)?;
+            let request = v1::ReplaceMemberRequest {
+                cluster_id,
+                old: old.to_owned(),
+                new: Some(convert::member_to(new)),
+            };
+            let response = self
+                .inner
+                .nodes
+                .await_response(STEP_DEADLINE, cluster.replace_member(request))
+                .await?;
+            match response.outcome {
+                Some(Outcome::GoesOn(progress)) => {
+                    Ok(NodeResponse::Done(Replacing::GoesOn(printable(&progress))))
+                }
+                Some(Outcome::Done(_)) => Ok(NodeResponse::Done(Replacing::Done)),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+                None => Err(NodeFault("its answer to ReplaceMember is empty".to_owned())),
+            }
+        };
+        self.call_leader(deadline, send_request).await
+    }
+
+    /// Takes the next step of a membership change. Call it again until it is done.
+    ///
+    /// # Errors
+    /// [`WriterError::Refused`] when the change is not possible. After [`WriterError::Unavailable`], call it again.
+    pub async fn change_member(
+        &self,
+        change: &MemberChange,
+        deadline: Duration,
+    ) -> Result<Replacing, WriterError> {
+        use v1::change_member_response::Outcome;
+        let send_request = |node, cluster_id, _| async move {
+            let mut cluster = self.inner.nodes.cluster(node)?;
+            let request = v1::ChangeMemberRequest {
+                cluster_id,
+                change: Some(change.to_wire()),
+            };
+            let response = self
+                .inner
+                .nodes
+                .await_response(STEP_DEADLINE, cluster.change_member(request))
+                .await?;
+            match response.outcome {
+                Some(Outcome::GoesOn(progress)) => {
+                    Ok(NodeResponse::Done(Replacing::GoesOn(printable(&progress))))
+                }
+                Some(Outcome::Done(_)) => Ok(NodeResponse::Done(Replacing::Done)),
+                Some(Outcome::Refused(r)) => Ok(NodeResponse::Refused(Refusal::from_wire(&r))),
+                None => Err(NodeFault("its answer to ChangeMember is empty".to_owned())),
+            }
+        };
+        self.call_leader(deadline, send_request).await
+    }
+}

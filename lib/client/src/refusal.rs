@@ -1,0 +1,217 @@
+//! Classifies refusals, and combines the nodes' responses to one request.
+
+use crate::error::{ClientError, WriterError};
+use crate::nodes::{FORBIDDEN, NodeFault, Nodes};
+use crate::printable::printable;
+use crate::reason::Reason;
+use crate::types::Position;
+use redoubt_proto::v1;
+use redoubt_types::limits::ROUND_PAUSE_MAX;
+use std::time::Duration;
+
+/// A decoded refusal.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) reason: Reason,
+    pub(crate) message: String,
+    pub(crate) leader: Option<String>,
+    /// The journal's position, if the refusal named it. A malformed position becomes `None`, because the refusal is still valid without it.
+    pub(crate) position: Option<Position>,
+    pub(crate) retry_after: Option<Duration>,
+    /// Whether a change of the catalog was refused. Such a refusal comes from the leader of `default`, which knows all journals.
+    pub(crate) is_from_catalog: bool,
+}
+
+impl Default for Refusal {
+    fn default() -> Self {
+        Refusal {
+            reason: Reason::Unspecified,
+            message: String::new(),
+            leader: None,
+            position: None,
+            retry_after: None,
+            is_from_catalog: false,
+        }
+    }
+}
+
+impl Refusal {
+    pub(crate) fn from_wire(r: &v1::Refusal) -> Self {
+        Refusal {
+            reason: Reason::from_wire(r.reason),
+            message: printable(&r.message),
+            leader: r.leader.as_deref().map(printable),
+            position: r.position.as_ref().and_then(|p| crate::convert::position(p).ok()),
+            retry_after: r.retry_after_ms.map(Duration::from_millis),
+            is_from_catalog: false,
+        }
+    }
+
+    /// Returns how long the refusal lasts, and for which nodes.
+    pub(crate) fn scope(&self) -> RefusalScope {
+        match self.reason {
+            Reason::NotLeader | Reason::NotReady | Reason::NoRoom => RefusalScope::Temporary,
+            Reason::NotBootstrapped | Reason::Damaged | Reason::NoBase => RefusalScope::ThisNodeTemporary,
+            Reason::WrongCluster => RefusalScope::ThisNode,
+            // A new or lagging node may not know every journal yet.
+            Reason::UnknownJournal if !self.is_from_catalog => RefusalScope::ThisNode,
+            _ => RefusalScope::Everywhere,
+        }
+    }
+}
+
+/// How long a refusal lasts, and for which nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RefusalScope {
+    /// Ask again, here or elsewhere.
+    Temporary,
+    /// Ask elsewhere; this node may answer later.
+    ThisNodeTemporary,
+    /// This node lacks the requested cluster or journal. Other nodes may have it.
+    ThisNode,
+    /// Every node would refuse.
+    Everywhere,
+}
+
+impl From<Refusal> for ClientError {
+    fn from(r: Refusal) -> Self {
+        ClientError::Refused {
+            reason: r.reason,
+            message: r.message,
+        }
+    }
+}
+
+impl From<Refusal> for WriterError {
+    fn from(r: Refusal) -> Self {
+        match r.reason {
+            Reason::Fenced => WriterError::Fenced(r.message),
+            Reason::LeaseHeld => WriterError::LeaseHeld {
+                retry_after: r.retry_after.unwrap_or(ROUND_PAUSE_MAX),
+                message: r.message,
+            },
+            Reason::LeaseRenewed => WriterError::LeaseRenewed,
+            reason => WriterError::Refused {
+                reason,
+                message: r.message,
+                position: r.position,
+            },
+        }
+    }
+}
+
+/// The reason why each node has not served one request.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeFailures {
+    nodes: Vec<NodeFailure>,
+    /// The number of configured nodes. The rest were named by other nodes.
+    configured: usize,
+}
+
+#[derive(Clone, Debug)]
+enum NodeFailure {
+    NotAsked,
+    /// The node did not answer.
+    Silent(String),
+    Transient(String),
+    Final(Refusal),
+}
+
+impl NodeFailures {
+    pub(crate) fn new(nodes: usize) -> Self {
+        NodeFailures {
+            nodes: vec![NodeFailure::NotAsked; nodes],
+            configured: nodes,
+        }
+    }
+
+    fn set_failure(&mut self, node: usize, failure: NodeFailure) {
+        if node >= self.nodes.len() {
+            self.nodes.resize(node + 1, NodeFailure::NotAsked);
+        }
+        self.nodes[node] = failure;
+    }
+
+    /// Records that the node gave no usable response, but may give one later.
+    pub(crate) fn record_transient(&mut self, node: usize, why: String) {
+        self.set_failure(node, NodeFailure::Transient(why));
+    }
+
+    /// Records that the node failed, and updates its health in `all`.
+    pub(crate) fn record_fault(&mut self, all: &Nodes, node: usize, fault: NodeFault) {
+        if let Some(why) = fault.0.strip_prefix(FORBIDDEN) {
+            let refused = Refusal {
+                reason: Reason::Forbidden,
+                message: why.to_owned(),
+                ..Refusal::default()
+            };
+            return self.record_refusal(all, node, refused);
+        }
+        all.record_failure(node, &fault);
+        self.set_failure(node, NodeFailure::Silent(fault.0));
+    }
+
+    /// Records a refusal, and updates the leader and the node's health in `all`.
+    pub(crate) fn record_refusal(&mut self, all: &Nodes, node: usize, refused: Refusal) {
+        let why = match refused.message.as_str() {
+            "" => refused.reason.to_string(),
+            message => message.to_owned(),
+        };
+        match refused.scope() {
+            RefusalScope::Temporary if refused.reason == Reason::NotLeader => {
+                all.record_not_leader(node, refused.leader.as_deref())
+            }
+            RefusalScope::Temporary => all.health().record_response(node),
+            RefusalScope::ThisNodeTemporary | RefusalScope::ThisNode => {
+                all.record_failure(node, &NodeFault(why.clone()))
+            }
+            RefusalScope::Everywhere => {
+                // One such refusal decides the request, whatever the other nodes said.
+                self.nodes.fill(NodeFailure::Final(refused));
+                return;
+            }
+        }
+        let failure = match refused.scope() {
+            RefusalScope::ThisNode => NodeFailure::Final(refused),
+            _ => NodeFailure::Transient(why),
+        };
+        self.set_failure(node, failure);
+    }
+
+    /// Returns the refusal if it is permanent on all nodes. Silent nodes are ignored in one case: the journal counts as gone when they are
+    /// a minority, and all other nodes lack the journal or have another journal of the same name.
+    pub(crate) fn permanent_refusal(&self) -> Option<Refusal> {
+        let (mut last, mut silent) = (None::<Refusal>, 0);
+        for (node, failure) in self.nodes.iter().enumerate() {
+            match failure {
+                NodeFailure::NotAsked if node >= self.configured => {}
+                NodeFailure::Final(refused) => last = Some(refused.clone()),
+                NodeFailure::Silent(_) => silent += 1,
+                _ => return None,
+            }
+        }
+        last.filter(|last| {
+            silent == 0 || (last.scope() == RefusalScope::ThisNode && silent * 2 < self.configured)
+        })
+    }
+
+    /// Returns a human-readable summary of each node's response.
+    pub(crate) fn summary(&self, all: &Nodes) -> String {
+        let mut text = String::new();
+        for (node, failure) in self.nodes.iter().enumerate() {
+            let why = match failure {
+                NodeFailure::NotAsked if node >= self.configured => continue,
+                NodeFailure::NotAsked => "was not asked in time",
+                NodeFailure::Silent(why) | NodeFailure::Transient(why) => why,
+                NodeFailure::Final(refused) => &refused.message,
+            };
+            if !text.is_empty() {
+                text.push_str("; ");
+            }
+            text.push_str(all.endpoint(node));
+            text.push_str(": ");
+            text.push_str(why);
+        }
+        text
+    }
+}

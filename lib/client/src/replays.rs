@@ -1,0 +1,110 @@
+//! Sends a replay's report to the nodes, and returns the leader's response.
+
+use crate::client::Client;
+use crate::convert;
+use crate::types::ReplicaReport;
+use futures_util::future::join_all;
+use redoubt_env::Env;
+use redoubt_env::files::read_small;
+use redoubt_proto::v1;
+use redoubt_types::limits::RPC_DEADLINE;
+use std::path::Path;
+
+/// A cell's server, as its proxy reaches it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Upstream {
+    /// The proxy's setting `upstream`: `host:port` or `unix:PATH`.
+    pub address: String,
+    /// Whether the proxy uses TLS at this address.
+    pub is_tls: bool,
+    /// The proxy's [`own_network`].
+    pub network: String,
+    /// The host that the cell advertises.
+    pub cell_host: String,
+    /// Whether the server is the journal's master. Otherwise it is a replica.
+    pub is_master: bool,
+}
+
+/// The leader's response to a replay's report. It is empty if no leader responds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplayResponse {
+    /// The reported replicas that another replay found to differ from the journal.
+    pub differing: Vec<String>,
+    /// The servers that cells reported lately.
+    pub upstreams: Vec<Upstream>,
+}
+
+/// Identifies this machine and network namespace. Processes with the same value share their loopback addresses. Empty if unknown.
+pub fn own_network(env: &Env) -> String {
+    let boot = read_small(&**env.files(), Path::new("/proc/sys/kernel/random/boot_id"), 64);
+    match (boot, std::fs::read_link("/proc/self/ns/net")) {
+        (Ok(boot), Ok(namespace)) => {
+            format!(
+                "{} {}",
+                String::from_utf8_lossy(&boot).trim(),
+                namespace.display()
+            )
+        }
+        _ => String::new(),
+    }
+}
+
+impl Client {
+    /// Calls [`Client::report_replay`] without warnings. Returns the replicas that another replay found to differ.
+    pub async fn report_replicas(
+        &self,
+        replay: &str,
+        replicas: &[ReplicaReport],
+        differing: &[String],
+    ) -> Vec<String> {
+        self.report_replay(replay, replicas, differing, &[])
+            .await
+            .differing
+    }
+
+    /// Reports to every node the progress of a replay's replicas, the replicas that differ from the journal, and unsafe settings. Ignores
+    /// failures.
+    pub async fn report_replay(
+        &self,
+        replay: &str,
+        replicas: &[ReplicaReport],
+        differing: &[String],
+        warnings: &[String],
+    ) -> ReplayResponse {
+        let nodes = &self.inner.nodes;
+        let now = self.inner.env.now();
+        let request = v1::ReportReplicasRequest {
+            cluster_id: self.inner.cluster_id(),
+            journal: self.inner.journal.clone(),
+            replay: replay.to_owned(),
+            replicas: replicas.iter().map(convert::report_to).collect(),
+            differing: differing.to_vec(),
+            warnings: warnings.to_vec(),
+        };
+        let reports = (0..nodes.known_count()).map(|node| {
+            let request = request.clone();
+            async move {
+                if nodes.health().is_backing_off(node, now) {
+                    return None;
+                }
+                let sent = async {
+                    let mut journal = nodes.journal(node)?;
+                    nodes
+                        .await_response(RPC_DEADLINE, journal.report_replicas(request))
+                        .await
+                };
+                sent.await
+                    .inspect_err(|fault| nodes.record_failure(node, fault))
+                    .ok()
+            }
+        });
+        let mut merged = ReplayResponse::default();
+        for response in join_all(reports).await.into_iter().flatten() {
+            merged.differing.extend(response.differing);
+            merged
+                .upstreams
+                .extend(response.upstreams.into_iter().map(convert::upstream));
+        }
+        merged
+    }
+}

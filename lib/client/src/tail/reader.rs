@@ -1,0 +1,460 @@
+//! Runs a tail: opens a stream to a node and verifies every message. It switches to another node when the node can't be trusted or does not
+//! respond.
+
+use super::stall_check::{StallAction, StallCheck};
+use super::verify::{MarkOutcome, ReceivedEntry, Rejected, TailEvent, Verified, Verifier};
+use crate::client::{Client, NodeResponse};
+use crate::error::{ClientError, TailError};
+use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::NodeFault;
+use crate::reason::Reason;
+use crate::refusal::{Refusal, RefusalScope};
+use futures_util::future::{BoxFuture, OptionFuture};
+use redoubt_proto::v1::{self, tail_response};
+use redoubt_proto::{InvalidField, cluster_id, epoch, lineage_from, lineage_step_from, replid};
+use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
+use redoubt_types::{Chain, Db, Lineage, Offset, Txid, WallTime};
+use std::convert::Infallible;
+use std::sync::Arc;
+use tokio::sync::{Semaphore, mpsc};
+use tonic::{Status, Streaming};
+
+/// A message from the task to the consumer.
+#[derive(Debug)]
+pub(super) enum TailItem {
+    /// The lineage at the wanted offset.
+    Began(Lineage),
+    /// An event.
+    Event(TailEvent),
+    /// The final error.
+    Failed(TailError),
+}
+
+/// Why the stream from one node ended.
+enum StreamEnd {
+    /// The node failed.
+    Fault(NodeFault),
+    /// The node sent data that must not be delivered.
+    Rejected(Rejected),
+    /// The node refused.
+    Refused(Refusal),
+    /// The tail was opened without `follow`, and has reached the journal's confirmed end.
+    Done,
+    /// The consumer is gone.
+    Dropped,
+}
+
+impl From<NodeFault> for StreamEnd {
+    fn from(fault: NodeFault) -> Self {
+        StreamEnd::Fault(fault)
+    }
+}
+
+impl From<Rejected> for StreamEnd {
+    fn from(rejected: Rejected) -> Self {
+        StreamEnd::Rejected(rejected)
+    }
+}
+
+impl From<InvalidField> for StreamEnd {
+    fn from(e: InvalidField) -> Self {
+        StreamEnd::Fault(e.into())
+    }
+}
+
+/// The reason why a node can't serve the current position.
+#[derive(Clone, Debug)]
+enum NodeProblem {
+    Damaged(String),
+    /// The node belongs to another cluster, or lacks the journal.
+    Foreign,
+    /// The node's log begins at this later offset.
+    Trimmed(Offset),
+    /// The node did not respond. This may be temporary.
+    Silent,
+}
+
+/// The task that reads and verifies one tail.
+pub(super) struct TailTask {
+    client: Client,
+    follow: bool,
+    verifier: Verifier,
+    items: mpsc::Sender<TailItem>,
+    prefetch_space: Arc<Semaphore>,
+    /// This task keeps its own record of the nodes' health, because a node with a damaged copy may still be a good leader for the client.
+    health: Health,
+    search: NodeSearch,
+    problems: Vec<Option<NodeProblem>>,
+    /// The position at which the problems in `problems` were found.
+    problems_at: Offset,
+    /// Whether the current stream has delivered a useful message.
+    was_useful: bool,
+    /// Whether a warning was logged and no stream has been useful since.
+    warned: bool,
+}
+
+impl TailTask {
+    pub(super) fn new(
+        client: Client,
+        first: usize,
+        from: Offset,
+        follow: bool,
+        items: mpsc::Sender<TailItem>,
+        space: Arc<Semaphore>,
+    ) -> Self {
+        let nodes = client.inner.nodes.len();
+        TailTask {
+            follow,
+            verifier: Verifier::new(from),
+            items,
+            prefetch_space: space,
+            health: Health::new(nodes, first),
+            search: client.inner.nodes.new_search(SearchTarget::Any),
+            problems: vec![None; nodes],
+            problems_at: from,
+            was_useful: false,
+            warned: false,
+            client,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        loop {
+            let node = match self.search.next(&self.health, self.client.inner.env.now()) {
+                SearchStep::Node(node) => node,
+                SearchStep::Pause(pause) => {
+                    self.client.inner.env.sleep(pause).await;
+                    continue;
+                }
+            };
+            self.was_useful = false;
+            let Err(stream_end) = self.run_stream(node).await;
+            // The events verified before the fault are still valid.
+            if self.deliver_events().await.is_err() {
+                return;
+            }
+            let last = match stream_end {
+                StreamEnd::Done => Some(TailItem::Event(TailEvent::End)),
+                StreamEnd::Dropped => return,
+                StreamEnd::Fault(fault) => {
+                    self.leave_node(node, &fault.0);
+                    self.on_silent(node).map(TailItem::Failed)
+                }
+                StreamEnd::Rejected(rejected) => self.on_rejected(node, rejected).map(TailItem::Failed),
+                StreamEnd::Refused(refused) => self.on_refused(node, refused).await.map(TailItem::Failed),
+            };
+            if let Some(last) = last {
+                // The send fails only when the consumer is gone.
+                let _ = self.items.send(last).await;
+                return;
+            }
+        }
+    }
+
+    /// Backs off from the node, so that the tail continues on another.
+    fn leave_node(&mut self, node: usize, why: &str) {
+        let (endpoint, offset) = (
+            self.client.inner.nodes.endpoint(node),
+            self.verifier.position().get(),
+        );
+        if self.was_useful || !self.warned {
+            tracing::warn!(
+                node = endpoint,
+                offset,
+                reason = why,
+                "a tail leaves a journal node for another"
+            );
+            self.warned = true;
+        } else {
+            tracing::debug!(
+                node = endpoint,
+                offset,
+                reason = why,
+                "a tail found no way to go on at a node"
+            );
+        }
+        self.health.record_failure(node, self.client.inner.env.now());
+    }
+
+    fn on_rejected(&mut self, node: usize, rejected: Rejected) -> Option<TailError> {
+        match rejected {
+            Rejected::Misbehaved(why) => self.leave_node(node, &why),
+            Rejected::Damaged(why) => return self.on_damaged(node, why),
+            Rejected::Forked(difference) => {
+                return Some(TailError::Forked {
+                    node: self.client.inner.nodes.endpoint(node).to_owned(),
+                    at: self.verifier.position(),
+                    chain: self.verifier.chain(),
+                    what: difference,
+                });
+            }
+        }
+        None
+    }
+
+    fn on_damaged(&mut self, node: usize, why: String) -> Option<TailError> {
+        self.leave_node(node, &why);
+        self.record_problem(node, NodeProblem::Damaged(why));
+        let mut all = String::new();
+        for (node, problem) in self.problems.iter().enumerate() {
+            let Some(NodeProblem::Damaged(why)) = problem else {
+                return None;
+            };
+            let separator = if all.is_empty() { "" } else { "; " };
+            all.push_str(&format!(
+                "{separator}{}: {why}",
+                self.client.inner.nodes.endpoint(node)
+            ));
+        }
+        Some(TailError::DamagedEverywhere(all))
+    }
+
+    fn record_problem(&mut self, node: usize, problem: NodeProblem) {
+        let position = self.verifier.position();
+        if self.problems_at != position {
+            self.problems.fill(None);
+            self.problems_at = position;
+        }
+        self.problems[node] = Some(problem);
+    }
+
+    async fn on_refused(&mut self, node: usize, refused: Refusal) -> Option<TailError> {
+        let why = format!("{} ({})", refused.message, refused.reason);
+        match (refused.reason, refused.position) {
+            (Reason::Damaged, _) => return self.on_damaged(node, why),
+            (Reason::BeyondEnd, Some(position)) => return Some(TailError::BeyondEnd { tail: position.tail }),
+            (Reason::BeyondEnd | Reason::BeforeBeginning, _) => {
+                return self.on_out_of_range(node, &why).await;
+            }
+            _ => {}
+        }
+        match refused.scope() {
+            RefusalScope::Temporary | RefusalScope::ThisNodeTemporary => {
+                self.leave_node(node, &why);
+                return None;
+            }
+            RefusalScope::ThisNode => {
+                self.leave_node(node, &why);
+                self.record_problem(node, NodeProblem::Foreign);
+                // Ask the nodes again, because earlier refusals may be out of date: a node that lacked the journal may have it by now.
+                let described = self.client.describe(RPC_DEADLINE).await;
+                if !matches!(described, Err(ClientError::Refused { .. })) {
+                    return None;
+                }
+            }
+            RefusalScope::Everywhere => {}
+        }
+        Some(TailError::Refused {
+            reason: refused.reason,
+            message: refused.message,
+        })
+    }
+
+    fn on_silent(&mut self, node: usize) -> Option<TailError> {
+        let known = self.problems_at == self.verifier.position() && self.problems[node].is_some();
+        if !known {
+            self.record_problem(node, NodeProblem::Silent);
+        }
+        self.trimmed_error()
+    }
+
+    /// Returns an error if no node can serve the position because it was trimmed. Each node trims independently, so every node must have
+    /// been asked. The tail does not wait for a silent minority when the other nodes have trimmed the position.
+    fn trimmed_error(&self) -> Option<TailError> {
+        let (mut earliest, mut silent) = (None::<Offset>, 0);
+        for problem in &self.problems {
+            match problem.as_ref()? {
+                NodeProblem::Trimmed(first_offset) => {
+                    earliest = Some(earliest.map_or(*first_offset, |e| e.min(*first_offset)))
+                }
+                NodeProblem::Silent => silent += 1,
+                NodeProblem::Damaged(_) | NodeProblem::Foreign => {}
+            }
+        }
+        let beginning = earliest.filter(|_| silent * 2 < self.problems.len())?;
+        Some(TailError::BeforeBeginning { beginning })
+    }
+
+    /// Handles a node that refused the position as out of range, without saying which range it holds.
+    async fn on_out_of_range(&mut self, node: usize, why: &str) -> Option<TailError> {
+        let position = self.verifier.position();
+        match self.client.describe_at(node, true, RPC_DEADLINE).await {
+            Ok(NodeResponse::Done(d)) if d.confirmed && position > d.position.tail => {
+                let tail = d.position.tail;
+                return Some(TailError::BeyondEnd { tail });
+            }
+            Ok(NodeResponse::Done(d)) if position < d.beginning => {
+                self.leave_node(node, why);
+                self.record_problem(node, NodeProblem::Trimmed(d.beginning));
+                return self.trimmed_error();
+            }
+            // The node has the position by now, or gave no clear response.
+            Ok(_) | Err(_) => self.leave_node(node, why),
+        }
+        None
+    }
+
+    /// Runs one stream from `node` until it ends.
+    async fn run_stream(&mut self, node: usize) -> Result<Infallible, StreamEnd> {
+        let client = self.client.clone();
+        let inner = &client.inner;
+        if let NodeResponse::Refused(refused) = client.ensure_cluster_known(node, RPC_DEADLINE).await? {
+            return Err(StreamEnd::Refused(refused));
+        }
+        let request = v1::TailRequest {
+            start: None,
+            cluster_id: inner.cluster_id(),
+            journal: inner.journal.clone(),
+            from: self.verifier.position().get(),
+            follow: self.follow,
+        };
+        let mut journal = inner
+            .nodes
+            .journal_for_tail(node, client.read_ahead.window_bytes)?;
+        let mut messages: Streaming<_> = inner
+            .nodes
+            .await_response(RPC_DEADLINE, journal.tail(request))
+            .await?;
+        self.verifier.on_stream_opened();
+        let mut last_useful_at = inner.env.now();
+        let mut stall_check = StallCheck::new(self.verifier.position(), last_useful_at);
+        let mut quorum_query: Option<BoxFuture<'_, Option<Offset>>> = None;
+        loop {
+            // A coarse periodic timer is enough, and saves one timer per message.
+            let mut tick = std::pin::pin!(inner.env.sleep(TAIL_SILENCE_MAX / 4));
+            loop {
+                tokio::select! {
+                    biased;
+                    message = messages.message() => {
+                        let is_useful = self.verify_message(node, message).await?;
+                        self.deliver_events().await?;
+                        // Read the clock after `deliver_events`, so that a slow consumer does not count as a silent node.
+                        if is_useful {
+                            last_useful_at = inner.env.now();
+                        }
+                    }
+                    tail = OptionFuture::from(quorum_query.as_mut()), if quorum_query.is_some() => {
+                        quorum_query = None;
+                        if let Some(tail) = tail.flatten() {
+                            stall_check.record_confirmed_tail(tail, inner.env.now());
+                        }
+                    }
+                    () = &mut tick => break,
+                }
+            }
+            let now = inner.env.now();
+            let silence = now.since(last_useful_at);
+            if silence > TAIL_SILENCE_MAX {
+                return Err(StreamEnd::Fault(NodeFault(format!(
+                    "nothing of use was heard for {silence:?}"
+                ))));
+            }
+            match stall_check.check(self.verifier.position(), now) {
+                StallAction::Nothing => {}
+                StallAction::AskQuorum => {
+                    let client = &client;
+                    quorum_query = Some(Box::pin(async {
+                        client.describe(RPC_DEADLINE).await.ok().map(|d| d.position.tail)
+                    }));
+                }
+                StallAction::CutOff(tail) => {
+                    let why = format!("it seems cut off: a quorum stands at {tail}");
+                    return Err(StreamEnd::Fault(NodeFault(why)));
+                }
+            }
+        }
+    }
+
+    /// Verifies one message, and returns whether it was useful to the tail.
+    async fn verify_message(
+        &mut self,
+        node: usize,
+        message: Result<Option<v1::TailResponse>, Status>,
+    ) -> Result<bool, StreamEnd> {
+        let Some(message) = message.map_err(NodeFault::from)? else {
+            let done = !self.follow && self.verifier.reached_tail();
+            return Err(if done {
+                StreamEnd::Done
+            } else {
+                StreamEnd::Fault(NodeFault("the node closed the tail".to_owned()))
+            });
+        };
+        match message.event {
+            Some(tail_response::Event::Start(start)) => {
+                let cluster = cluster_id("start.cluster_id", &start.cluster_id)?;
+                self.client
+                    .inner
+                    .check_cluster(cluster)
+                    .map_err(StreamEnd::Refused)?;
+                self.verifier
+                    .start(&lineage_from(&start.lineage)?, Offset::new(start.tail))?;
+                return Ok(true);
+            }
+            Some(tail_response::Event::Entry(entry)) => self.verifier.entry(decode_entry(entry)?)?,
+            Some(tail_response::Event::Lineage(step)) => self.verifier.step(lineage_step_from(&step)?)?,
+            Some(tail_response::Event::Mark(mark)) => {
+                let chain = Chain::from_u64(mark.tail_chain);
+                if self.verifier.mark(Offset::new(mark.tail), chain)? == MarkOutcome::Behind {
+                    return Ok(false);
+                }
+            }
+            Some(tail_response::Event::Refused(refused)) => {
+                return Err(StreamEnd::Refused(Refusal::from_wire(&refused)));
+            }
+            None => {
+                return Err(StreamEnd::Fault(NodeFault(
+                    "an event of the tail is empty".to_owned(),
+                )));
+            }
+        }
+        if !self.was_useful {
+            // A start message does not reset the backoff. Otherwise a node that starts every stream and then fails would be retried too
+            // soon.
+            self.was_useful = true;
+            self.warned = false;
+            self.health.record_response(node);
+            self.search = self.client.inner.nodes.new_search(SearchTarget::Any);
+        }
+        Ok(true)
+    }
+
+    /// Passes the verified events to the consumer, and waits for space if necessary.
+    async fn deliver_events(&mut self) -> Result<(), StreamEnd> {
+        while let Some(verified) = self.verifier.pop() {
+            let item = match verified {
+                Verified::Began(lineage) => TailItem::Began(lineage),
+                Verified::Event(event) => {
+                    let space = self.client.read_ahead.queued_bytes(&event) as u32;
+                    self.prefetch_space
+                        .acquire_many(space)
+                        .await
+                        .map_err(|_| StreamEnd::Dropped)?
+                        .forget();
+                    TailItem::Event(event)
+                }
+            };
+            self.items.send(item).await.map_err(|_| StreamEnd::Dropped)?;
+        }
+        Ok(())
+    }
+}
+
+fn decode_entry(tailed: v1::TailEntry) -> Result<ReceivedEntry, InvalidField> {
+    let e = tailed
+        .entry
+        .ok_or_else(|| InvalidField::new("entry", "is missing"))?;
+    Ok(ReceivedEntry {
+        start: Offset::new(e.start),
+        chain: Chain::from_u64(e.chain),
+        crc: e.payload_crc,
+        epoch: epoch("entry.epoch", e.epoch)?,
+        replid: replid("entry.replid", &e.replid)?,
+        first_txid: Txid::new(tailed.first_txid)
+            .ok_or_else(|| InvalidField::new("first_txid", "must not be 0"))?,
+        transactions: tailed.groups,
+        db: Db::new(tailed.db),
+        at_transaction_start: tailed.at_group_start,
+        captured: WallTime::from_ms(e.captured_wall_ms),
+        payload: e.payload,
+    })
+}

@@ -1,0 +1,222 @@
+//! Watches the journal's current writer and the history of its writers, through any node.
+
+use crate::client::{Client, NodeResponse};
+use crate::convert;
+use crate::error::ClientError;
+use crate::health::{Health, NodeSearch, SearchStep, SearchTarget};
+use crate::nodes::NodeFault;
+use crate::printable::printable;
+use crate::refusal::{Refusal, RefusalScope};
+use crate::types::{JournalEvent, Writer};
+use redoubt_proto::v1;
+use redoubt_types::limits::{RPC_DEADLINE, TAIL_SILENCE_MAX};
+use std::time::Duration;
+use tonic::{Code, Streaming};
+
+/// How often to poll a node that can't stream changes.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The longest pause between two searches for a node. It is short, because a cell can't forward clients while it does not know the writer.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// How often a watch checks whether the leader has changed.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Follows the journal's writer. It retries for ever while no node responds.
+pub struct WriterWatch {
+    client: Client,
+    health: Health,
+    search: NodeSearch,
+    stream: Option<(usize, Streaming<v1::WatchWriterResponse>)>,
+    /// Whether the watch polls, because the node runs an earlier version.
+    is_polling: bool,
+}
+
+impl Client {
+    /// Follows the journal's writer.
+    pub fn watch_writer(&self) -> WriterWatch {
+        let nodes = self.inner.nodes.len();
+        WriterWatch {
+            health: Health::new(nodes, self.inner.node_for_tail()),
+            search: self.inner.nodes.new_search(SearchTarget::Leader),
+            stream: None,
+            is_polling: false,
+            client: self.clone(),
+        }
+    }
+
+    /// Streams the writer and base events after event number `after` from one node. With `follow` it also streams future events. Calls
+    /// `on_event` for each event, and stops when `on_event` returns `false`.
+    ///
+    /// # Errors
+    /// When no node can serve the events, or the serving node fails. To resume without duplicates, call again with the last event's number.
+    pub async fn events(
+        &self,
+        after: u64,
+        follow: bool,
+        mut on_event: impl FnMut(JournalEvent) -> bool,
+    ) -> Result<(), ClientError> {
+        let inner = &self.inner;
+        let mut search = inner.nodes.new_search(SearchTarget::Any);
+        let mut why = "no node was asked".to_owned();
+        let (mut after, mut refusal) = (after, None);
+        loop {
+            let node = match inner.nodes.next_step(&mut search) {
+                SearchStep::Node(node) => node,
+                SearchStep::Pause(_) => return Err(refusal.unwrap_or(ClientError::Unavailable(why))),
+            };
+            let request = v1::WatchEventsRequest {
+                cluster_id: inner.cluster_id(),
+                journal: inner.journal.clone(),
+                behind: after,
+                follow,
+            };
+            let opened = async {
+                let mut journal = inner.nodes.journal(node)?;
+                inner
+                    .nodes
+                    .await_response(RPC_DEADLINE, journal.watch_events(request))
+                    .await
+            };
+            let mut events: Streaming<_> = match opened.await {
+                Ok(events) => events,
+                Err(fault) => {
+                    why = format!("{}: {}", inner.nodes.endpoint(node), fault.0);
+                    inner.nodes.record_failure(node, &fault);
+                    continue;
+                }
+            };
+            loop {
+                use v1::watch_events_response::Event;
+                let message = events.message().await.map_err(|status| NodeFault::from(status).0);
+                match message.map(|message| message.map(|m| m.event)) {
+                    Ok(None) => {
+                        inner.nodes.health().record_response(node);
+                        return Ok(());
+                    }
+                    Ok(Some(Some(Event::Happened(event)))) => {
+                        after = event.number;
+                        if !on_event(convert::event(event)) {
+                            return Ok(());
+                        }
+                    }
+                    Ok(Some(Some(Event::Refused(refused)))) => {
+                        let refused = Refusal::from_wire(&refused);
+                        match refused.scope() {
+                            RefusalScope::Everywhere => return Err(refused.into()),
+                            // A removed node finds no quorum, but the other nodes may. If all nodes refuse, return this temporary refusal,
+                            // so that the caller retries.
+                            RefusalScope::Temporary => refusal = Some(refused.into()),
+                            RefusalScope::ThisNode | RefusalScope::ThisNodeTemporary => {
+                                refusal = refusal.or(Some(refused.into()));
+                            }
+                        }
+                        break;
+                    }
+                    Ok(Some(None)) => {}
+                    Err(why) => return Err(ClientError::Unavailable(why)),
+                }
+            }
+        }
+    }
+}
+
+/// Waits until the client hears of a new leader that is not `node`.
+async fn wait_for_other_leader(client: &Client, node: usize) {
+    let inner = &client.inner;
+    let before = inner.nodes.configured_leader();
+    let is_new_leader = |leader| leader != node && Some(leader) != before;
+    while !inner.nodes.configured_leader().is_some_and(is_new_leader) {
+        inner.env.sleep(LEADER_CHECK_INTERVAL).await;
+    }
+}
+
+impl WriterWatch {
+    /// Returns the writer whenever it changes, and about once a second as a heartbeat. Cancel-safe.
+    pub async fn next(&mut self) -> Writer {
+        loop {
+            if self.stream.is_none() {
+                self.open().await;
+            }
+            if self.is_polling {
+                self.client.inner.env.sleep(POLL_INTERVAL).await;
+                if let Ok(described) = self.client.describe(RPC_DEADLINE).await {
+                    return described.writer;
+                }
+                continue;
+            }
+            let Some((node, stream)) = &mut self.stream else {
+                continue;
+            };
+            let node = *node;
+            let message = tokio::select! {
+                biased;
+                message = self.client.inner.env.timeout(TAIL_SILENCE_MAX, stream.message()) => message,
+                // A hung leader sends nothing, so it can't report that it was replaced.
+                () = wait_for_other_leader(&self.client, node) => {
+                    self.stream = None;
+                    continue;
+                }
+            };
+            let why = match message {
+                Ok(Ok(Some(v1::WatchWriterResponse { event: Some(event) }))) => match event {
+                    v1::watch_writer_response::Event::Writer(writer) => match convert::writer(&writer) {
+                        Ok(writer) => {
+                            self.health.record_response(node);
+                            self.search = self.client.inner.nodes.new_search(SearchTarget::Leader);
+                            return writer;
+                        }
+                        Err(why) => why.to_string(),
+                    },
+                    v1::watch_writer_response::Event::Refused(refused) => printable(&refused.message),
+                },
+                Ok(Ok(_)) => "it ended the stream".to_owned(),
+                Ok(Err(status)) => NodeFault::from(status).0,
+                Err(elapsed) => elapsed.to_string(),
+            };
+            tracing::debug!(
+                node = self.client.inner.nodes.endpoint(node),
+                why,
+                "the writer is watched elsewhere"
+            );
+            self.health.record_failure(node, self.client.inner.env.now());
+            self.stream = None;
+        }
+    }
+
+    async fn open(&mut self) {
+        let inner = &self.client.inner;
+        // All nodes refuse during an election, and this watch's backoff from them lasts long after the election. The client's other
+        // requests find the new leader sooner, so use the leader that they found.
+        if let Some(leader) = inner.nodes.configured_leader() {
+            self.health.set_leader(leader);
+        }
+        let node = match self.search.next(&self.health, inner.env.now()) {
+            SearchStep::Node(node) => node,
+            SearchStep::Pause(pause) => return inner.env.sleep(pause.min(PAUSE_MAX)).await,
+        };
+        // Learn the cluster id first. A request without it could follow the writer of another cluster (H26).
+        let known = self.client.ensure_cluster_known(node, RPC_DEADLINE).await;
+        if !matches!(known, Ok(NodeResponse::Done(()))) {
+            self.health.record_failure(node, inner.env.now());
+            return;
+        }
+        let request = v1::WatchWriterRequest {
+            cluster_id: inner.cluster_id(),
+            journal: inner.journal.clone(),
+        };
+        let Ok(mut journal) = inner.nodes.journal(node) else {
+            return;
+        };
+        match inner
+            .env
+            .timeout(RPC_DEADLINE, journal.watch_writer(request))
+            .await
+        {
+            Ok(Ok(stream)) => {
+                self.stream = Some((node, stream.into_inner()));
+                self.is_polling = false;
+            }
+            Ok(Err(status)) if status.code() == Code::Unimplemented => self.is_polling = true,
+            _ => drop(self.health.record_failure(node, inner.env.now())),
+        }
+    }
+}

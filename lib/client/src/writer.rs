@@ -1,0 +1,314 @@
+//! The writer's requests to the leader: acquire, renew, release, and the two records of a promotion.
+//!
+//! Every operation looks for the leader, and retries until it gets a response or its deadline passes. All are safe to repeat. Renewing,
+//! releasing and recording are idempotent. A second acquisition by the same holder grants a newer epoch, and the caller sees only that
+//! epoch.
+
+use crate::client::{Client, NodeResponse};
+use crate::convert;
+use crate::error::WriterError;
+use crate::health::SearchTarget;
+use crate::nodes::NodeFault;
+use crate::reason::Reason;
+use crate::refusal::{NodeFailures, Refusal};
+use crate::types::{Grant, Renewed, Session};
+use redoubt_proto::v1::{self, acquire_writer_response};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, Epoch, HolderId, LineageStep, WallTime};
+use std::future::Future;
+use std::time::Duration;
+use tonic::{Response, Status};
+
+impl Client {
+    /// Raises the epoch, which fences every earlier writer, and takes a lease of length `lease`.
+    ///
+    /// # Errors
+    /// When another writer holds the lease, or the leader refuses or does not respond in time. After [`WriterError::Unavailable`] an epoch
+    /// may still have been granted.
+    pub async fn acquire(
+        &self,
+        holder: HolderId,
+        name: &str,
+        lease: Duration,
+        deadline: Duration,
+    ) -> Result<Grant, WriterError> {
+        self.acquire_at(holder, (name, ""), lease, deadline).await
+    }
+
+    /// Like [`Client::acquire`], for a cell with this name and this `host:port` for clients.
+    ///
+    /// # Errors
+    /// The same as for [`Client::acquire`].
+    pub async fn acquire_at(
+        &self,
+        holder: HolderId,
+        (name, address): (&str, &str),
+        lease: Duration,
+        deadline: Duration,
+    ) -> Result<Grant, WriterError> {
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::AcquireWriterRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                holder: holder.get(),
+                holder_name: name.to_owned(),
+                lease_ms: lease.as_millis() as u64,
+                sent_wall_ms: self.inner.env.wall().ms(),
+                holder_address: address.to_owned(),
+            };
+            // Read the clock before sending. Counting the lease from too early a time only makes it shorter, which is safe.
+            let sent_at = self.inner.env.now();
+            let response = self
+                .inner
+                .nodes
+                .await_response(timeout, journal.acquire_writer(request))
+                .await?;
+            match response.outcome {
+                Some(acquire_writer_response::Outcome::Grant(g)) => {
+                    Ok(NodeResponse::Done(convert::grant(&g, sent_at)?))
+                }
+                Some(acquire_writer_response::Outcome::Refused(r)) => {
+                    Ok(NodeResponse::Refused(Refusal::from_wire(&r)))
+                }
+                None => Err(NodeFault("its answer to AcquireWriter is empty".to_owned())),
+            }
+        };
+        self.call_leader(deadline, send_request).await
+    }
+
+    /// Extends the lease of `epoch`. Only a successful attempt extends it, counted from when that attempt was sent.
+    ///
+    /// # Errors
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
+    pub async fn renew(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+        deadline: Duration,
+    ) -> Result<Renewed, WriterError> {
+        self.renew_within(epoch, holder, RPC_DEADLINE, deadline).await
+    }
+
+    /// Like [`Client::renew`], but tries the next node when a node has not responded within `node_timeout`.
+    ///
+    /// # Errors
+    /// The same as for [`Client::renew`].
+    pub async fn renew_within(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+        node_timeout: Duration,
+        deadline: Duration,
+    ) -> Result<Renewed, WriterError> {
+        self.renew_or_confirm(epoch, holder, false, (node_timeout, deadline))
+            .await
+    }
+
+    /// Asks a quorum to confirm that no other writer has taken over. The confirmation is valid up to the time when the successful attempt
+    /// was sent. It does not renew the lease or write to disk.
+    ///
+    /// # Errors
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
+    pub async fn confirm_writer(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+        deadline: Duration,
+    ) -> Result<Renewed, WriterError> {
+        self.renew_or_confirm(epoch, holder, true, (RPC_DEADLINE, deadline))
+            .await
+    }
+
+    async fn renew_or_confirm(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+        only_confirm: bool,
+        (node_timeout, deadline): (Duration, Duration),
+    ) -> Result<Renewed, WriterError> {
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::RenewWriterRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                epoch: epoch.get(),
+                holder: holder.get(),
+                sent_wall_ms: self.inner.env.wall().ms(),
+                only_confirm,
+            };
+            self.await_outcome(timeout, journal.renew_writer(request), |r| r.refused)
+                .await
+        };
+        let sent_at = self
+            .call_leader_within(node_timeout, deadline, send_request)
+            .await?;
+        Ok(Renewed { sent_at })
+    }
+
+    /// Releases the lease of `epoch`, so that the next writer need not wait for it to expire. The epoch does not change.
+    ///
+    /// # Errors
+    /// When the leader refuses, or does not respond within `deadline`.
+    pub async fn release(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+        deadline: Duration,
+    ) -> Result<(), WriterError> {
+        self.release_ended(epoch, holder, None, deadline).await
+    }
+
+    /// Like [`Client::release`], and records that the epoch served clients until `ended` by this machine's wall clock (H10).
+    ///
+    /// # Errors
+    /// The same as for [`Client::release`].
+    pub async fn release_ended(
+        &self,
+        epoch: Epoch,
+        holder: HolderId,
+        ended: Option<WallTime>,
+        deadline: Duration,
+    ) -> Result<(), WriterError> {
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::ReleaseWriterRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                epoch: epoch.get(),
+                holder: holder.get(),
+                ended_wall_ms: ended.map_or(0, WallTime::ms),
+            };
+            self.await_outcome(timeout, journal.release_writer(request), |r| r.refused)
+                .await
+        };
+        self.call_leader(deadline, send_request).await.map(drop)
+    }
+
+    /// Records which server process an epoch is about to promote, and at which offset.
+    ///
+    /// # Errors
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
+    pub async fn record_session(&self, session: &Session, deadline: Duration) -> Result<(), WriterError> {
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::RecordSessionRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                session: Some(convert::session_to(session)),
+            };
+            self.await_outcome(timeout, journal.record_session(request), |r| r.refused)
+                .await
+        };
+        self.call_leader(deadline, send_request).await.map(drop)
+    }
+
+    /// Records the new replid of the promoted server.
+    ///
+    /// # Errors
+    /// When the epoch is fenced, or the leader refuses or does not respond within `deadline`.
+    pub async fn record_lineage(&self, step: &LineageStep, deadline: Duration) -> Result<(), WriterError> {
+        let send_request = |node, cluster_id, timeout| async move {
+            let mut journal = self.inner.nodes.journal(node)?;
+            let request = v1::RecordLineageRequest {
+                cluster_id,
+                journal: self.inner.journal.clone(),
+                step: Some(redoubt_proto::lineage_step(step)),
+            };
+            self.await_outcome(timeout, journal.record_lineage(request), |r| r.refused)
+                .await
+        };
+        self.call_leader(deadline, send_request).await.map(drop)
+    }
+
+    /// Awaits a response that is only a success or a refusal. On success, returns when the request was sent.
+    pub(crate) async fn await_outcome<T>(
+        &self,
+        timeout: Duration,
+        rpc: impl Future<Output = Result<Response<T>, Status>>,
+        refused: impl FnOnce(T) -> Option<v1::Refusal>,
+    ) -> Result<NodeResponse<BootTime>, NodeFault> {
+        // `rpc` is a lazy future that has sent nothing yet, so this time lies before the sending.
+        let sent_at = self.inner.env.now();
+        let response = self.inner.nodes.await_response(timeout, rpc).await?;
+        Ok(match refused(response) {
+            None => NodeResponse::Done(sent_at),
+            Some(r) => NodeResponse::Refused(Refusal::from_wire(&r)),
+        })
+    }
+
+    /// Finds the leader and repeats the request until it gets a final response or `deadline` passes.
+    pub(crate) async fn call_leader<T, F>(
+        &self,
+        deadline: Duration,
+        send_request: impl Fn(usize, String, Duration) -> F,
+    ) -> Result<T, WriterError>
+    where
+        F: Future<Output = Result<NodeResponse<T>, NodeFault>> + Send,
+    {
+        self.call_leader_within(RPC_DEADLINE, deadline, send_request)
+            .await
+    }
+
+    /// Like `call_leader`, but tries the next node when a node has not responded within `node_timeout`.
+    pub(crate) async fn call_leader_within<T, F>(
+        &self,
+        node_timeout: Duration,
+        deadline: Duration,
+        send_request: impl Fn(usize, String, Duration) -> F,
+    ) -> Result<T, WriterError>
+    where
+        F: Future<Output = Result<NodeResponse<T>, NodeFault>> + Send,
+    {
+        let nodes = &self.inner.nodes;
+        let until = self.inner.env.now().plus(deadline);
+        let mut failures = NodeFailures::new(nodes.len());
+        let mut search = nodes.new_search(SearchTarget::Leader);
+        while let Some((node, left)) = self.next_node(&mut search, until).await {
+            let timeout = left.min(node_timeout);
+            let attempt = async {
+                if let NodeResponse::Refused(refused) = self.ensure_cluster_known(node, timeout).await? {
+                    return Ok(NodeResponse::Refused(refused));
+                }
+                send_request(node, self.inner.cluster_id(), timeout).await
+            };
+            match attempt.await {
+                Ok(NodeResponse::Done(done)) => {
+                    nodes.record_leader(node);
+                    return Ok(done);
+                }
+                Ok(NodeResponse::Refused(refused)) => failures.record_refusal(nodes, node, refused),
+                Err(fault) => {
+                    failures.record_fault(nodes, node, fault);
+                }
+            }
+            if let Some(refused) = failures.permanent_refusal() {
+                return Err(refused.into());
+            }
+        }
+        Err(WriterError::Unavailable(failures.summary(nodes)))
+    }
+
+    /// Learns the cluster's id through `node`, unless it is known. Writers and tails name their cluster in every request.
+    pub(crate) async fn ensure_cluster_known(
+        &self,
+        node: usize,
+        timeout: Duration,
+    ) -> Result<NodeResponse<()>, NodeFault> {
+        if self.inner.cluster.get().is_some() {
+            return Ok(NodeResponse::Done(()));
+        }
+        Ok(match self.describe_at(node, true, timeout).await? {
+            NodeResponse::Done(found) if found.confirmed => NodeResponse::Done(()),
+            NodeResponse::Done(found) => {
+                self.record_leader(node, &found);
+                NodeResponse::Refused(Refusal {
+                    reason: Reason::NotReady,
+                    message: "its answer is not confirmed by a quorum".to_owned(),
+                    ..Refusal::default()
+                })
+            }
+            NodeResponse::Refused(refused) => NodeResponse::Refused(refused),
+        })
+    }
+}

@@ -1,0 +1,204 @@
+//! The interfaces between Redoubt and the machine: clocks, randomness, tasks, files and network.
+//!
+//! Every program's `run(config, env)` receives one [`Env`]. No service reads a clock, sleeps, spawns a task, or opens a file or socket
+//! directly. Clippy's `disallowed-methods` enforces this. Tests can replace the files and the network.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "this is the one place where the machine is touched"
+)]
+
+mod clock;
+pub mod files;
+pub mod net;
+mod open_files;
+pub mod planted;
+pub mod ports;
+mod rate_limit;
+mod service_manager;
+pub mod sim_files;
+mod task;
+mod threads;
+mod umask;
+
+mod compat;
+
+pub use open_files::raise_open_files;
+pub use rate_limit::RateLimit;
+pub use service_manager::ServiceState;
+pub use task::{Elapsed, Task};
+pub use umask::close_new_files_to_others;
+
+use clock::{Clock, RealClock};
+use files::{Files, RealFiles};
+use net::{BoxFuture, Conn, NameCache, Net};
+use redoubt_types::{BootTime, WallTime};
+use std::future::Future;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tracing::Instrument;
+
+/// A timer future that borrows nothing. See [`Env::timer`].
+pub type Timer = BoxFuture<'static, ()>;
+
+/// Access to the machine, cheap to clone.
+#[derive(Clone)]
+pub struct Env {
+    clock: Arc<dyn Clock>,
+    files: Arc<dyn Files>,
+    net: Arc<dyn Net>,
+    /// Replaces `net` for connections to journal nodes.
+    net_to_nodes: Option<Arc<dyn Net>>,
+    /// Empty until [`Env::with_threads`].
+    threads: Arc<[threads::Thread]>,
+}
+
+impl Env {
+    /// Returns the environment of the real machine. It must be used inside a tokio runtime.
+    pub fn real() -> Self {
+        Env {
+            clock: Arc::new(RealClock),
+            files: Arc::new(RealFiles),
+            net: Arc::new(NameCache::system()),
+            net_to_nodes: None,
+            threads: Arc::default(),
+        }
+    }
+
+    /// Replaces the file system.
+    #[must_use]
+    pub fn with_files(mut self, files: Arc<dyn Files>) -> Self {
+        self.files = files;
+        self
+    }
+
+    /// Replaces the network, also for connections to journal nodes.
+    #[must_use]
+    pub fn with_net(mut self, net: Arc<dyn Net>) -> Self {
+        self.net = net;
+        self.net_to_nodes = None;
+        self
+    }
+
+    /// Replaces the network for connections to journal nodes only.
+    #[must_use]
+    pub fn with_net_to_nodes(mut self, net: Arc<dyn Net>) -> Self {
+        self.net_to_nodes = Some(net);
+        self
+    }
+
+    /// Reads the boot-time clock, which measures leases and deadlines.
+    pub fn now(&self) -> BootTime {
+        self.clock.now()
+    }
+
+    /// Reads the wall clock. Use this time only to show it to people.
+    pub fn wall(&self) -> WallTime {
+        self.clock.wall()
+    }
+
+    /// Waits for `d`.
+    pub async fn sleep(&self, d: Duration) {
+        tokio::time::sleep(d).await;
+    }
+
+    /// Waits until the clock reads `at`.
+    pub async fn sleep_until(&self, at: BootTime) {
+        self.sleep(at.since(self.now())).await;
+    }
+
+    /// Returns a timer that fires after `d`. A state machine can keep and poll it.
+    pub fn timer(&self, d: Duration) -> Timer {
+        Box::pin(tokio::time::sleep(d))
+    }
+
+    /// Returns a timer that fires when the clock reads `at`.
+    pub fn timer_until(&self, at: BootTime) -> Timer {
+        self.timer(at.since(self.now()))
+    }
+
+    /// Runs `f` for at most `d`.
+    ///
+    /// # Errors
+    /// [`Elapsed`] when `d` passes first. `f` is then dropped.
+    pub async fn timeout<F: Future>(&self, d: Duration, f: F) -> Result<F::Output, Elapsed> {
+        tokio::time::timeout(d, f).await.map_err(|_| Elapsed(d))
+    }
+
+    /// Returns random bytes from the operating system.
+    ///
+    /// # Panics
+    /// When the operating system has no randomness, because identities made without it would be unsafe.
+    pub fn random_bytes<const N: usize>(&self) -> [u8; N] {
+        let mut bytes = [0; N];
+        if let Err(e) = getrandom::fill(&mut bytes) {
+            panic!("the operating system gave no random bytes: {e}");
+        }
+        bytes
+    }
+
+    /// Returns a random number that is not 0.
+    pub fn random_nonzero(&self) -> u64 {
+        u64::from_le_bytes(self.random_bytes()).max(1)
+    }
+
+    /// Runs `f` as a new task, which ends when the returned handle is dropped. The task logs within the caller's span.
+    pub fn spawn<F>(&self, f: F) -> Task<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        Task::new(tokio::spawn(f.in_current_span()))
+    }
+
+    /// Runs blocking work on a new thread, such as a journal node's storage thread.
+    ///
+    /// # Errors
+    /// When the operating system can't start a thread.
+    pub fn spawn_thread(&self, name: &str, f: impl FnOnce() + Send + 'static) -> io::Result<()> {
+        std::thread::Builder::new()
+            .name(name.to_owned())
+            .spawn(f)
+            .map(drop)
+    }
+
+    /// Blocks the calling thread for `d`. It is meant for threads from [`Env::spawn_thread`].
+    pub fn block(&self, d: Duration) {
+        std::thread::sleep(d);
+    }
+
+    /// Reports `state` to the service manager that started this program, if there is one.
+    pub fn notify_service_manager(&self, state: ServiceState<'_>) {
+        service_manager::notify(state);
+    }
+
+    /// Returns the file system.
+    pub fn files(&self) -> &Arc<dyn Files> {
+        &self.files
+    }
+
+    /// Returns the network.
+    pub fn net(&self) -> &Arc<dyn Net> {
+        &self.net
+    }
+
+    /// Returns the network for connections to journal nodes. It uses TLS if the nodes do.
+    pub fn net_to_nodes(&self) -> &Arc<dyn Net> {
+        self.net_to_nodes.as_ref().unwrap_or(&self.net)
+    }
+
+    /// Connects to the journal node at `address`.
+    ///
+    /// # Errors
+    /// When the connection fails, or takes longer than `within`.
+    pub async fn connect_to_node(&self, address: &str, within: Duration) -> io::Result<Box<dyn Conn>> {
+        let connected = self.timeout(within, self.net_to_nodes().connect(address)).await;
+        connected.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed))?
+    }
+}
+
+impl std::fmt::Debug for Env {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Env")
+    }
+}

@@ -1,0 +1,152 @@
+//! The targets of `cargo fuzz` (`tests/fuzz/`). They pass arbitrary bytes to every parser of network input.
+//!
+//! Each target splits its bytes into pieces, as the input specifies. The pieces must give the same result as the unsplit bytes, and as a
+//! simple reference parser. A bug in the tested code makes the target panic or hang.
+
+mod psync;
+mod reply;
+mod request;
+mod stream;
+#[path = "../../../tests/fuzz/target.rs"]
+pub mod target;
+
+use target::Target;
+
+/// All fuzz targets of this crate.
+pub const TARGETS: [Target; 4] = [
+    Target {
+        name: "request",
+        run: request::run,
+        seeds: request::seeds,
+    },
+    Target {
+        name: "reply",
+        run: reply::run,
+        seeds: reply::seeds,
+    },
+    Target {
+        name: "stream",
+        run: stream::run,
+        seeds: stream::seeds,
+    },
+    Target {
+        name: "psync",
+        run: psync::run,
+        seeds: psync::seeds,
+    },
+];
+
+/// Runs the target `name`.
+///
+/// # Panics
+/// When no target has that name, or the target finds a bug.
+pub fn run(name: &str, bytes: &[u8]) {
+    target::run(&TARGETS, name, bytes);
+}
+
+/// The number of leading input bytes that specify how the rest is split.
+pub const SPLIT_HEADER_BYTES: usize = 4;
+/// An escape for a run of equal bytes. The next byte gives the count, and the one after it the value.
+const RUN_ESCAPE: u8 = 0xf5;
+/// The run after [`RUN_ESCAPE`] has this many bytes for each unit of its count. A high count gives more than 64 KB, which crosses the parsers'
+/// limits.
+const RUN_UNIT_BYTES: usize = 500;
+/// The maximum size of an expanded input: a few times the buffer limit for a command.
+const BYTES_MAX: usize = 300_000;
+
+/// A fuzz input: bytes, and how they are split.
+pub struct SplitInput {
+    /// The expanded bytes.
+    pub bytes: Vec<u8>,
+    lengths: [usize; SPLIT_HEADER_BYTES],
+}
+
+impl SplitInput {
+    /// Decodes an input. A small input can expand to a large one, because the fuzzer is faster with small inputs.
+    pub fn decode(input: &[u8]) -> Option<Self> {
+        let (split_bytes, mut rest) = input.split_first_chunk::<SPLIT_HEADER_BYTES>()?;
+        let mut bytes = Vec::new();
+        while let [first, tail @ ..] = rest
+            && bytes.len() < BYTES_MAX
+        {
+            rest = match tail {
+                [count, byte, remainder @ ..] if *first == RUN_ESCAPE => {
+                    bytes.resize(bytes.len() + usize::from(*count) * RUN_UNIT_BYTES, *byte);
+                    remainder
+                }
+                _ => {
+                    bytes.push(*first);
+                    tail
+                }
+            };
+        }
+        let mut lengths = split_bytes.map(|n| usize::from(n) + 1);
+        // Using only one-byte pieces would make large inputs slow, and find nothing new.
+        lengths[SPLIT_HEADER_BYTES - 1] *= 1 + bytes.len() / 500;
+        Some(SplitInput { bytes, lengths })
+    }
+
+    /// Returns the bytes in pieces.
+    pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = self.bytes.as_slice();
+        let mut lengths = self.lengths.iter().cycle();
+        std::iter::from_fn(move || {
+            let n = (*lengths.next()?).min(rest.len());
+            let (piece, remainder) = rest.split_at(n);
+            rest = remainder;
+            (n > 0).then_some(piece)
+        })
+    }
+}
+
+/// Returns an input that splits these bytes into small and larger pieces.
+fn seed(bytes: impl AsRef<[u8]>) -> Vec<u8> {
+    [&[0, 6, 2, 40], bytes.as_ref()].concat()
+}
+
+/// Parses a header's number as strictly as servers do: digits without a leading zero. Returns `None` for any other text.
+fn plain_number(text: &[u8]) -> Option<u64> {
+    let plain = text.iter().all(u8::is_ascii_digit) && (text.len() < 2 || text[0] != b'0');
+    if !plain || text.len() > 10 {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_target_accepts_its_seed_corpus() {
+        target::take_seeds(&TARGETS);
+    }
+
+    #[test]
+    fn request_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "request", 5_000);
+    }
+
+    #[test]
+    fn reply_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "reply", 5_000);
+    }
+
+    #[test]
+    fn stream_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "stream", 5_000);
+    }
+
+    #[test]
+    fn psync_survives_mutated_inputs() {
+        target::mutate_corpus(&TARGETS, "psync", 5_000);
+    }
+
+    #[test]
+    fn the_pieces_add_up_to_the_expanded_bytes() {
+        let split = SplitInput::decode(&[0, 6, 2, 40, b'a', RUN_ESCAPE, 3, b'b', b'c', RUN_ESCAPE]).unwrap();
+        assert_eq!(split.bytes.len(), 1 + 3 * RUN_UNIT_BYTES + 2);
+        assert_eq!(split.pieces().collect::<Vec<_>>().concat(), split.bytes);
+        assert!(split.pieces().count() > 4);
+    }
+}

@@ -1,0 +1,73 @@
+//! Maps each method of a journal node to the role that it requires.
+
+use crate::Role;
+
+/// Returns the role required for `path`, which is `/PACKAGE.SERVICE/METHOD`. An unlisted method requires the admin role.
+pub fn needed(path: &str) -> Role {
+    let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or_default();
+    match (service, method) {
+        ("redoubt.v1.Raft" | "redoubt.v1.Groups", _) => Role::Node,
+        // Every role includes the reader's rights, so any role may call this service.
+        ("grpc.health.v1.Health", _) => Role::Reader,
+        ("grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection", _) => {
+            Role::Reader
+        }
+        ("redoubt.v1.Cluster", "Identify" | "Status") | ("redoubt.v1.Catalog", "ListJournals") => {
+            Role::Reader
+        }
+        (
+            "redoubt.v1.Journal",
+            "Describe" | "Tail" | "GetBase" | "ListBases" | "WatchWriter" | "WatchEvents",
+        ) => Role::Reader,
+        // Bases need the writer role: nodes trim the log that a base covers, so a false base could destroy all data. Replica reports need
+        // it too, because a replay that compacts logs in to the reported replicas.
+        (
+            "redoubt.v1.Journal",
+            "AcquireWriter" | "RenewWriter" | "ReleaseWriter" | "RecordSession" | "RecordLineage" | "Append"
+            | "ReportCell" | "ReportReplicas" | "OfferFold" | "PutBase" | "CommitBase",
+        ) => Role::Writer,
+        _ => Role::Admin,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_api_method_requires_its_intended_role() {
+        let admins = [
+            "Bootstrap",
+            "Join",
+            "ReplaceMember",
+            "ChangeMember",
+            "Check",
+            "Compact",
+            "HandOver",
+        ];
+        let api = [
+            ("Cluster", include_str!("../../../proto/redoubt/v1/cluster.proto")),
+            ("Journal", include_str!("../../../proto/redoubt/v1/journal.proto")),
+            ("Raft", include_str!("../../../proto/redoubt/v1/raft.proto")),
+        ];
+        for (service, text) in api {
+            let methods = text.lines().filter_map(|line| line.trim().strip_prefix("rpc "));
+            let methods: Vec<_> = methods.filter_map(|line| line.split('(').next()).collect();
+            assert!(methods.len() > 5, "{service}");
+            for method in methods {
+                let needed = needed(&format!("/redoubt.v1.{service}/{method}"));
+                match service {
+                    "Raft" => assert_eq!(needed, Role::Node, "{method}"),
+                    _ => assert_eq!(needed == Role::Admin, admins.contains(&method), "{method}"),
+                }
+            }
+        }
+        for method in ["CreateJournal", "DeleteJournal", "SetQuota"] {
+            assert_eq!(needed(&format!("/redoubt.v1.Catalog/{method}")), Role::Admin);
+        }
+        assert_eq!(needed("/redoubt.v1.Catalog/ListJournals"), Role::Reader);
+        assert_eq!(needed("/redoubt.v1.Groups/Beat"), Role::Node);
+        assert_eq!(needed(""), Role::Admin);
+        assert_eq!(needed("/redoubt.v1.Journal/Other"), Role::Admin);
+    }
+}

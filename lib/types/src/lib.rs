@@ -1,0 +1,23 @@
+//! Redoubt's basic types. Each concept has its own type, so that no two can be mixed up.
+//!
+//! The crate does no I/O, reads no clock and depends on no async runtime. A newtype's field is private, absence is an `Option` and never a
+//! zero, ranges are half-open, and an `_end` is exclusive.
+
+mod base;
+mod chain;
+mod clock;
+mod ids;
+pub mod limits;
+mod lineage;
+mod position;
+mod quota;
+
+mod compat;
+
+pub use base::{Base, BaseChecksum, BaseName};
+pub use chain::{Chain, payload_crc};
+pub use clock::BootTime;
+pub use ids::{ClusterId, HolderId, JournalName, NodeId, ParseIdError, ReplId, RunId};
+pub use lineage::{Lineage, LineageError, LineageStep};
+pub use position::{Db, Epoch, Offset, Txid, WallTime};
+pub use quota::Quota;

@@ -1,0 +1,30 @@
+//! Runs every command on a host or in a container, so that a hung target delays no other target.
+//!
+//! A [`Command`] waits until the `scheduler` admits it, takes a connection ([`Pool`]), and is tried with growing timeouts (`policy`,
+//! `load`). If the [`Executor`] gives up, it logs the failure and raises an alarm (`history`, `alarm`).
+//!
+//! This crate knows no protocol, and does not know what a command does. The pure cores are `scheduler`, `policy` and `history`.
+
+mod alarm;
+mod command;
+mod dispatch;
+mod executor;
+mod flags;
+mod history;
+mod load;
+mod policy;
+mod pool;
+mod program;
+mod scheduler;
+
+pub use command::{Command, Failure, Weight};
+pub use executor::Executor;
+pub use flags::ExecutorFlags;
+pub use pool::Pool;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Locks `mutex` even if it is poisoned, because destructors take these locks and must not panic a second time.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,116 @@
+//! Builds the workload of a member, including its flags. This module is pure.
+//!
+//! etcd reads its `initial-*` flags whenever it starts without a log. A member that lost its disk would use them to form a second cluster,
+//! or to rejoin under its old id without the votes and entries that it has acknowledged. So a member is *sealed*: it gets flags with which
+//! it can't start without a log. This happens as soon as it has a log, and before it may vote together with other members.
+//!
+//! | flags | `initial-cluster-state` | `initial-cluster` | a start without a log |
+//! |---|---|---|---|
+//! | founding | `new` | itself | makes a cluster of one |
+//! | joining | `existing` | all members | takes the id of the member with its URL |
+//! | sealed | `existing` | itself | fails, since it has no peer to ask |
+//!
+//! A journal node needs no seal. Its id is on its disk, and an empty node waits to be added.
+
+use crate::Service;
+use crate::file::ListedMember;
+use crate::observed::Roster;
+use redoubt_workload::{Etcd, Kind, Node, Settings, Workload};
+
+const PEER_URL: &str = "initial-advertise-peer-urls";
+const CLIENT_URL: &str = "advertise-client-urls";
+const CLUSTER: &str = "initial-cluster";
+const STATE: &str = "initial-cluster-state";
+const TOKEN: &str = "initial-cluster-token";
+
+/// Whether the members file must not set this flag.
+pub(crate) fn is_reserved(service: Service, flag: &str) -> bool {
+    match service {
+        Service::Journal => matches!(flag, "name" | "listen" | "dir"),
+        Service::Etcd => {
+            matches!(flag, PEER_URL | CLIENT_URL | CLUSTER | STATE | TOKEN)
+                || matches!(flag, "name" | "data-dir" | "wal-dir" | "config-file")
+                || matches!(flag, "force-new-cluster" | "enable-grpc-gateway")
+                || flag.starts_with("discovery")
+        }
+    }
+}
+
+/// The workload of an established member.
+pub(crate) fn workload(service: Service, listed: &ListedMember) -> Workload {
+    let kind = match service {
+        Service::Journal => Kind::Node(Node {
+            listen: listed.address.clone(),
+            settings: listed.settings.clone(),
+        }),
+        Service::Etcd => {
+            let urls = [
+                (PEER_URL, &listed.address),
+                ("listen-peer-urls", &listed.address),
+                (CLIENT_URL, &listed.client),
+                ("listen-client-urls", &listed.client),
+            ];
+            let mut settings = Settings::from(urls.map(|(flag, url)| (flag.to_owned(), url.clone())));
+            settings.extend(listed.settings.clone());
+            Kind::Etcd(Etcd { settings })
+        }
+    };
+    sealed_workload(&Workload {
+        name: listed.name.clone(),
+        containers: 1,
+        kind,
+    })
+}
+
+/// Returns the workload of the first member of a new etcd. etcd derives its ids from `nonce`, so they differ from any earlier cluster's
+/// ids.
+pub(crate) fn founding_workload(listed: &ListedMember, nonce: u64) -> Workload {
+    with_etcd_flags(workload(Service::Etcd, listed), |flags| {
+        flags.insert(STATE.to_owned(), "new".to_owned());
+        flags.insert(TOKEN.to_owned(), format!("{nonce:016x}"));
+    })
+}
+
+/// Returns the workload of an etcd learner that has never run. Its flags name the other members by id, because a member that moves has the
+/// same name at its old and its new address.
+pub(crate) fn joining_workload(listed: &ListedMember, roster: &Roster) -> Workload {
+    let peers = roster.members.iter().map(|member| &member.peer);
+    let others = peers.filter(|peer| peer.address != listed.address);
+    with_etcd_flags(workload(Service::Etcd, listed), |flags| {
+        let cluster = flags.entry(CLUSTER.to_owned()).or_default();
+        cluster.extend(others.map(|peer| format!(",{:016x}={}", peer.id, peer.address)));
+    })
+}
+
+pub(crate) fn sealed_workload(workload: &Workload) -> Workload {
+    with_etcd_flags(workload.clone(), |flags| {
+        let url = flags.get(PEER_URL).cloned().unwrap_or_default();
+        flags.insert(CLUSTER.to_owned(), format!("{}={url}", workload.name));
+        flags.insert(STATE.to_owned(), "existing".to_owned());
+        flags.remove(TOKEN);
+    })
+}
+
+pub(crate) fn is_sealed(workload: &Workload) -> bool {
+    sealed_workload(workload) == *workload
+}
+
+pub(crate) fn is_founding(workload: &Workload) -> bool {
+    matches!(&workload.kind, Kind::Etcd(etcd) if etcd.settings.contains_key(TOKEN))
+}
+
+/// The addresses for peers and for clients, if the workload belongs to `service`.
+pub(crate) fn addresses(service: Service, workload: &Workload) -> Option<(&String, &String)> {
+    match (service, &workload.kind) {
+        (Service::Journal, Kind::Node(node)) => Some((&node.listen, &node.listen)),
+        (Service::Etcd, Kind::Etcd(etcd)) => etcd.settings.get(PEER_URL).zip(etcd.settings.get(CLIENT_URL)),
+        _ => None,
+    }
+}
+
+fn with_etcd_flags(mut workload: Workload, edit: impl FnOnce(&mut Settings)) -> Workload {
+    if let Kind::Etcd(etcd) = &mut workload.kind {
+        edit(&mut etcd.settings);
+    }
+    workload
+}

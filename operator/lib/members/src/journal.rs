@@ -1,0 +1,344 @@
+//! The adapter for the journal. It changes the members of the journal `default`, and the nodes apply each change to the named journals.
+
+use crate::observed::{Health, Member, MemberResponse, Peer, Roster, ServiceReport, Targets};
+use crate::step::Change;
+use redoubt_client::{
+    Client, ClientConfig, ClientError, Follows, JournalList, MemberChange, MemberStanding, NodeStatus,
+    Reason, Replacing, WriterError,
+};
+use redoubt_env::Env;
+use redoubt_executor::{Command, Executor, Failure, Weight};
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{ClusterId, JournalName, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The executor's single target name for all nodes. The client asks the nodes concurrently, and has its own deadline for each.
+const TARGET: &str = "journal nodes";
+/// How long a request may take. The client or the leader may first wait for a node that hangs.
+const DEADLINE: Duration = RPC_DEADLINE.saturating_mul(2);
+/// The problems of a node's copy of a journal that go away without a restart. They are matched as text, because a node reports only text.
+const TRANSIENT_PROBLEMS: [&str; 4] = [
+    "it has no copy yet",
+    "this node is opening its log",
+    "this node is repairing its log",
+    "this node waits for room on its disk",
+];
+
+type Listing = Result<JournalList, ClientError>;
+
+pub(crate) struct JournalAdapter {
+    env: Env,
+    executor: Executor,
+    nodes: CachedClient,
+    leader: CachedClient,
+}
+
+/// Keeps a client's connections for as long as its configuration stays the same.
+#[derive(Default)]
+struct CachedClient(Option<(Vec<String>, Option<ClusterId>, Client)>);
+
+impl CachedClient {
+    fn get(&mut self, env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Client {
+        self.0
+            .take_if(|(old, pinned, _)| *old != endpoints || *pinned != cluster);
+        let (.., client) = self
+            .0
+            .get_or_insert_with(|| (endpoints.clone(), cluster, connect(env, endpoints, cluster)));
+        client.clone()
+    }
+}
+
+impl JournalAdapter {
+    pub(crate) fn new(env: &Env, executor: &Executor) -> Self {
+        JournalAdapter {
+            env: env.clone(),
+            executor: executor.clone(),
+            nodes: CachedClient::default(),
+            leader: CachedClient::default(),
+        }
+    }
+
+    /// Asks the nodes for their status. If several clusters respond, the report prefers the roster (the list of members) of the `followed`
+    /// cluster.
+    pub(crate) async fn observe(
+        &mut self,
+        targets: &Targets,
+        followed: Option<&Roster>,
+    ) -> Result<ServiceReport, Failure> {
+        let addresses = targets.iter().map(|(address, _)| address.clone()).collect();
+        let nodes = self.nodes.get(&self.env, addresses, None);
+        let attempt = || async { Ok(nodes.status().await) };
+        let (mut report, mut leaders) = (ServiceReport::default(), Vec::new());
+        for (address, status) in self
+            .executor
+            .run(command(Weight::Low, "ask for the members"), attempt)
+            .await?
+        {
+            match status {
+                Ok(status) => {
+                    report.responses.insert(address, to_response(&status));
+                    if let Some(description) = status.description.as_ref().filter(|d| d.confirmed) {
+                        report.quorums.insert(description.cluster.to_string());
+                        leaders
+                            .extend((!status.standings.is_empty()).then_some((description.cluster, status)));
+                    }
+                }
+                Err(ClientError::Unavailable(why)) => drop(report.errors.insert(address, why)),
+                Err(error) => drop(report.errors.insert(address, error.to_string())),
+            }
+        }
+        let is_followed =
+            |cluster: &ClusterId| followed.is_some_and(|roster| roster.cluster == cluster.to_string());
+        if let Some((cluster, status)) = leaders
+            .into_iter()
+            .max_by_key(|(cluster, _)| is_followed(cluster))
+        {
+            report.roster = Some(self.roster(cluster, status).await?);
+        }
+        Ok(report)
+    }
+
+    /// Builds the roster from the leader's status and the list of journals. The list must be fetched after the status. An older list could
+    /// report the previous change as complete, while the status already shows the members after the next change.
+    async fn roster(&mut self, cluster: ClusterId, status: NodeStatus) -> Result<Roster, Failure> {
+        let leader = self
+            .leader
+            .get(&self.env, vec![status.identity.address], Some(cluster));
+        let list = self.list(&leader).await?;
+        let mut unfinished = unfinished(&list);
+        let mut members: Vec<_> = status.standings.into_iter().map(member).collect();
+        let names: Vec<_> = members.iter().map(|member| member.peer.name.clone()).collect();
+        for voter in members
+            .iter_mut()
+            .filter(|m| m.is_voter && m.health == Health::Healthy)
+        {
+            // A member that moves has the same name at its old and its new address, and a list shows only one node for each name. So ask
+            // the node itself.
+            let shares_name = names.iter().filter(|name| **name == voter.peer.name).count() > 1;
+            voter.failed_copies = if shares_name && !unfinished.is_empty() {
+                let node = connect(&self.env, vec![voter.peer.address.clone()], Some(cluster));
+                closed_copies(&self.list(&node).await?, &voter.peer)
+            } else {
+                closed_copies(&list, &voter.peer)
+            };
+            for (journal, why) in &voter.failed_copies {
+                unfinished.insert(
+                    journal.clone(),
+                    format!("journal {journal} is closed on {}: {why}", voter.peer),
+                );
+            }
+            voter
+                .failed_copies
+                .retain(|_, why| !TRANSIENT_PROBLEMS.contains(&why.as_str()));
+        }
+        Ok(Roster {
+            cluster: cluster.to_string(),
+            members,
+            lagging_journals: unfinished,
+        })
+    }
+
+    async fn list(&self, node: &Client) -> Result<Listing, Failure> {
+        let attempt = || async { Ok(node.journals(Duration::ZERO).await) };
+        self.executor
+            .run(command(Weight::Low, "list the journals"), attempt)
+            .await
+    }
+
+    /// Bootstraps the journal on these nodes. The client makes this safe to interrupt, and safe for two operators at once.
+    pub(crate) async fn bootstrap(
+        &self,
+        addresses: &[String],
+        cluster: Option<&str>,
+    ) -> Result<String, Failure> {
+        let nodes = connect(
+            &self.env,
+            addresses.to_vec(),
+            cluster.map(cluster_id).transpose()?,
+        );
+        let attempt = || async { nodes.bootstrap(DEADLINE).await.map_err(to_failure) };
+        let cluster = self
+            .executor
+            .run(command(Weight::High, "bootstrap the journal"), attempt)
+            .await?;
+        Ok(format!("the cluster is {cluster}"))
+    }
+
+    /// Requests a change once, and returns the leader's message. Only a later roster shows whether the change took effect.
+    pub(crate) async fn request(&self, roster: &Roster, change: &Change) -> Result<String, Failure> {
+        let healthy_voters = roster.voters().filter(|voter| voter.health == Health::Healthy);
+        let nodes = connect(
+            &self.env,
+            healthy_voters.map(|voter| voter.peer.address.clone()).collect(),
+            Some(cluster_id(&roster.cluster)?),
+        );
+        let attempt = || self.send(&nodes, roster, change);
+        self.executor
+            .run(command(Weight::High, "change the members"), attempt)
+            .await
+    }
+
+    async fn send(&self, nodes: &Client, roster: &Roster, change: &Change) -> Result<String, Failure> {
+        let response = match change {
+            Change::Add { address, id, .. } => {
+                let new = self
+                    .join(nodes, address, node_id(*id)?)
+                    .await
+                    .map_err(to_failure)?;
+                // `Add` refuses a name that is in use. For such a name, use the first step of a replacement, which also adds a learner.
+                match roster
+                    .members
+                    .iter()
+                    .find(|old| old.peer.name.as_ref() == Some(&new.name))
+                {
+                    Some(old) => {
+                        nodes
+                            .replace_member(&node_id(Some(old.peer.id))?.to_string(), &new, DEADLINE)
+                            .await
+                    }
+                    None => nodes.change_member(&MemberChange::Add(new), DEADLINE).await,
+                }
+            }
+            Change::Promote(peer) => {
+                let learner = redoubt_client::Member {
+                    node: node_id(Some(peer.id))?,
+                    name: peer.to_string(),
+                    address: peer.address.clone(),
+                };
+                nodes.change_member(&MemberChange::Add(learner), DEADLINE).await
+            }
+            Change::Remove(peer) => {
+                nodes
+                    .change_member(
+                        &MemberChange::Remove(node_id(Some(peer.id))?.to_string()),
+                        DEADLINE,
+                    )
+                    .await
+            }
+        };
+        match response {
+            Ok(Replacing::Done) => Ok("the leader has accepted it".to_owned()),
+            Ok(Replacing::GoesOn(remark)) => Ok(remark),
+            Err(WriterError::Refused {
+                reason: Reason::Invalid | Reason::WrongCluster | Reason::Forbidden,
+                message,
+                ..
+            }) => Err(Failure::Refused(message)),
+            Err(error) => Ok(error.to_string()),
+        }
+    }
+
+    /// Tells an empty node which cluster it belongs to.
+    async fn join(
+        &self,
+        nodes: &Client,
+        address: &str,
+        node: NodeId,
+    ) -> Result<redoubt_client::Member, ClientError> {
+        let description = nodes.describe(RPC_DEADLINE).await?;
+        let first = description.lineage.steps().next().map(|step| step.replid);
+        let first = first.ok_or_else(|| ClientError::Unavailable("it has no replid yet".to_owned()))?;
+        let newcomer = connect(&self.env, vec![address.to_owned()], None);
+        let identity = newcomer.identify(address).await?;
+        newcomer.join(address, description.cluster, first, node).await?;
+        Ok(redoubt_client::Member {
+            node,
+            name: identity.name,
+            address: identity.address,
+        })
+    }
+}
+
+fn unfinished(list: &Listing) -> BTreeMap<String, String> {
+    let unknown = |why| BTreeMap::from([(JournalName::DEFAULT.to_owned(), why)]);
+    let list = match list {
+        Ok(list) if list.confirmed => list,
+        Ok(_) => return unknown("no quorum confirms the list of journals".to_owned()),
+        Err(error) => return unknown(format!("can't list the journals: {error}")),
+    };
+    let named = list.journals.iter().filter(|journal| !journal.name.is_default());
+    let lagging = named.filter(|journal| journal.members_done != Some(true));
+    let reasons = lagging.map(|journal| {
+        let note = Some(journal.members_note.as_str()).filter(|note| !note.is_empty());
+        let (name, note) = (&journal.name, note.unwrap_or("the leader is checking it"));
+        (
+            name.to_string(),
+            format!("journal {name} has yet to follow the members: {note}"),
+        )
+    });
+    reasons.collect()
+}
+
+fn closed_copies(list: &Listing, node: &Peer) -> BTreeMap<String, String> {
+    let journals = list.iter().flat_map(|list| &list.journals);
+    let closed = journals
+        .filter(|journal| !journal.name.is_default())
+        .filter_map(|journal| {
+            let mut problems = journal.troubles.iter();
+            let (_, why) = problems.find(|(name, _)| Some(name) == node.name.as_ref())?;
+            Some((journal.name.to_string(), why.clone()))
+        });
+    closed.collect()
+}
+
+fn to_response(status: &NodeStatus) -> MemberResponse {
+    MemberResponse {
+        id: status.identity.node.get(),
+        address: status.identity.address.clone(),
+        cluster: status.identity.cluster.map(|cluster| cluster.to_string()),
+        known_members: status.members.iter().map(|member| member.node.get()).collect(),
+    }
+}
+
+fn member(member_status: MemberStanding) -> Member {
+    Member {
+        health: match member_status.follows() {
+            Follows::Level => Health::Healthy,
+            Follows::Lags => Health::Uncertain,
+            Follows::Missing => Health::Down,
+        },
+        failed_copies: BTreeMap::new(),
+        is_voter: member_status.votes,
+        client: Some(member_status.member.address.clone()),
+        peer: Peer {
+            id: member_status.member.node.get(),
+            name: Some(member_status.member.name),
+            address: member_status.member.address,
+        },
+    }
+}
+
+fn connect(env: &Env, endpoints: Vec<String>, cluster: Option<ClusterId>) -> Client {
+    let journal = JournalName::default();
+    Client::new(
+        env.clone(),
+        ClientConfig {
+            endpoints,
+            journal,
+            cluster,
+        },
+    )
+}
+
+/// Returns a command with a single try, because a retry needs a new plan.
+fn command(weight: Weight, action: &str) -> Command {
+    Command::new(weight, TARGET, action).lasting(DEADLINE).once()
+}
+
+fn node_id(id: Option<u64>) -> Result<NodeId, Failure> {
+    id.and_then(NodeId::new)
+        .ok_or_else(|| Failure::Refused("the step has no node id".to_owned()))
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, Failure> {
+    text.parse::<ClusterId>()
+        .map_err(|error| Failure::Refused(error.to_string()))
+}
+
+fn to_failure(error: ClientError) -> Failure {
+    match error {
+        ClientError::Refused { message, .. } => Failure::Refused(message),
+        error => Failure::Transient(error.to_string()),
+    }
+}

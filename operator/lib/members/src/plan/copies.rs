@@ -1,0 +1,87 @@
+//! The rules for a journal node whose copy of a named journal has failed. Only a restart opens such a copy again.
+
+use super::processes::restart;
+use super::{Planner, plan_step};
+use crate::observed::{Member, Roster};
+use crate::outage::Outage;
+use crate::step::{Change, Plan, Request};
+
+/// A node with a failed copy.
+struct FailedCopy<'a> {
+    node: &'a Member,
+    outage: &'a Outage,
+    why: String,
+}
+
+impl Planner<'_> {
+    pub(super) fn repair_copies(&self, roster: &Roster) -> Option<Plan> {
+        if self.wait_for_voters(roster, None).is_some() {
+            return None;
+        }
+        // Consider only nodes that no journal needs. A journal does not need a node if the journal has applied the last membership change,
+        // or if its copy on that node is already closed.
+        let unneeded_nodes = roster.voters().filter(|node| {
+            roster
+                .lagging_journals
+                .keys()
+                .all(|name| node.failed_copies.contains_key(name))
+        });
+        let failed_copies = unneeded_nodes.filter_map(|node| {
+            let (journal, problem) = node.failed_copies.first_key_value()?;
+            let outage = self.memory.closed_copy_outages.get(&node.peer.address)?;
+            let why = format!("its copy of the journal {journal} has failed: {problem}");
+            Some(FailedCopy { node, outage, why })
+        });
+        let failed_copies: Vec<_> = failed_copies.collect();
+        self.restart_least_recent(roster, &failed_copies).or_else(|| {
+            self.first_not_postponed(
+                failed_copies
+                    .iter()
+                    .filter_map(|failed| self.update_or_remove(roster, failed)),
+            )
+        })
+    }
+
+    /// Restarts the node that was restarted least recently. Operators that have seen the same restarts choose the same node, and the node's
+    /// host ignores a second request to restart the same process.
+    fn restart_least_recent(&self, roster: &Roster, failed_copies: &[FailedCopy<'_>]) -> Option<Plan> {
+        let hosted = failed_copies
+            .iter()
+            .filter_map(|failed| Some((failed, self.observed.process_of(failed.node)?)));
+        let (FailedCopy { outage, why, .. }, process) =
+            hosted.min_by_key(|(failed, _)| failed.outage.restarted_at)?;
+        // With fewer than three voters, each restart interrupts all journals.
+        let may_repeat = roster.voters().count() >= 3 || outage.is_restart_due(self.file.replace_after);
+        if !outage.is_restart_due(self.file.hung_after) || (outage.restarted_at.is_some() && !may_repeat) {
+            return None;
+        }
+        // If the restart is long overdue, the failed journal may be the journal that stores the lease. In that case no operator can hold
+        // the lease, so the step must not need it.
+        Some(
+            match outage.is_restart_due(self.file.hung_after.saturating_mul(2)) {
+                true => self.without_lease(restart(process, why)),
+                false => restart(process, why),
+            },
+        )
+    }
+
+    /// Updates the node's settings, or removes the node if the file no longer lists it. This is the last resort when a restart has not
+    /// helped, or no host can restart the node.
+    fn update_or_remove(
+        &self,
+        roster: &Roster,
+        FailedCopy { node, outage, why }: &FailedCopy<'_>,
+    ) -> Option<Plan> {
+        if !outage.has_outlasted_restart(self.file.hung_after)
+            && outage.duration_with_quorum < self.file.replace_after
+        {
+            return None;
+        }
+        let intact_voters = roster.voters().filter(|voter| voter.failed_copies.is_empty());
+        match self.file.entry(node) {
+            Some(listed) => self.update(listed, self.observed.process(listed)?),
+            None => (2 * intact_voters.count() > roster.voters().count())
+                .then(|| plan_step(Request::Change(Change::Remove(node.peer.clone())), why)),
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! The rules for a service with a quorum.
+
+use super::processes::{configure, seal};
+use super::{Planner, host_step, plan_step};
+use crate::file::{ListedMember, MEMBERS_MAX};
+use crate::observed::{Health, Member, Process, Roster};
+use crate::step::{Change, HostAction, Plan, Request};
+use crate::{Service, flags};
+use redoubt_config::duration_shown;
+
+impl Planner<'_> {
+    pub(super) fn plan_with_quorum(&self, roster: &Roster) -> Plan {
+        self.refuse_too_few(roster, "", |_| true)
+            .or_else(|| self.correct_settings())
+            // This rule comes before the wait for the last change to finish, because a dead member may be blocking that change.
+            .or_else(|| self.remove_useless(roster))
+            .or_else(|| {
+                self.refuse_too_few(roster, " alive", |voter| {
+                    self.observed.health(voter) != Health::Down
+                })
+            })
+            .or_else(|| self.repair_copies(roster))
+            .or_else(|| roster.lagging_journals.values().next().cloned().map(Plan::Wait))
+            .or_else(|| self.discard_leftover(roster))
+            .or_else(|| self.advance_learner(roster))
+            .or_else(|| self.remove_surplus(roster))
+            .or_else(|| self.add_missing(roster))
+            .or_else(|| self.wait_for_voters(roster, None))
+            .or_else(|| self.wait_for_hosts())
+            .or_else(|| self.roll_out_settings())
+            .or_else(|| self.wait_for_strays(roster))
+            .unwrap_or(Plan::Settled)
+    }
+
+    /// Refuses a file that keeps fewer than half of the voters. The limit is half, not a majority, so that two voters can shrink to one,
+    /// and so that the file may change while there is temporarily a fourth voter.
+    fn refuse_too_few(
+        &self,
+        roster: &Roster,
+        state: &str,
+        is_counted: impl Fn(&Member) -> bool,
+    ) -> Option<Plan> {
+        let (listed, dropped): (Vec<_>, Vec<_>) = roster
+            .voters()
+            .partition(|voter| self.file.entry(voter).is_some());
+        let (kept, voter_count) = (
+            listed.into_iter().filter(|voter| is_counted(voter)).count(),
+            roster.voters().count(),
+        );
+        let dropped: Vec<_> = dropped.iter().map(|voter| voter.peer.to_string()).collect();
+        (2 * kept < voter_count && !dropped.is_empty()).then(|| {
+            Plan::Refuse(format!(
+                "it drops or moves {}, and keeps only {kept} of the {voter_count} voters{state}: keep at least half, and change the rest afterwards",
+                dropped.join(", ")
+            ))
+        })
+    }
+
+    /// Removes a member that contributes nothing to the quorum.
+    ///
+    /// A dead voter is removed before its successor is added. With one of three voters dead, the quorum needs both live voters, with or
+    /// without the removal. But if the successor became a fourth voter and then failed, only two of four voters would be alive, which is no
+    /// quorum.
+    fn remove_useless(&self, roster: &Roster) -> Option<Plan> {
+        roster.members.iter().find_map(|member| {
+            // If a restart may still bring the voter back, keep it until its successor is a voter.
+            let outage = self.memory.down_outages.get(&member.peer.address);
+            let is_down = self.observed.health(member) == Health::Down
+                && outage.is_none_or(|outage| outage.duration_with_quorum >= self.file.hung_after);
+            let why = match self.file.entry(member) {
+                _ if self.observed.has_lost_its_data(member) => "it has lost its data".to_owned(),
+                None if is_down || !member.is_voter => unlisted_reason(member),
+                Some(listed)
+                    if self.observed.reachable_host(listed).is_some() && self.is_overdue(&listed.address) =>
+                {
+                    format!("it has been down for {}", duration_shown(self.file.replace_after))
+                }
+                _ => return None,
+            };
+            let others = || roster.voters().filter(|voter| voter.peer != member.peer);
+            let healthy_voters = others().filter(|voter| self.observed.health(voter) == Health::Healthy);
+            (2 * healthy_voters.count() > others().count())
+                .then(|| change(Change::Remove(member.peer.clone()), why))
+        })
+    }
+
+    fn advance_learner(&self, roster: &Roster) -> Option<Plan> {
+        let learner = roster.members.iter().find(|member| !member.is_voter)?;
+        let step = self
+            .file
+            .entry(learner)
+            .and_then(|listed| match learner.peer.name {
+                None => self.start_learner(roster, listed),
+                Some(_) => self.promote(listed, learner),
+            });
+        Some(step.unwrap_or_else(|| self.wait_for_member(learner)))
+    }
+
+    /// Starts a learner of etcd, whose flags must name exactly the current members.
+    fn start_learner(&self, roster: &Roster, listed: &ListedMember) -> Option<Plan> {
+        if listed.host.is_none() {
+            return Some(Plan::Wait(format!(
+                "{} is a learner without a host: start it with --initial-cluster-state=existing",
+                listed.name
+            )));
+        }
+        let (host, workload) = (
+            self.observed.reachable_host(listed)?,
+            flags::joining_workload(listed, roster),
+        );
+        match self.observed.process(listed) {
+            Some(process) if process.has_ended() && !flags::is_sealed(&process.workload) => {
+                configure(process, workload)
+            }
+            None if !self
+                .observed
+                .processes
+                .iter()
+                .any(|process| process.obstructs(listed)) =>
+            {
+                Some(host_step(
+                    HostAction::Start,
+                    host,
+                    workload,
+                    "it is a learner that has never run",
+                ))
+            }
+            _ => None,
+        }
+    }
+
+    fn promote(&self, listed: &ListedMember, learner: &Member) -> Option<Plan> {
+        if self.observed.health(learner) != Health::Healthy {
+            return None;
+        }
+        // Only the host can confirm that the learner is sealed, which means that it can't start without its data. Apply new settings now,
+        // because restarting a learner does not affect the quorum.
+        let update = match listed.host {
+            Some(_) => self.update(listed, self.observed.process(listed)?),
+            None => None,
+        };
+        update.or_else(|| Some(change(Change::Promote(learner.peer.clone()), "it has caught up")))
+    }
+
+    /// Removes a working voter once its successor votes.
+    fn remove_surplus(&self, roster: &Roster) -> Option<Plan> {
+        let unlisted_voters = roster.voters().filter(|voter| self.file.entry(voter).is_none());
+        let voter = unlisted_voters.min_by_key(|voter| self.observed.health(voter) == Health::Healthy)?;
+        (roster.voters().count() > self.file.members.len()
+            && self.wait_for_voters(roster, Some(voter)).is_none())
+        .then(|| change(Change::Remove(voter.peer.clone()), unlisted_reason(voter)))
+    }
+
+    fn add_missing(&self, roster: &Roster) -> Option<Plan> {
+        let missing = self
+            .file
+            .members
+            .iter()
+            .filter(|listed| !roster.members.iter().any(|member| listed.describes(member)));
+        let (free, obstructed): (Vec<_>, Vec<_>) =
+            missing.partition(|listed| self.blocking_member(roster, listed).is_none());
+        // Some new members can be added only after an old member is removed. Add all other new members first, so that the cluster never
+        // lacks more than one voter.
+        let next = if free.is_empty() { obstructed } else { free };
+        next.into_iter()
+            .map(|listed| self.add(roster, listed))
+            .min_by_key(|plan| (matches!(plan, Plan::Wait(_)), self.is_postponed(plan)))
+    }
+
+    /// Returns the member that must be removed before `listed` can be added.
+    fn blocking_member<'r>(&self, roster: &'r Roster, listed: &ListedMember) -> Option<&'r Member> {
+        let leaving = || {
+            roster
+                .members
+                .iter()
+                .filter(|member| self.file.entry(member).is_none())
+        };
+        let obstructs = |member: &&Member| {
+            listed.uses_address(&member.peer.address)
+                || self
+                    .observed
+                    .process_of(member)
+                    .is_some_and(|process| process.obstructs(listed))
+        };
+        leaving()
+            .find(obstructs)
+            .or_else(|| leaving().next().filter(|_| roster.members.len() >= MEMBERS_MAX))
+    }
+
+    fn add(&self, roster: &Roster, listed: &ListedMember) -> Plan {
+        let (observed, name) = (self.observed, &listed.name);
+        if let Some(wait) = self.wait_for_host(listed) {
+            return wait;
+        }
+        if let Some(old) = self.blocking_member(roster, listed) {
+            let why = format!("{}, and {name} needs its place", unlisted_reason(old));
+            return self
+                .wait_for_voters(roster, Some(old))
+                .unwrap_or_else(|| change(Change::Remove(old.peer.clone()), why));
+        }
+        let is_in_the_way = |p: &&Process| {
+            p.obstructs(listed) || (observed.service == Service::Etcd && p.matches_entry(listed))
+        };
+        if let Some(process) = observed.processes.iter().find(is_in_the_way) {
+            return Plan::Wait(format!("{process} still has the place of the new {name}"));
+        }
+        let why = "it is listed, but not a member";
+        let (prerequisite, id) = match (observed.service, &listed.host) {
+            // etcd refuses a learner unless all voters are connected.
+            (Service::Etcd, _) => (
+                self.wait_for_voters(roster, None)
+                    .or_else(|| self.seal_founder(roster)),
+                None,
+            ),
+            (Service::Journal, Some(host)) if observed.process(listed).is_none() => {
+                return host_step(
+                    HostAction::Start,
+                    host,
+                    flags::workload(observed.service, listed),
+                    why,
+                );
+            }
+            (Service::Journal, _) => (
+                self.wait_for_node(listed),
+                observed
+                    .response_from(&listed.address)
+                    .map(|response| response.id),
+            ),
+        };
+        let (name, address) = (name.clone(), listed.address.clone());
+        prerequisite.unwrap_or_else(|| change(Change::Add { name, address, id }, why))
+    }
+
+    /// Seals the first member of etcd. No second member is added until the first member's host confirms the seal.
+    fn seal_founder(&self, roster: &Roster) -> Option<Plan> {
+        let [founder] = &roster.members[..] else {
+            return None;
+        };
+        self.wait_for_host(self.file.entry(founder)?)
+            .or_else(|| seal(self.observed.process_of(founder)?))
+    }
+
+    pub(super) fn wait_for_voters(&self, roster: &Roster, except: Option<&Member>) -> Option<Plan> {
+        let mut voters = roster
+            .voters()
+            .filter(|voter| except.is_none_or(|except| except.peer != voter.peer));
+        voters
+            .find(|voter| self.observed.health(voter) != Health::Healthy)
+            .map(|voter| self.wait_for_member(voter))
+    }
+
+    fn wait_for_member(&self, member: &Member) -> Plan {
+        let host_wait = self
+            .file
+            .entry(member)
+            .and_then(|listed| self.wait_for_host(listed));
+        let peer = &member.peer;
+        host_wait.unwrap_or_else(|| {
+            Plan::Wait(format!(
+                "{peer} is not well: {}",
+                self.observed.failure_reason(&peer.address)
+            ))
+        })
+    }
+
+    fn wait_for_host(&self, listed: &ListedMember) -> Option<Plan> {
+        let host = listed
+            .host
+            .as_ref()
+            .filter(|_| self.observed.reachable_host(listed).is_none())?;
+        Some(Plan::Wait(format!(
+            "{host} is silent: if it is gone for good, give {} another host",
+            listed.name
+        )))
+    }
+
+    /// Waits until the hosts run the members.
+    fn wait_for_hosts(&self) -> Option<Plan> {
+        self.file.members.iter().find_map(|listed| {
+            let host = listed
+                .host
+                .as_ref()
+                .filter(|_| self.observed.process(listed).is_none())?;
+            let why = format!(
+                "{} works, but {host} does not run it: stop it, and it is replaced",
+                listed.name
+            );
+            self.wait_for_host(listed).or(Some(Plan::Wait(why)))
+        })
+    }
+
+    /// Waits until the hosts run no process that is not a member.
+    fn wait_for_strays(&self, roster: &Roster) -> Option<Plan> {
+        let is_member = |process| {
+            roster
+                .members
+                .iter()
+                .any(|member| self.observed.may_run(process, member))
+        };
+        let stray = self
+            .observed
+            .processes
+            .iter()
+            .find(|process| !is_member(process))?;
+        Some(Plan::Wait(match self.discard(roster, stray) {
+            _ if stray.removing => format!("{stray} is being discarded"),
+            Some(_) => format!("{stray} is no member, but its host has failed to discard it"),
+            None => format!("{stray} is no member, but may have the data of another cluster"),
+        }))
+    }
+}
+
+fn change(change: Change, why: impl Into<String>) -> Plan {
+    plan_step(Request::Change(change), why)
+}
+
+fn unlisted_reason(member: &Member) -> String {
+    format!("the file does not list it at {}", member.peer.address)
+}

@@ -1,0 +1,18 @@
+//! What the operator asks a *site* to run, and what the site reports. A site is one host with its agent, or one Kubernetes cluster.
+//!
+//! This crate knows neither how a site runs a workload nor why the operator wants one.
+
+mod fleet;
+mod poller;
+mod site;
+mod spec;
+mod toml_file;
+
+mod compat;
+pub use compat::*;
+
+pub use fleet::{Fleet, PollResult, PollResults};
+pub use poller::{ANSWER_LIFE, Poller};
+pub use site::{Action, Container, Deployed, Site, Status, Token};
+pub use spec::{Address, Cell, Etcd, Kind, Node, Server, Settings, Workload, check_name, master_key};
+pub use toml_file::from_toml;

@@ -1,0 +1,120 @@
+//! Accepts RESP clients and serves them over proven server connections.
+//!
+//! During a session, clients are served up to a limit. A client that connects between two sessions waits without a reply, up to the release
+//! deadline. A client gets only bytes that the session's hold has released, except for the refusal of the connection itself. This module
+//! must not know the journal.
+//!
+//! Clients connect at [`listeners`], `thread_choice` gives each a thread, and `route` finds the task that serves it.
+//!
+//! Most clients share a server connection ([`crate::forward::shared`]). A client whose command needs a dedicated connection gets one (`dedicated_permits`), and keeps it
+//! while its `client_state` last. While a script keeps the server busy, `while_busy` serves the clients that need one.
+//!
+//! A dedicated connection has these parts, in data-path order:
+//!
+//! - `permit` decides when the client is read.
+//! - [`crate::inspect`] judges commands, with the help of `wait` and `protected_connections`.
+//! - [`crate::forward::dedicated::requests`] forwards them.
+//! - [`crate::forward::dedicated::replies`] holds the replies, and `monitor` hides the proxy's own commands in them.
+//! - `connection` moves the bytes.
+
+pub(crate) mod client_count;
+pub mod client_limit;
+pub(crate) mod incoming;
+pub mod listeners;
+pub(crate) mod proxy_protocol;
+mod route;
+pub(crate) mod thread_choice;
+pub(crate) mod thread_state;
+
+pub use thread_state::Options;
+
+use crate::forward::shared::run_workers;
+use crate::session::Session;
+use crate::standby::serving_cell::WriterLocation;
+use client_limit::ClientLimit;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use redoubt_env::net::Listener;
+use redoubt_env::{Env, Task};
+use redoubt_security::PacedLog;
+use redoubt_types::limits::ACCEPT_PAUSE;
+use route::serve_client;
+use std::pin::pin;
+use std::sync::Arc;
+use thread_choice::ThreadLoads;
+use thread_state::{ThreadContext, drain_requested};
+use tokio::sync::{Semaphore, watch};
+
+/// Accepts as many clients as `client_limit` allows, and serves each under the session in `serving`. Dropping the future drops every connection.
+///
+/// Once `draining` is true, it accepts no more clients. Connected clients get the replies to their commands so far, and are closed. The
+/// future is then ready.
+pub async fn serve(
+    mut listener: Box<dyn Listener>,
+    (serving, writer_location): (
+        watch::Receiver<Option<Arc<Session>>>,
+        watch::Receiver<WriterLocation>,
+    ),
+    options: Options,
+    client_limit: ClientLimit,
+    env: Env,
+    draining: watch::Receiver<bool>,
+) {
+    let nonce = u128::from_le_bytes(env.random_bytes());
+    let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
+    let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
+    let log = Arc::new(PacedLog::new(&env));
+    let (mut threads, mut worker_tasks) = (Vec::new(), Vec::new());
+    for thread in 0..env.threads() {
+        let common = Arc::new(ThreadContext {
+            serving: serving.clone(),
+            whereabouts: writer_location.clone(),
+            options: options.clone(),
+            draining: draining.clone(),
+            marker_prefix: Arc::clone(&marker_prefix),
+            introductions: crate::standby::relay::Introductions::new(
+                writer_location.borrow().own_holder(),
+                &options.journal,
+            ),
+            worker_sender: watch::Sender::new(None),
+            dedicated_permits: Arc::clone(&dedicated_permits),
+            log: Arc::clone(&log),
+            env: env.clone(),
+        });
+        if options.shared {
+            worker_tasks.push(env.spawn_on(thread, run_workers(Arc::clone(&common))));
+        }
+        threads.push(common);
+    }
+    let thread_loads = ThreadLoads::new(threads.len(), options.clients_per_thread);
+    let mut clients: FuturesUnordered<Task<()>> = FuturesUnordered::new();
+    let mut stops = pin!(drain_requested(&threads[0]));
+    loop {
+        tokio::select! {
+            // Remove finished clients first, so that they don't count against the next one.
+            biased;
+            Some(_) = clients.next() => {}
+            () = &mut stops => break,
+            accepted = listener.accept() => match accepted {
+                Ok((conn, peer)) => {
+                    let thread_slot = thread_loads.assign();
+                    let thread = thread_slot.thread();
+                    if let Some(permit) = client_limit.try_admit(thread_slot) {
+                        let arrival = IncomingClient::new(conn, peer, permit);
+                        clients.push(env.spawn_on(thread, serve_client(Arc::clone(&threads[thread]), arrival)));
+                    } else {
+                        log.warn(format!("a client was refused: {} are connected (--clients-max)", client_limit.taken()));
+                        reject_client(&env, conn, TOO_MANY_CLIENTS).await;
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "no client connection can be accepted");
+                    env.sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+    // The operating system now refuses new clients, and they go elsewhere.
+    drop(listener);
+    client_limit.wait_until_empty().await;
+}

@@ -1,0 +1,45 @@
+//! A client on its way to the task that serves it, and the refusal of a client that can't be served.
+
+use super::client_limit::ClientPermit;
+use crate::forward::resp_version::Protocol;
+use crate::forward::shared::ClientNames;
+use bytes::BytesMut;
+use redoubt_env::Env;
+use redoubt_env::net::Conn;
+use redoubt_types::limits::CLIENT_LINGER;
+use tokio::io::AsyncWriteExt;
+
+/// The error for a client beyond the limit. It is the same as in Redis.
+pub(crate) const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
+/// A client that is new, or returns from a dedicated connection.
+pub(crate) struct IncomingClient {
+    pub(crate) conn: Box<dyn Conn>,
+    /// The client's address.
+    pub(crate) peer: String,
+    /// The bytes that were read from the client and not forwarded.
+    pub(crate) input: BytesMut,
+    pub(crate) names: ClientNames,
+    pub(crate) protocol: Protocol,
+    pub(crate) permit: ClientPermit,
+}
+
+impl IncomingClient {
+    pub(crate) fn new(conn: Box<dyn Conn>, peer: String, permit: ClientPermit) -> Self {
+        IncomingClient {
+            conn,
+            peer,
+            input: BytesMut::new(),
+            names: ClientNames::default(),
+            protocol: Protocol::default(),
+            permit,
+        }
+    }
+}
+
+/// Sends a client the error that says why it is not served. None of its commands was forwarded.
+pub(crate) async fn reject_client(env: &Env, mut conn: Box<dyn Conn>, error: &str) {
+    let line = format!("-{error}\r\n");
+    // The line fits any socket's buffer. Don't wait long for a client that does not accept even this line.
+    let _ = env.timeout(CLIENT_LINGER, conn.write_all(line.as_bytes())).await;
+}

@@ -1,0 +1,93 @@
+//! Opens the ports for clients: plain, TLS, behind a load balancer, or through another cell.
+
+use super::proxy_protocol::read_header;
+use crate::config::Config;
+use crate::standby::peer_tls::PeerPort;
+use redoubt_env::Env;
+use redoubt_env::net::tls::TlsServer;
+use redoubt_env::net::{Listener, Listeners, Prepare, Prepared};
+use redoubt_security::{PacedLog, PortRoles, Role};
+use redoubt_types::JournalName;
+use std::io;
+
+/// Listens at the addresses in `config`, with the certificate in `tls` on the TLS port. The returned listener yields clients that are ready
+/// for their first command.
+///
+/// # Errors
+/// When a port can't be set up. The error comes with the port's address.
+pub async fn listen(
+    config: &Config,
+    tls: Option<&TlsServer>,
+    peer_port: Option<&PeerPort>,
+    env: &Env,
+) -> Result<Box<dyn Listener>, (String, io::Error)> {
+    let plain = config.listens_plainly().then_some((&config.listen, None));
+    let secure = config
+        .tls_listen
+        .as_ref()
+        .zip(tls)
+        .map(|(at, tls)| (at, Some(tls)));
+    let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
+    for (at, tls) in plain.into_iter().chain(secure) {
+        let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
+        tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
+        let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role);
+        let roles = roles.map_err(|e| (at.clone(), e))?;
+        listeners.push(
+            match prepare(
+                env,
+                config.proxy_protocol,
+                // A client of this port can write.
+                tls.map(|tls| (tls.clone(), roles, Role::Writer)),
+                config.journal.clone(),
+            ) {
+                Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
+                None => listener,
+            },
+        );
+    }
+    if let Some(port) = peer_port {
+        let at = &port.address;
+        let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
+        tracing::info!(
+            address = listener.local_addr(),
+            "takes the clients of other cells over TLS"
+        );
+        listeners.push(Box::new(Prepared::new(env.clone(), listener, port.prepare())));
+    }
+    Ok(Box::new(Listeners::new(listeners)))
+}
+
+/// Returns the steps that precede a connection's first command, if there are any: the load balancer's PROXY header, and then the TLS
+/// handshake.
+pub(crate) fn prepare(
+    env: &Env,
+    expects_proxy_header: bool,
+    tls: Option<(TlsServer, PortRoles, Role)>,
+    journal: JournalName,
+) -> Option<Prepare> {
+    if !expects_proxy_header && tls.is_none() {
+        return None;
+    }
+    let log = PacedLog::new(env);
+    Some(Box::new(move |mut conn, mut peer| {
+        let (tls, journal, log) = (tls.clone(), journal.clone(), log.clone());
+        Box::pin(async move {
+            if expects_proxy_header && let Some(client) = read_header(&mut conn).await? {
+                peer = client.to_string();
+            }
+            let conn = match tls {
+                Some((tls, roles, needed)) => {
+                    let refused = |error: &_| log.refused_handshake(&peer, error);
+                    let (conn, certificate) = tls.accept_known(conn).await.inspect_err(refused)?;
+                    roles
+                        .check(certificate.as_deref(), needed, journal.as_str())
+                        .inspect_err(refused)?;
+                    conn
+                }
+                None => conn,
+            };
+            Ok((conn, peer))
+        })
+    }))
+}

@@ -1,0 +1,112 @@
+//! Routes an accepted client to this thread's worker, to a dedicated connection, or to the cell that serves.
+
+use super::incoming::IncomingClient;
+use super::thread_state::{ThreadContext, drain_requested, other_serving_cell, wait_for_session};
+use crate::forward::dedicated::serve_dedicated_only;
+use crate::standby::relay;
+use crate::standby::serving_cell::ServingCell;
+use std::sync::Arc;
+
+/// Serves a client here, or forwards it to the serving cell.
+pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: IncomingClient) {
+    tokio::select! {
+        biased; // what has arrived is still answered
+        heard = relay::confirm_introduction(&common, &mut arrival) => if heard.is_none() { return },
+        () = drain_requested(&common) => return,
+    }
+    let mut until = common.env.now().plus(common.options.release_deadline);
+    let mut has_first_bytes = false;
+    loop {
+        let left = until.since(common.env.now());
+        let serving_location = match common.env.timeout(left, serving_location(&common)).await {
+            // The deadline also applies when the serving cell is known but unreachable.
+            Ok(_) if left.is_zero() => break,
+            Ok(Some(serving_location)) => serving_location,
+            Ok(None) => return,
+            Err(_) => break,
+        };
+        let Some(other_serving_cell) = serving_location else {
+            match serve_here(&common, arrival).await {
+                Some(returned) => arrival = returned,
+                None => return,
+            }
+            continue;
+        };
+        if !has_first_bytes {
+            let mut serving = common.serving.clone();
+            has_first_bytes = tokio::select! {
+                biased;
+                heard = relay::read_first_bytes(&common, &mut arrival) => match heard {
+                    Some(()) => true,
+                    None => return,
+                },
+                // The client may be silent for long, and this cell may serve by then.
+                _ = wait_for_session(&mut serving) => false,
+                () = drain_requested(&common) => return,
+            };
+            until = common.env.now().plus(common.options.release_deadline);
+            continue;
+        }
+        match relay::relay_client(&common, arrival, &other_serving_cell).await {
+            relay::RelayOutcome::Ended => return,
+            relay::RelayOutcome::NotRelayed(returned) => arrival = returned,
+        }
+    }
+    tracing::debug!(arrival.peer, "nothing was served up to the deadline");
+}
+
+/// Waits until some cell serves. Returns `Some(None)` for this cell, and `None` if the proxy must stop.
+async fn serving_location(common: &ThreadContext) -> Option<Option<ServingCell>> {
+    let mut serving = common.serving.clone();
+    tokio::select! {
+        biased;
+        _ = wait_for_session(&mut serving) => Some(None),
+        other_serving_cell = other_serving_cell(common) => Some(Some(other_serving_cell)),
+        () = drain_requested(common) => None,
+    }
+}
+
+/// Serves a client under this cell's session. Returns the client if another cell serves by now.
+async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<IncomingClient> {
+    if !common.options.shared {
+        return serve_dedicated_only(common, arrival).await;
+    }
+    let patience = common.options.release_deadline;
+    let peer = arrival.peer.clone();
+    let sent = common
+        .env
+        .timeout(patience, send_to_worker(common, arrival))
+        .await;
+    sent.unwrap_or_else(|_| {
+        tracing::debug!(peer, "nothing was served up to the deadline");
+        None
+    })
+}
+
+/// Passes a client to the current session's worker. A later session's worker may take it too, since none of its bytes were forwarded yet.
+/// Returns the client if another cell serves by now.
+async fn send_to_worker(common: &ThreadContext, mut arrival: IncomingClient) -> Option<IncomingClient> {
+    let mut worker_sender = common.worker_sender.subscribe();
+    loop {
+        let current = tokio::select! {
+            biased;
+            current = worker_sender.wait_for(Option::is_some) => match current {
+                Ok(current) => current.clone(),
+                Err(_) => return None,
+            },
+            _ = other_serving_cell(common) => return Some(arrival),
+            () = drain_requested(common) => return None,
+        };
+        let Some(worker) = current else {
+            continue;
+        };
+        match worker.send(arrival).await {
+            Ok(()) => return None,
+            Err(returned) => arrival = returned.0,
+        }
+        // That worker is gone. Wait until the channel is replaced or removed.
+        if worker_sender.changed().await.is_err() {
+            return None;
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The settings and the state that the client connections of one thread share, and the events that those connections wait for.
+
+use super::incoming::IncomingClient;
+use crate::config::Config;
+use crate::session::Session;
+use crate::standby::peer_tls::PeerPort;
+use crate::standby::relay;
+use crate::standby::serving_cell::{ServingCell, WriterLocation};
+use redoubt_env::Env;
+use redoubt_security::PacedLog;
+use redoubt_types::JournalName;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, mpsc, watch};
+
+/// The delay before draining begins, during which the runtime polls the network.
+const DRAIN_DELAY: Duration = Duration::from_millis(1);
+
+/// The settings for serving clients.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// How long a reply is held, or a new connection waits for a session, before the connection is closed.
+    pub release_deadline: Duration,
+    /// Whether clients share a connection to the server as long as their commands allow it.
+    pub shared: bool,
+    /// The most dedicated connections that shared clients may have.
+    pub own_max: usize,
+    /// How many clients a thread gets before the next thread is used.
+    pub clients_per_thread: usize,
+    /// How long the server may give invalid replies to barriers before the session ends.
+    pub fence_failing_max: Duration,
+    /// Whether a read leaves before a commit if no uncommitted effect can have touched its keys.
+    pub clean_reads: bool,
+    /// Whether connections to cells begin with a header of the PROXY protocol.
+    pub proxy_protocol: bool,
+    /// The TLS port for reaching other cells. With `None` they are reached at their plain port.
+    pub peer_port: Option<PeerPort>,
+    /// The journal whose cells clients may be forwarded to.
+    pub journal: JournalName,
+}
+
+impl From<&Config> for Options {
+    fn from(config: &Config) -> Self {
+        Options {
+            release_deadline: config.release_deadline(),
+            shared: config.shared_upstream,
+            own_max: config.own_max,
+            clients_per_thread: config.clients_per_thread as usize,
+            fence_failing_max: config.release_deadline(),
+            clean_reads: config.clean_reads,
+            proxy_protocol: config.proxy_protocol,
+            peer_port: None,
+            journal: config.journal.clone(),
+        }
+    }
+}
+
+/// The state that the connections of one thread share.
+pub(crate) struct ThreadContext {
+    pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
+    /// Which cell serves, if not this one.
+    pub(crate) whereabouts: watch::Receiver<WriterLocation>,
+    pub(crate) options: Options,
+    /// Whether the proxy is stopping. It then accepts no new clients and no new commands.
+    pub(crate) draining: watch::Receiver<bool>,
+    /// The prefix of every marker, an unknown command that the proxy sends in place of a refused command. It is random per process, so that
+    /// no client can guess it.
+    pub(crate) marker_prefix: Arc<str>,
+    /// The introductions that this cell confirms or sends when a client is forwarded.
+    pub(crate) introductions: relay::Introductions,
+    /// The channel to the current session's worker.
+    pub(crate) worker_sender: watch::Sender<Option<mpsc::Sender<IncomingClient>>>,
+    /// Limits the number of dedicated connections and forwarded clients.
+    pub(crate) dedicated_permits: Arc<Semaphore>,
+    /// The rate-limited log for warnings that any client can cause.
+    pub(crate) log: Arc<PacedLog>,
+    pub(crate) env: Env,
+}
+
+/// Waits until the proxy must stop.
+pub(crate) fn drain_requested(common: &ThreadContext) -> impl Future<Output = ()> + Send + use<> {
+    let (env, mut draining) = (common.env.clone(), common.draining.clone());
+    async move {
+        if draining.wait_for(|drains| *drains).await.is_err() {
+            // The sender is gone, so no request to stop can come.
+            std::future::pending::<()>().await;
+        }
+        // Let the runtime poll the network, so that all bytes that have arrived can be read. A timer fires only after such a poll. Yielding
+        // is not enough, because the caller may poll this future again before the runtime polls the network.
+        env.sleep(DRAIN_DELAY).await;
+    }
+}
+
+/// Waits until the clients of `session` must leave, because the proxy stops or another cell takes over.
+pub(crate) fn leave_requested(
+    common: &ThreadContext,
+    session: &Session,
+) -> impl Future<Output = ()> + Send + use<> {
+    let (env, stops, mut leaving) = (common.env.clone(), drain_requested(common), session.leaving());
+    async move {
+        let leaves = async {
+            if leaving.wait_for(|leaves| *leaves).await.is_err() {
+                std::future::pending::<()>().await;
+            }
+            // Let the runtime poll the network, as in `drain_requested`.
+            env.sleep(DRAIN_DELAY).await;
+        };
+        tokio::select! {
+            biased;
+            () = stops => {}
+            () = leaves => {}
+        }
+    }
+}
+
+/// Waits for an open session. Returns `None` if the proxy must stop first.
+pub(crate) async fn session_before_drain(
+    common: &ThreadContext,
+    serving: &mut watch::Receiver<Option<Arc<Session>>>,
+) -> Option<Arc<Session>> {
+    tokio::select! {
+        // An existing session takes priority over the stop.
+        biased;
+        session = wait_for_session(serving) => session,
+        () = drain_requested(common) => None,
+    }
+}
+
+/// Waits for an open session.
+pub(crate) async fn wait_for_session(
+    serving: &mut watch::Receiver<Option<Arc<Session>>>,
+) -> Option<Arc<Session>> {
+    let current = serving
+        .wait_for(|s| s.as_ref().is_some_and(|s| s.is_open()))
+        .await;
+    current.ok().and_then(|s| s.clone())
+}
+
+/// Waits until another cell serves.
+pub(crate) async fn other_serving_cell(common: &ThreadContext) -> ServingCell {
+    let mut whereabouts = common.whereabouts.clone();
+    let known = whereabouts.wait_for(|known| known.other_serving_cell().is_some());
+    let known = known.await.ok().and_then(|known| known.other_serving_cell());
+    match known {
+        Some(other_serving_cell) => other_serving_cell,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,456 @@
+//! Adoption copies a running server into a new journal, while the server keeps serving.
+//!
+//! The dataset at one offset becomes the journal's first base, and the stream from that offset follows. Adoption uses two connections, so
+//! that neither delays the other. One carries only the RDB ([`snapshot`]). The other carries the stream, which waits on disk ([`spool`])
+//! during the transfer of the base and then goes to the journal ([`follow`]). Clients have no guarantee meanwhile: they write directly to
+//! the server, and a proxy serves no client until the journal holds all the data (H22).
+//!
+//! The adopter holds the writer's epoch and renews its lease. It releases the lease once the journal has caught up. A proxy then acquires
+//! the next epoch and finds the server's replid at the end of the lineage, as it would after its own restart. The journal has no session
+//! record yet. So every proxy knows that the server has writes that exist nowhere else, and a proxy that can't continue with that server
+//! changes no server at all. If no proxy comes, the adopter acquires an epoch again, so that the journal never falls behind the server's
+//! backlog.
+
+mod follow;
+pub(crate) mod snapshot;
+mod spool;
+
+use crate::append::lease::LeaseTerms;
+use crate::append::renewal::LeaseKeeper;
+use crate::capture::link::Target;
+use crate::takeover::server::Server;
+use crate::takeover::server_state::ServerState;
+use crate::upstream::Upstream;
+use follow::Follower;
+use redoubt_client::{
+    ADOPTED, ADOPTING, AppendStart, Client, ClientError, Grant, NoMajority, ReplicaReport, WriterError,
+};
+use redoubt_env::net::BoxFuture;
+use redoubt_env::{Env, Task};
+use redoubt_types::limits::{LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY};
+use redoubt_types::{Base, BaseName, Chain, ClusterId, Db, HolderId, Lineage, Offset, ReplId};
+use snapshot::Snapshot;
+use std::io;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+/// How long the journal may take to respond.
+const JOURNAL_DEADLINE: Duration = Duration::from_secs(10);
+/// How long committing the base may take. The commit involves every node.
+const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
+/// How long to wait for another holder's lease to expire. That holder is a dead proxy or a killed adoption.
+const CLAIM_DEADLINE: Duration = Duration::from_secs(30);
+/// How long a proxy has to claim the released lease before the adopter takes it again. A waiting proxy checks every 3 s.
+const SUCCESSOR_WAIT: Duration = Duration::from_secs(10);
+/// The time between two checks for a successor.
+const CHECK_EVERY: Duration = Duration::from_millis(200);
+/// The time between two reports for `redoubt status`.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+
+/// The settings of one adoption.
+#[derive(Clone, Debug)]
+pub struct Adoption {
+    /// The server's address and credentials.
+    pub upstream: Upstream,
+    /// The directory for the RDB and the spooled stream.
+    pub dir: PathBuf,
+    /// The rate limit for uploading the base to the nodes.
+    pub bytes_per_second_max: Option<NonZeroU64>,
+}
+
+/// Why a server was not adopted. The server keeps serving in every case.
+#[derive(Debug, thiserror::Error)]
+pub enum AdoptError {
+    /// The server does not reply, or its reply is unexpected.
+    #[error("nothing is adopted: {0}")]
+    Server(String),
+    /// The server can't be adopted in its current state.
+    #[error("the server can't be adopted: {0}")]
+    Unfit(String),
+    /// The journal holds another history.
+    #[error(
+        "the journal holds another history already: a server can be adopted only by a journal that nobody has written to"
+    )]
+    Taken,
+    /// An interrupted adoption can't be resumed.
+    #[error(
+        "the journal begins with the dataset of a server that was never served, and that is another one or was started anew since: \
+         bootstrap the journal anew and adopt again; nothing in it was promised to anybody"
+    )]
+    Cut,
+    /// No quorum responds.
+    #[error("the journal's tail can't be confirmed: {0}")]
+    Journal(#[from] ClientError),
+    /// The journal refused a request.
+    #[error("nothing is adopted: {0}")]
+    Refused(#[from] WriterError),
+    /// Another process became the writer.
+    #[error("another writer came in between: {0}")]
+    Fenced(String),
+    /// The server's dataset did not arrive.
+    #[error("the server's dataset did not come: {0}")]
+    Snapshot(String),
+    /// No majority of the nodes accepted the base.
+    #[error(transparent)]
+    NoMajority(#[from] NoMajority),
+    /// A working file can't be written, for example because it exists or the disk is full.
+    #[error("can't keep what the server sends: {0}")]
+    Spool(io::Error),
+    /// The stream can't be resumed where it was cut.
+    #[error(
+        "the server's stream was lost: {0}; bootstrap the journal anew and adopt again: nothing in it was promised to anybody"
+    )]
+    Lost(String),
+}
+
+/// The proxy that serves the adopted server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Adopted {
+    /// The proxy's name.
+    pub by: String,
+    /// The offset at which its session began.
+    pub at: Offset,
+}
+
+/// The progress that the reporting task sends to `redoubt status`.
+#[derive(Clone, Copy, Debug)]
+struct AdoptProgress {
+    sent: Offset,
+    committed: Offset,
+    has_base: bool,
+}
+
+struct Adopter<'a> {
+    env: &'a Env,
+    client: &'a Client,
+    adoption: &'a Adoption,
+    /// The journal's id.
+    cluster: ClusterId,
+    holder: HolderId,
+    server_state: ServerState,
+    status: Arc<Mutex<AdoptProgress>>,
+    progress: &'a (dyn Fn(String) + Send + Sync),
+}
+
+/// Makes the server's dataset the journal's first base, and follows its stream until a proxy serves it. Resumes an interrupted adoption.
+///
+/// # Errors
+/// When the server, the journal or the working directory prevents the adoption. [`AdoptError`] lists the cases.
+pub fn adopt<'a>(
+    env: &'a Env,
+    client: &'a Client,
+    adoption: &'a Adoption,
+    progress: &'a (dyn Fn(String) + Send + Sync),
+) -> BoxFuture<'a, Result<Adopted, AdoptError>> {
+    // With a boxed future, the code is compiled in this crate instead of in each calling program.
+    Box::pin(adopt_unboxed(env, client, adoption, progress))
+}
+
+async fn adopt_unboxed(
+    env: &Env,
+    client: &Client,
+    adoption: &Adoption,
+    progress: &(dyn Fn(String) + Send + Sync),
+) -> Result<Adopted, AdoptError> {
+    let server_error = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
+    let mut server = Server::new(env.clone(), adoption.upstream.clone(), "");
+    let server_state = server.inspect().await.map_err(|e| server_error(&e))?;
+    if let Some(why) = server_state.unsupported() {
+        return Err(AdoptError::Unfit(why));
+    }
+    if !server_state.is_master() {
+        return Err(AdoptError::Unfit(format!(
+            "it is {server_state}; adopt its master"
+        )));
+    }
+    let journal = client.describe(JOURNAL_DEADLINE).await?;
+    let is_resumed = match journal.writer.session {
+        // Repeating a finished adoption succeeds.
+        Some(session) if session.run_id == server_state.server.run_id => {
+            return Ok(Adopted {
+                by: journal.writer.holder_name,
+                at: session.at,
+            });
+        }
+        Some(_) => return Err(AdoptError::Taken),
+        None => resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?,
+    };
+    // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
+    server.keep_backlog().await.map_err(|e| server_error(&e))?;
+    let status = AdoptProgress {
+        sent: server_state.replication.offset,
+        committed: journal.position.tail,
+        has_base: is_resumed,
+    };
+    let adopter = Adopter {
+        env,
+        client,
+        adoption,
+        cluster: journal.cluster,
+        holder: holder(env),
+        server_state,
+        status: Arc::new(Mutex::new(status)),
+        progress,
+    };
+    let _reporter = adopter.spawn_status_reporter();
+    let (grant, keeper) = adopter.acquire_lease().await?;
+    // Check again: another adoption may have finished since `describe` returned.
+    if grant.session.is_some() {
+        return Err(AdoptError::Fenced(
+            "and has served already; run this once more".to_owned(),
+        ));
+    }
+    let (follower, chain) = if resumes_adoption(&adopter.server_state, &grant.lineage, grant.position.tail)? {
+        adopter.report_progress("going on from where an adoption was cut short".to_owned());
+        let (replid, at) = (adopter.server_state.replication.replid, grant.position);
+        (adopter.attach(replid, at.tail, at.db).await?, at.tail_chain)
+    } else {
+        adopter.copy_dataset(&mut server, &grant).await?
+    };
+    let adopted = adopter.hand_over(follower, grant, keeper, chain).await?;
+    adopter.fresh_file_path("stream")?;
+    Ok(adopted)
+}
+
+/// Whether this run resumes an adoption of the server (true) or begins one. The journal must have no session.
+fn resumes_adoption(server_state: &ServerState, lineage: &Lineage, tail: Offset) -> Result<bool, AdoptError> {
+    match lineage.last().replid == server_state.replication.replid {
+        true => Ok(true),
+        false if tail == Offset::ZERO => Ok(false),
+        false => Err(AdoptError::Cut),
+    }
+}
+
+fn holder(env: &Env) -> HolderId {
+    loop {
+        if let Some(holder) = HolderId::new(env.random_nonzero()) {
+            return holder;
+        }
+    }
+}
+
+impl Adopter<'_> {
+    fn report_progress(&self, text: String) {
+        (self.progress)(text);
+    }
+
+    fn status(&self, change: impl FnOnce(&mut AdoptProgress)) {
+        change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Becomes the writer. Waits for an abandoned lease to expire first.
+    async fn acquire_lease(&self) -> Result<(Grant, LeaseKeeper), AdoptError> {
+        let name = format!("adopting {}", self.adoption.upstream);
+        let until = self.env.now().plus(CLAIM_DEADLINE);
+        let grant = loop {
+            match self
+                .client
+                .acquire(self.holder, &name, LEASE, JOURNAL_DEADLINE)
+                .await
+            {
+                Ok(grant) => break grant,
+                Err(WriterError::LeaseHeld { retry_after, .. }) if self.env.now() < until => {
+                    self.env.sleep(retry_after.max(CHECK_EVERY)).await;
+                }
+                Err(WriterError::LeaseRenewed) if self.env.now() < until => {}
+                Err(e) => return Err(e.into()),
+            }
+        };
+        let terms = LeaseTerms {
+            duration: LEASE,
+            margin: LEASE_MARGIN,
+            renew_every: LEASE_RENEW_EVERY,
+        };
+        let keeper = LeaseKeeper::start(
+            self.env,
+            self.client.clone(),
+            grant.epoch,
+            self.holder,
+            terms,
+            grant.sent_at,
+        );
+        Ok((grant, keeper))
+    }
+
+    async fn attach(&self, replid: ReplId, from: Offset, db: Db) -> Result<Follower, AdoptError> {
+        let target = Target {
+            upstream: self.adoption.upstream.clone(),
+            run_id: self.server_state.server.run_id,
+            under: replid,
+            from,
+            listening_port: 0,
+        };
+        Follower::attach(self.env, target, db, &self.fresh_file_path("stream")?).await
+    }
+
+    /// Returns the path of a working file, after removing any file that a killed adoption left there. Each journal has its own names, since
+    /// adoptions may share a directory.
+    fn fresh_file_path(&self, suffix: &str) -> Result<PathBuf, AdoptError> {
+        let path = self
+            .adoption
+            .dir
+            .join(format!("redoubt-adopt.{}.{suffix}", self.cluster));
+        match self.env.files().remove(&path) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(AdoptError::Spool(e)),
+            _ => Ok(path),
+        }
+    }
+
+    /// Makes the server's dataset the first base of an empty journal, and spools the stream meanwhile.
+    async fn copy_dataset(
+        &self,
+        server: &mut Server,
+        grant: &Grant,
+    ) -> Result<(Follower, Chain), AdoptError> {
+        let server_error = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
+        let info = &self.server_state.server;
+        let request_snapshot = || Snapshot::request(self.env, &self.adoption.upstream, info.run_id);
+        let mut snapshot = request_snapshot().await?;
+        if snapshot.at == Offset::ZERO {
+            // The server never had a replica, so it only now begins to count its offset. In a journal, offset 0 means that nothing was
+            // written.
+            server.write_no_op().await.map_err(|e| server_error(&e))?;
+            snapshot = request_snapshot().await?;
+        }
+        let (replid, at) = (snapshot.replid, snapshot.at);
+        // Attach before the RDB arrives, so that no write is missed however long the transfer takes.
+        let mut follower = self.attach(replid, at, Db::default()).await?;
+        let base = follower.spool_until(self.commit_base(snapshot, grant)).await??;
+        self.status(|status| status.has_base = true);
+        Ok((follower, base.chain))
+    }
+
+    /// Receives the RDB of `snapshot` and commits it as the journal's first base.
+    async fn commit_base(&self, snapshot: Snapshot, grant: &Grant) -> Result<Base, AdoptError> {
+        let (replid, at, captured) = (snapshot.replid, snapshot.at, self.env.wall());
+        let path = self.fresh_file_path("rdb")?;
+        let (summary, checksum) = snapshot
+            .write_to(&path, |bytes| {
+                self.report_progress(format!("{bytes} bytes of the server's dataset have come"))
+            })
+            .await?;
+        let base = Base {
+            name: BaseName { at, checksum },
+            replid,
+            chain: Chain::behind_adopted(checksum),
+            groups: 0,
+            db: summary.stream_db.unwrap_or_default(),
+            captured,
+            bytes: summary.bytes,
+            rdb_version: summary.version,
+            server: summary.server.unwrap_or_default(),
+            keys: summary.keys,
+            digest: u128::from_be_bytes(summary.digest.to_bytes()),
+        };
+        let rate = self.adoption.bytes_per_second_max;
+        self.client
+            .upload_base(&base, &path, rate, |text| self.report_progress(text))
+            .await?;
+        self.client
+            .adopt_base(&base, grant.epoch, COMMIT_DEADLINE)
+            .await?;
+        self.fresh_file_path("rdb")?;
+        Ok(base)
+    }
+
+    /// Keeps the journal up to date with the server until a proxy takes over.
+    async fn hand_over(
+        &self,
+        mut follower: Follower,
+        mut grant: Grant,
+        mut keeper: LeaseKeeper,
+        mut chain: Chain,
+    ) -> Result<Adopted, AdoptError> {
+        loop {
+            let start = AppendStart {
+                epoch: grant.epoch,
+                replid: follower.replid(),
+                start: follower.committed(),
+                chain,
+            };
+            let mut appender = self.client.appender(start);
+            let mut on_progress = |committed: Offset, sent: Offset| {
+                self.status(|status| (status.committed, status.sent) = (committed, sent));
+                let behind = sent.since(committed).unwrap_or(0);
+                self.report_progress(format!("the journal is {behind} bytes behind the server"));
+            };
+            follower
+                .catch_up_journal(&mut appender, &keeper, &mut on_progress)
+                .await?;
+            drop((appender, keeper));
+            self.client
+                .release(grant.epoch, self.holder, JOURNAL_DEADLINE)
+                .await?;
+            self.report_progress(
+                "the journal is level with the server; a proxy in front of it can serve now".to_owned(),
+            );
+            if let Some(adopted) = follower.spool_until(self.wait_for_successor()).await? {
+                return Ok(adopted);
+            }
+            (grant, keeper) = match follower.spool_until(self.acquire_lease()).await? {
+                Ok(claimed) => claimed,
+                // A proxy may have taken the lease at that moment.
+                Err(e) => return self.serving_proxy().await.ok_or(e),
+            };
+            chain = grant.position.tail_chain;
+            if grant.position.tail != follower.committed() {
+                return Err(AdoptError::Fenced(
+                    "and is gone again; run this once more".to_owned(),
+                ));
+            }
+        }
+    }
+
+    /// Waits a limited time for a proxy to serve.
+    async fn wait_for_successor(&self) -> Option<Adopted> {
+        let until = self.env.now().plus(SUCCESSOR_WAIT);
+        while self.env.now() < until {
+            let serving_proxy = self.serving_proxy().await;
+            if serving_proxy.is_some() {
+                return serving_proxy;
+            }
+            self.env.sleep(CHECK_EVERY).await;
+        }
+        None
+    }
+
+    /// Returns the proxy that has served, if any. The journal had no session before, so any session belongs to this server.
+    async fn serving_proxy(&self) -> Option<Adopted> {
+        let journal = self.client.describe(JOURNAL_DEADLINE).await.ok()?;
+        let session = journal.writer.session?;
+        Some(Adopted {
+            by: journal.writer.holder_name,
+            at: session.at,
+        })
+    }
+
+    /// Reports the progress to the nodes until the returned task is dropped.
+    fn spawn_status_reporter(&self) -> Task<()> {
+        let (env, client, status) = (self.env.clone(), self.client.clone(), self.status.clone());
+        let (address, replid) = (
+            self.adoption.upstream.address().to_owned(),
+            self.server_state.replication.replid,
+        );
+        self.env.spawn(async move {
+            loop {
+                let AdoptProgress {
+                    sent,
+                    committed,
+                    has_base,
+                } = *status.lock().unwrap_or_else(PoisonError::into_inner);
+                let report = ReplicaReport {
+                    address: address.clone(),
+                    acked: committed,
+                    sent,
+                    replid,
+                    state: if has_base { ADOPTED } else { ADOPTING }.to_owned(),
+                    full_syncs: 0,
+                };
+                client.report_replicas("redoubt adopt", &[report], &[]).await;
+                env.sleep(REPORT_EVERY).await;
+            }
+        })
+    }
+}

@@ -1,0 +1,366 @@
+//! Reads the master's stream, as a replica would.
+//!
+//! A cut link resumes at the very next byte, with the same process and replid. If that is impossible, the session ends. Capture never
+//! acknowledges uncommitted bytes to the master (H12), and it passes all bytes on unchanged. Clients are held back while capture is down or
+//! too far ahead of the journal.
+//!
+//! In data-path order the parts are [`link`], [`overlap`], [`buffer`], and the loop here, which moves bytes to [`append`](crate::append).
+
+pub mod acks;
+pub mod buffer;
+pub mod link;
+pub mod overlap;
+
+use crate::append::Append;
+use crate::inspect::protected_connections::Registered;
+use crate::session::{EndReason, Session};
+use acks::Acks;
+use buffer::DoubleBuffer;
+use futures_util::FutureExt;
+use link::{AttachError, Link, Target};
+use redoubt_env::net::BoxFuture;
+use redoubt_env::{Env, planted};
+use redoubt_types::limits::ACK_EVERY;
+use redoubt_types::{BootTime, Offset};
+use std::future::{Future, pending};
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between two attempts to attach.
+const ATTACH_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long the server's address may refuse connections before the server counts as gone. A relay in front of the server may be restarting.
+const GONE_AFTER: Duration = Duration::from_millis(200);
+/// The silence after which a link counts as dead. A master sends a PING every 10 s.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// How long an ending session waits to commit its last captured bytes. No client gets a reply for them. But the server may still have them
+/// when it rejoins, and committing them saves it a full sync.
+const DRAIN_MAX: Duration = Duration::from_secs(3);
+
+/// The shortest time between two ACKs. Each ACK wakes the master, and no client waits for one.
+const ACK_PAUSE: Duration = Duration::from_millis(10);
+
+/// Where the stream comes from.
+enum Source {
+    /// A link to the master.
+    Link(Link),
+    /// The link was cut, and this future attaches again at the next byte.
+    Cut(BoxFuture<'static, Result<Link, EndReason>>),
+}
+
+/// One session's capture.
+pub struct Capture {
+    env: Env,
+    session: Arc<Session>,
+    terms: CaptureTerms,
+    /// Marks the current link and the previous link as the proxy's own connections. Both are needed: the server may still list a broken
+    /// link, and may list the new link before it is registered. This field is declared before the link, so that it is dropped first.
+    registered: [Option<Registered>; 2],
+    source: Source,
+    buffer: DoubleBuffer,
+    acks: Acks,
+    last_received_at: BootTime,
+}
+
+/// The settings of capture.
+#[derive(Clone, Copy, Debug)]
+pub struct CaptureTerms {
+    /// The port that the server shows for this capture.
+    pub listening_port: u16,
+    /// How long a server may be unreachable before the session ends. Replies are not held longer than this either, and another cell may
+    /// want the lease.
+    pub unreachable_max: Duration,
+}
+
+/// The event that woke the loop.
+enum WakeReason {
+    Stopped(EndReason),
+    Appended(Result<Offset, EndReason>),
+    LinkEvent(LinkEvent),
+    AckTimer,
+}
+
+enum LinkEvent {
+    Bytes(io::Result<usize>),
+    Attached(Result<Link, EndReason>),
+}
+
+impl Capture {
+    /// Creates the capture of `session`. The stream on `link` must start where `buffer` does.
+    pub fn new(
+        env: Env,
+        session: Arc<Session>,
+        terms: CaptureTerms,
+        link: Link,
+        buffer: DoubleBuffer,
+    ) -> Self {
+        let last_received_at = env.now();
+        let mut acks = Acks::default();
+        acks.attached(link.patience());
+        let registered = link
+            .own_connection()
+            .map(|connection| session.peers.register(connection));
+        Capture {
+            env,
+            registered: [registered, None],
+            session,
+            terms,
+            source: Source::Link(link),
+            buffer,
+            acks,
+            last_received_at,
+        }
+    }
+
+    /// Moves bytes from the master to `append` until the session ends. The session also ends when `stop` is ready. Afterwards this function
+    /// tries briefly to commit the captured bytes. Returns why the session ended.
+    pub async fn run(mut self, mut append: Append, stop: impl Future<Output = ()>) -> EndReason {
+        let reason = self.run_until_end(&mut append, stop).await;
+        let (is_shutdown, is_epoch_lost) = match reason {
+            EndReason::Shutdown => (true, false),
+            EndReason::Fenced(_) | EndReason::AppendRefused(_) => (false, true),
+            _ => (false, false),
+        };
+        if !is_shutdown {
+            // No held reply may leave from here on.
+            self.session.end(reason.clone());
+        }
+        if !is_epoch_lost
+            && self
+                .env
+                .clone()
+                .timeout(DRAIN_MAX, self.drain(&mut append))
+                .await
+                .is_err()
+        {
+            tracing::warn!(
+                captured = %self.buffer.captured(), committed = %self.buffer.committed(),
+                "the last captured bytes could not be committed in time"
+            );
+        }
+        self.session.end(reason);
+        self.session.wait_end().await
+    }
+
+    async fn run_until_end(&mut self, append: &mut Append, stop: impl Future<Output = ()>) -> EndReason {
+        let session = Arc::clone(&self.session);
+        let env = self.env.clone();
+        let mut ended = pin!(session.wait_end());
+        let mut stop = pin!(stop);
+        let mut ack_timer = pin!(env.sleep(Duration::ZERO));
+        let mut ack_is_due = false;
+        loop {
+            append.push_from(&mut self.buffer);
+            let woken = tokio::select! {
+                // Check for the session's end first. Then handle commits, which free buffer space, before reading more bytes.
+                biased;
+                reason = &mut ended => WakeReason::Stopped(reason),
+                () = &mut stop => WakeReason::Stopped(EndReason::Shutdown),
+                appended = append.next() => WakeReason::Appended(appended),
+                () = &mut ack_timer => WakeReason::AckTimer,
+                event = next_link_event(&mut self.source, &mut self.buffer) => WakeReason::LinkEvent(event),
+            };
+            let done = match woken {
+                WakeReason::Stopped(reason) => Err(reason),
+                WakeReason::Appended(Ok(end)) => {
+                    self.record_commit(end);
+                    if !std::mem::replace(&mut ack_is_due, true) {
+                        ack_timer.set(env.sleep(ACK_PAUSE));
+                    }
+                    Ok(())
+                }
+                WakeReason::Appended(Err(reason)) => Err(reason),
+                WakeReason::AckTimer => {
+                    ack_timer.set(env.sleep(ACK_EVERY));
+                    self.check_link_and_ack(std::mem::take(&mut ack_is_due)).await;
+                    Ok(())
+                }
+                WakeReason::LinkEvent(LinkEvent::Bytes(read)) => self.handle_read(read),
+                WakeReason::LinkEvent(LinkEvent::Attached(link)) => link.map(|link| self.use_new_link(link)),
+            };
+            if let Err(reason) = done {
+                return reason;
+            }
+            let down = matches!(self.source, Source::Cut(_)) && !planted::on("h12_forward_while_down");
+            let (captured, committed) = (self.buffer.captured(), self.buffer.committed());
+            session.pressure.capture(captured, committed, down);
+        }
+    }
+
+    /// Processes the bytes that were read, or starts a new link if the read failed or the server closed the link.
+    fn handle_read(&mut self, read: io::Result<usize>) -> Result<(), EndReason> {
+        if planted::on("h11_a_cut_ends_the_session") && !matches!(read, Ok(n) if n > 0) {
+            return Err(EndReason::CaptureLost("the link was cut".to_owned()));
+        }
+        match read {
+            Ok(0) => self.reconnect("the server closed it"),
+            Err(e) => self.reconnect(&e.to_string()),
+            Ok(_) => {
+                self.last_received_at = self.env.now();
+                self.acks.captured(self.last_received_at);
+                let (buffer, wall) = (&mut self.buffer, self.env.wall());
+                let filled = self
+                    .session
+                    .clean
+                    .index(|on_transaction| buffer.filled(wall, on_transaction));
+                return filled.map_err(|e| EndReason::BadStream(e.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    fn reconnect(&mut self, why: &str) {
+        tracing::info!(captured = %self.buffer.captured(), why, "the capture link is cut");
+        let target = Target {
+            upstream: self.session.upstream.clone(),
+            run_id: self.session.run_id,
+            under: self.session.replid,
+            from: self.buffer.captured(),
+            listening_port: self.terms.listening_port,
+        };
+        self.source = Source::Cut(Box::pin(attach_again(
+            self.env.clone(),
+            target,
+            self.terms.unreachable_max,
+        )));
+    }
+
+    fn use_new_link(&mut self, link: Link) {
+        tracing::info!(captured = %self.buffer.captured(), "capture goes on");
+        self.last_received_at = self.env.now();
+        self.acks.attached(link.patience());
+        self.registered.swap(0, 1);
+        self.registered[0] = link
+            .own_connection()
+            .map(|connection| self.session.peers.register(connection));
+        self.source = Source::Link(link);
+    }
+
+    fn record_commit(&mut self, end: Offset) {
+        self.buffer.committed_to(end);
+        let now = self.env.now();
+        self.acks.committed(end >= self.buffer.captured(), now);
+        self.session.record_commit(now);
+    }
+
+    /// Checks the link for silence and sends an ACK. It runs soon after a commit, and otherwise once a second. Without ACKs the master
+    /// drops the link, and refuses writes if `min-replicas-to-write` is set (H12).
+    async fn check_link_and_ack(&mut self, has_committed: bool) {
+        // A server that runs a long script also sends nothing, not even its PING. But it still replies to barriers, with an error.
+        let counts_from = if planted::on("h11_a_busy_server_is_silent") {
+            self.last_received_at
+        } else {
+            self.session.deadline_start(self.last_received_at)
+        };
+        let silence = self.env.now().since(counts_from);
+        if silence > SILENCE_MAX / 2 {
+            self.session.hold.request_barrier();
+        }
+        let silent = silence > SILENCE_MAX;
+        if silent && self.buffer.may_read() && matches!(self.source, Source::Link(_)) {
+            self.reconnect("nothing was heard on it, not even a PING");
+        }
+        let may_repeat_ack =
+            self.acks.should_repeat(self.env.now()) || planted::on("h12_acks_without_commits");
+        if has_committed || (may_repeat_ack && !planted::on("h12_acks_not_repeated")) {
+            self.ack().await;
+        }
+    }
+
+    async fn ack(&mut self) {
+        // Acknowledge only committed bytes, because the master counts acknowledged bytes for WAIT.
+        let captured_counts = planted::on("h12_ack_captured");
+        let acked = if captured_counts {
+            self.buffer.captured()
+        } else {
+            self.buffer.committed()
+        };
+        if let Source::Link(link) = &mut self.source
+            && let Err(e) = link.ack(acked).await
+        {
+            self.reconnect(&e.to_string());
+        }
+    }
+
+    /// Reads the bytes that the server has already sent, and waits until all whole transactions are committed.
+    async fn drain(&mut self, append: &mut Append) {
+        loop {
+            // Let the runtime poll the network, so that a pending read means that no bytes have arrived.
+            tokio::task::yield_now().await;
+            append.push_from(&mut self.buffer);
+            let read = match &mut self.source {
+                Source::Link(link) if self.buffer.may_read() => link.read(self.buffer.space()).now_or_never(),
+                _ => None,
+            };
+            match read.map(|read| self.handle_read(read)) {
+                Some(Ok(())) => continue,
+                Some(Err(_)) => self.reconnect("its bytes are no stream"),
+                None => {}
+            }
+            if self.buffer.is_drained() {
+                return self.ack().await;
+            }
+            match append.next().await {
+                Ok(end) => self.record_commit(end),
+                Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Waits for bytes, or for a new link. Cancel-safe.
+async fn next_link_event(source: &mut Source, buffer: &mut DoubleBuffer) -> LinkEvent {
+    match source {
+        Source::Link(link) if buffer.may_read() => LinkEvent::Bytes(link.read(buffer.space()).await),
+        Source::Link(_) => pending().await,
+        Source::Cut(attaching) => LinkEvent::Attached(attaching.await),
+    }
+}
+
+/// Retries until it has a link to the same process and replid. The session ends if the stream can't continue at the very next byte.
+async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Result<Link, EndReason> {
+    let mut reached_at = env.now();
+    let mut gone_since = None;
+    loop {
+        while planted::held("pause_before_attach") {
+            env.sleep(ATTACH_RETRY_PAUSE).await;
+        }
+        match Link::attach(&env, &target).await {
+            Ok((link, replid)) if replid == target.under => return Ok(link),
+            Ok((_, replid)) => {
+                return Err(EndReason::ServerChanged(format!(
+                    "it writes under {replid}, not {}",
+                    target.under
+                )));
+            }
+            Err(AttachError::Other(why)) => return Err(EndReason::ServerChanged(why)),
+            // Waiting would not bring back the bytes that the backlog has lost.
+            Err(AttachError::NotContinued(why)) if !planted::on("h13_lost_capture_is_waited_for") => {
+                return Err(EndReason::CaptureLost(why));
+            }
+            Err(AttachError::NotNow(why) | AttachError::NotContinued(why)) => {
+                tracing::debug!(why, "capture waits for the server");
+                reached_at = env.now();
+            }
+            Err(AttachError::Gone(why)) => {
+                let since = *gone_since.get_or_insert(env.now());
+                if env.now().since(since) >= GONE_AFTER {
+                    return Err(EndReason::ServerChanged(format!("it is gone: {why}")));
+                }
+                env.sleep(ATTACH_RETRY_PAUSE / 4).await;
+                continue;
+            }
+            Err(AttachError::Unreachable(why)) => {
+                gone_since = None;
+                let unreachable_for = env.now().since(reached_at);
+                if unreachable_for > unreachable_max {
+                    return Err(EndReason::ServerChanged(format!(
+                        "not reached for {unreachable_for:?}: {why}"
+                    )));
+                }
+            }
+        }
+        env.sleep(ATTACH_RETRY_PAUSE).await;
+    }
+}

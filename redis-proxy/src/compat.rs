@@ -1,0 +1,300 @@
+//! Keeps the names that earlier releases exported. New code must not use them.
+//!
+//! A module `in_x` holds the old names of the module `x`, which exports them again.
+#![allow(missing_docs, deprecated, reason = "each alias points to the documented item")]
+
+#[deprecated]
+pub use crate::forward::backpressure as pressure;
+#[deprecated = "use `standby`"]
+pub mod cells {
+    pub use crate::standby::peer_tls as peer;
+    #[deprecated = "use `standby::serving_cell`"]
+    pub mod whereabouts {
+        pub use crate::standby::serving_cell::{
+            ServingCell as Elsewhere, WriterLocation as Whereabouts, follow_writer as follow,
+        };
+    }
+}
+#[deprecated = "use `accept`"]
+pub mod client {
+    pub use crate::accept::{listeners as front, *};
+    pub use crate::forward::dedicated::replies;
+    pub use crate::inspect::{protected_connections as peers, server_bugs as faults};
+    pub use crate::rewrite::{monitor, server_info as redacted};
+    #[deprecated = "use `inspect`"]
+    pub mod inspect {
+        pub use crate::inspect::{CommandAction as Verdict, *};
+    }
+    #[deprecated = "use `accept::client_limit`"]
+    pub mod places {
+        pub use crate::accept::client_limit::ClientLimit as Places;
+    }
+    #[deprecated = "use `forward::dedicated::requests`"]
+    pub mod requests {
+        pub use crate::forward::dedicated::requests::{NotForwarded as Doubt, ProtocolError as Offence, *};
+    }
+    #[deprecated = "use `forward::shared`"]
+    pub mod shared {
+        #[deprecated = "use `forward::shared::shareable`"]
+        pub mod plain {
+            pub use crate::forward::shared::shareable::{ConnectionNeed as Fit, ShareableCommands as Plain};
+        }
+    }
+    #[deprecated = "use `inspect::wait`"]
+    pub mod wait {
+        pub use crate::inspect::wait::{replacement_for as judge, *};
+    }
+}
+#[deprecated = "use `inspect::pause`"]
+pub mod pause {
+    pub use crate::inspect::pause::{
+        PauseAction as Judged, PauseKind as Kind, PauseRequest as Asked, WriteCommands as Writes,
+        classify_pause_command as judge, *,
+    };
+}
+
+pub(crate) mod in_append {
+    #[deprecated]
+    pub use crate::append::{quorum_reads as rounds, renewal as keeper};
+}
+
+pub(crate) mod in_hold {
+    #[deprecated]
+    pub use crate::hold::{
+        BarrierWentBack as FenceWentBack, BusyState as ServerIs, DirtyKeys as Touched,
+        ExpectedReplies as Expected, ReleasePoint as Horizon, ReplyClass as Answered, RequestKind as Asked,
+    };
+    #[deprecated = "use `hold::clean_reads::command_keys`"]
+    pub mod keyed {
+        pub use crate::hold::clean_reads::command_keys::{KeyedCommands as Keyed, *};
+    }
+}
+
+pub(crate) mod in_takeover {
+    #[deprecated]
+    pub use crate::takeover::{CaptureStart as Attach, SessionStart as Serving};
+    #[deprecated = "use `takeover::compatibility`"]
+    pub mod fitness {
+        pub use crate::takeover::compatibility::{why_not_compactable as not_to_be_folded, *};
+    }
+    #[deprecated = "use `takeover::server_state`"]
+    pub mod look {
+        pub use crate::takeover::server_state::{
+            LastWriter as Past, NotPromotable as NotYet, ServerState as Look, *,
+        };
+    }
+}
+
+pub(crate) mod in_upstream {
+    #[deprecated]
+    pub use crate::upstream::barrier as fence;
+}
+
+impl crate::capture::buffer::DoubleBuffer {
+    #[deprecated = "use `is_inside_transaction`"]
+    pub fn is_inside_group(&self) -> bool {
+        self.is_inside_transaction()
+    }
+}
+
+impl crate::capture::acks::Acks {
+    #[deprecated = "use `should_repeat`"]
+    pub fn repeat(&self, now: redoubt_types::BootTime) -> bool {
+        self.should_repeat(now)
+    }
+}
+
+impl crate::hold::Hold {
+    #[deprecated = "use `request_barrier`"]
+    pub fn ask_for_fence(&self) {
+        self.request_barrier()
+    }
+    #[deprecated = "use `busy_state`"]
+    pub fn server_is(&self, now: redoubt_types::BootTime) -> crate::hold::BusyState {
+        self.busy_state(now)
+    }
+    #[deprecated = "use `on_barrier_reply`"]
+    pub fn fenced(
+        &self,
+        batch: crate::hold::BatchId,
+        barrier_offset: redoubt_types::Offset,
+    ) -> Result<(), crate::hold::BarrierWentBack> {
+        self.on_barrier_reply(batch, barrier_offset)
+    }
+    #[deprecated = "use `run_invalidation_rounds`"]
+    pub async fn tell_caches(&self) {
+        self.run_invalidation_rounds().await
+    }
+    #[deprecated = "use `note_barrier_reply`"]
+    pub fn note_fence(&self, at: redoubt_types::BootTime) {
+        self.note_barrier_reply(at)
+    }
+    #[deprecated = "use `release_point`"]
+    pub fn horizon(&self) -> tokio::sync::watch::Receiver<crate::hold::ReleasePoint> {
+        self.release_point()
+    }
+    #[deprecated = "use `confirmed_round`"]
+    pub fn heard(&self) -> tokio::sync::watch::Receiver<crate::hold::Round> {
+        self.confirmed_round()
+    }
+}
+
+impl crate::standby::serving_cell::WriterLocation {
+    #[deprecated = "use `other_serving_cell`"]
+    pub fn elsewhere(&self) -> Option<crate::standby::serving_cell::ServingCell> {
+        self.other_serving_cell()
+    }
+    #[deprecated = "use `record_writer`"]
+    pub fn hear(&mut self, writer: redoubt_client::Writer) -> bool {
+        self.record_writer(writer)
+    }
+}
+
+impl crate::forward::dedicated::replies::Replies {
+    #[deprecated = "use `has_delivered_invalidations`"]
+    pub fn has_told(&self, round: crate::hold::Round) -> bool {
+        self.has_delivered_invalidations(round)
+    }
+    #[deprecated = "use `small_reply_streak`"]
+    pub fn small_answers(&self) -> u64 {
+        self.small_reply_streak()
+    }
+    #[deprecated = "use `reply_count`"]
+    pub fn answers(&self) -> u64 {
+        self.reply_count()
+    }
+    #[deprecated = "use `has_space`"]
+    pub fn has_room(&self) -> bool {
+        self.has_space()
+    }
+    #[deprecated = "use `is_between_replies`"]
+    pub fn is_between_answers(&self) -> bool {
+        self.is_between_replies()
+    }
+}
+
+impl crate::hold::Cache {
+    #[deprecated = "use `confirm_round`"]
+    pub fn heard(&self, round: crate::hold::Round) {
+        self.confirm_round(round)
+    }
+}
+
+impl crate::inspect::pause::Pause {
+    #[deprecated = "use `apply`"]
+    pub fn ask(&self, request: crate::inspect::pause::PauseRequest, now: redoubt_types::BootTime) {
+        self.apply(request, now)
+    }
+}
+
+impl crate::forward::dedicated::requests::Requests {
+    #[deprecated = "use `not_forwarded`"]
+    pub fn doubt(&self) -> Option<crate::forward::dedicated::requests::NotForwarded> {
+        self.not_forwarded()
+    }
+}
+
+impl crate::rewrite::monitor::Monitor {
+    #[deprecated = "use `filter`"]
+    pub fn show(
+        &mut self,
+        bytes: &[u8],
+        frames: &[redoubt_resp::reply::FrameEnd],
+        out: &mut bytes::BytesMut,
+    ) {
+        self.filter(bytes, frames, out)
+    }
+}
+
+impl crate::hold::Outbox {
+    #[deprecated = "use `with_released`"]
+    pub fn owing(bytes: bytes::BytesMut) -> Self {
+        Self::with_released(bytes)
+    }
+}
+
+impl crate::hold::ExpectedReplies {
+    #[deprecated = "use `classify_reply`"]
+    pub fn answered(&mut self, reply: &[u8]) -> crate::hold::ReplyClass {
+        self.classify_reply(reply)
+    }
+}
+
+impl crate::hold::Waiter {
+    #[deprecated = "use `has_delivered_invalidations`"]
+    pub fn has_told(&self, outbox: &crate::hold::Outbox, round: crate::hold::Round) -> bool {
+        self.has_delivered_invalidations(outbox, round)
+    }
+}
+
+impl crate::hold::ServerCommands {
+    #[deprecated = "use `kind_of`"]
+    pub fn asked(&self, head: &redoubt_resp::request::RequestHead) -> crate::hold::RequestKind {
+        self.kind_of(head)
+    }
+}
+
+impl crate::forward::shared::shareable::ShareableCommands {
+    #[deprecated = "use `connection_need`"]
+    pub fn fit(
+        &self,
+        head: &redoubt_resp::request::RequestHead,
+    ) -> crate::forward::shared::shareable::ConnectionNeed {
+        self.connection_need(head)
+    }
+    #[deprecated = "use `from_command_reply`"]
+    pub fn of(reply: &redoubt_resp::reply::Value) -> Self {
+        Self::from_command_reply(reply)
+    }
+}
+
+impl crate::hold::Gate {
+    #[deprecated = "use `barrier_end`"]
+    pub fn fenced_end(&self) -> crate::hold::BatchId {
+        self.barrier_end()
+    }
+    #[deprecated = "use `on_barrier_reply`"]
+    pub fn fenced(
+        &mut self,
+        batch: crate::hold::BatchId,
+        barrier_offset: redoubt_types::Offset,
+        received_at: redoubt_types::BootTime,
+        round: crate::hold::Round,
+    ) -> Result<(), crate::hold::BarrierWentBack> {
+        self.on_barrier_reply(batch, barrier_offset, received_at, round)
+    }
+    #[deprecated = "use `confirmed_round`"]
+    pub fn heard(&mut self, round: crate::hold::Round) {
+        self.confirmed_round(round)
+    }
+    #[deprecated = "use `release_point`"]
+    pub fn horizon(&self) -> crate::hold::ReleasePoint {
+        self.release_point()
+    }
+}
+
+impl crate::hold::CleanReads {
+    #[deprecated = "use `command_table`"]
+    pub fn keyed(&self) -> Option<&crate::hold::clean_reads::command_keys::KeyedCommands> {
+        self.command_table()
+    }
+}
+
+impl crate::config::Config {
+    #[deprecated = "use `from_process`"]
+    pub fn of_process() -> Result<(Self, redoubt_config::Source), std::process::ExitCode> {
+        Self::from_process()
+    }
+}
+
+impl crate::hold::DirtyKeys {
+    #[deprecated = "use `index_transaction`"]
+    pub fn group(
+        &mut self,
+        bytes: Option<&[u8]>,
+        end: redoubt_types::Offset,
+        command_table: Option<&crate::hold::clean_reads::command_keys::KeyedCommands>,
+    ) {
+        self.index_transaction(bytes, end, command_table)
+    }
+}

@@ -1,0 +1,266 @@
+//! Limits how much clients may send, so that the server's replica buffer never overflows. An overflow would cut the capture link
+//! permanently, and end the session.
+//!
+//! There are two limits:
+//!
+//! - Clients stop when the uncommitted bytes exceed a maximum, and resume below half of that maximum.
+//! - At most a fixed number of request bytes is forwarded between two barriers, since only barriers show how much the server has written.
+//!   Otherwise clients that resume all at once, as after an outage, could write any amount unnoticed.
+//!
+//! Each barrier's reply is checked against the first limit before it resets the second limit. If the capture task did that check, several
+//! barriers could let more requests pass before the task ran. This module must not know a socket.
+
+pub(crate) mod permit;
+
+use redoubt_env::planted;
+use redoubt_types::Offset;
+use redoubt_types::limits::PASSED_BYTES_MAX;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use tokio::sync::{Notify, watch};
+
+/// The number of request bytes that had been forwarded at some moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Mark(u64);
+
+/// The backpressure that protects the server's replica buffer.
+#[derive(Debug)]
+pub struct Pressure {
+    uncommitted_max: u64,
+    progress: Mutex<StreamProgress>,
+    is_active: watch::Sender<bool>,
+    /// The total of forwarded request bytes.
+    passed: AtomicU64,
+    /// The value of `passed` when the newest answered barrier was sent.
+    passed_at_barrier: AtomicU64,
+    /// Notified at each barrier.
+    barrier_replied: Notify,
+}
+
+#[derive(Debug)]
+struct StreamProgress {
+    written: Offset,
+    captured: Offset,
+    committed: Offset,
+    capture_is_down: bool,
+    is_over_limit: bool,
+}
+
+impl StreamProgress {
+    fn uncommitted(&self) -> u64 {
+        let end = if planted::on("capture_alone_presses") {
+            self.captured
+        } else {
+            self.captured.max(self.written)
+        };
+        end.since(self.committed).unwrap_or(0)
+    }
+}
+
+impl Pressure {
+    /// Creates the state at the offset `committed`. Clients stop when more than `uncommitted_max` bytes are uncommitted.
+    pub(crate) fn new(uncommitted_max: u64, committed: Offset) -> Self {
+        Pressure {
+            uncommitted_max,
+            progress: Mutex::new(StreamProgress {
+                written: committed,
+                captured: committed,
+                committed,
+                capture_is_down: false,
+                is_over_limit: false,
+            }),
+            is_active: watch::Sender::new(false),
+            passed: AtomicU64::new(0),
+            passed_at_barrier: AtomicU64::new(0),
+            barrier_replied: Notify::new(),
+        }
+    }
+
+    /// Records capture's progress. While capture is down clients may not write, because their writes could not be confirmed as durable
+    /// (H12).
+    pub fn capture(&self, captured: Offset, committed: Offset, is_down: bool) {
+        let mut progress = self.lock();
+        progress.captured = captured;
+        progress.committed = committed;
+        progress.capture_is_down = is_down;
+        self.update_backpressure(progress);
+    }
+
+    /// Returns the number of bytes that are written and not committed.
+    pub(crate) fn uncommitted(&self) -> u64 {
+        self.lock().uncommitted()
+    }
+
+    /// Returns how much has been forwarded. Call it *before* sending a barrier, which does not cover later requests.
+    pub(crate) fn mark(&self) -> Mark {
+        Mark(self.passed.load(Ordering::Relaxed))
+    }
+
+    /// Records the server's offset from a barrier's reply. `sent_at` is the mark that was taken before the barrier was sent.
+    pub(crate) fn on_barrier_offset(&self, written: Offset, sent_at: Mark) {
+        let mut progress = self.lock();
+        // Several connections send barriers, so their replies may overtake each other.
+        progress.written = progress.written.max(written);
+        self.update_backpressure(progress);
+        let counted = if planted::on("fence_counts_what_came_after_it") {
+            self.mark()
+        } else {
+            sent_at
+        };
+        self.count_until(counted);
+    }
+
+    /// Records that the server refused a barrier with `-BUSY`. `sent_at` is the mark that was taken before the barrier was sent. The requests
+    /// right before the barrier were refused too, and wrote nothing. Requests from just before the server became busy may have written, but
+    /// no more of them than may pass between two barriers.
+    pub(crate) fn on_barrier_refused(&self, sent_at: Mark) {
+        self.count_until(sent_at);
+    }
+
+    fn count_until(&self, mark: Mark) {
+        self.passed_at_barrier.fetch_max(mark.0, Ordering::Relaxed);
+        self.barrier_replied.notify_waiters();
+    }
+
+    /// Turns backpressure on or off. Bytes count as soon as the server has written them, even if they are not captured. After an outage
+    /// such bytes fill the server's replica buffer, and more writes would overflow it.
+    fn update_backpressure(&self, mut progress: MutexGuard<'_, StreamProgress>) {
+        let uncommitted = progress.uncommitted();
+        progress.is_over_limit |= uncommitted > self.uncommitted_max;
+        progress.is_over_limit &= uncommitted >= self.uncommitted_max / 2;
+        let should_stop = progress.is_over_limit || progress.capture_is_down;
+        // Publish under the lock, or an older decision could be published last.
+        self.is_active
+            .send_if_modified(|on| std::mem::replace(on, should_stop) != should_stop);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, StreamProgress> {
+        // Each field is valid by itself, so the state is still usable after a panic.
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that `bytes` of requests were forwarded.
+    pub(crate) fn passed(&self, bytes: usize) {
+        self.passed.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    /// Whether requests may be forwarded before the next barrier.
+    pub(crate) fn may_pass(&self) -> bool {
+        // Load in this order, so that `passed` is never below the mark.
+        let passed_at_barrier = self.passed_at_barrier.load(Ordering::Relaxed);
+        let since = self
+            .passed
+            .load(Ordering::Relaxed)
+            .saturating_sub(passed_at_barrier);
+        since < PASSED_BYTES_MAX || planted::on("passed_without_bound")
+    }
+
+    /// Requests a barrier with `request_barrier` and waits for it, unless requests may already be forwarded. Cancel-safe.
+    pub(crate) async fn wait_for_barrier(&self, request_barrier: impl FnOnce()) {
+        let barrier_replied = self.barrier_replied.notified();
+        // Check after subscribing, so that a barrier that is answered in between is not missed.
+        if self.may_pass() {
+            return;
+        }
+        request_barrier();
+        barrier_replied.await;
+    }
+
+    /// Requests a barrier with `request_barrier`, and waits until one is answered, even with `BUSY`. Cancel-safe.
+    pub(crate) async fn next_barrier(&self, request_barrier: impl FnOnce()) {
+        let barrier_replied = self.barrier_replied.notified();
+        request_barrier();
+        barrier_replied.await;
+    }
+
+    /// Subscribes to whether clients are held back.
+    pub fn watch(&self) -> watch::Receiver<bool> {
+        self.is_active.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(offset: u64) -> Offset {
+        Offset::new(offset)
+    }
+
+    fn is_active(p: &Pressure) -> bool {
+        *p.watch().borrow()
+    }
+
+    #[test]
+    fn clients_stop_above_the_limit_and_resume_below_half() {
+        let p = Pressure::new(1000, at(70));
+        p.capture(at(1070), at(70), false);
+        assert!(!is_active(&p), "as much as is allowed");
+        p.capture(at(1071), at(70), false);
+        assert!(is_active(&p));
+        p.capture(at(1071), at(571), false);
+        assert!(is_active(&p), "half is not below half");
+        p.capture(at(1071), at(572), false);
+        assert!(!is_active(&p));
+    }
+
+    #[test]
+    fn written_bytes_count_before_they_are_captured() {
+        let p = Pressure::new(1000, at(0));
+        p.on_barrier_offset(at(1000), p.mark());
+        assert!(!is_active(&p));
+        p.on_barrier_offset(at(1001), p.mark());
+        assert!(is_active(&p));
+        p.capture(at(14), at(14), false);
+        assert!(
+            is_active(&p),
+            "what is captured is committed, what is written is not"
+        );
+        p.capture(at(600), at(502), false);
+        assert!(!is_active(&p));
+    }
+
+    #[test]
+    fn backpressure_is_on_while_capture_is_down() {
+        let p = Pressure::new(1000, at(0));
+        p.capture(at(0), at(0), true);
+        p.on_barrier_offset(at(1), p.mark());
+        assert!(is_active(&p), "a fence changes nothing about it");
+        p.capture(at(0), at(0), false);
+        assert!(!is_active(&p));
+    }
+
+    #[test]
+    fn a_barrier_stops_clients_before_it_lets_more_pass() {
+        let p = Pressure::new(1000, at(0));
+        p.passed(PASSED_BYTES_MAX as usize);
+        assert!(!p.may_pass());
+        p.on_barrier_offset(at(5000), p.mark());
+        assert!(p.may_pass() && is_active(&p));
+    }
+
+    #[test]
+    fn a_barrier_covers_only_the_requests_forwarded_before_it() {
+        let p = Pressure::new(u64::MAX, at(0));
+        p.passed(1);
+        let (older, newer) = (p.mark(), {
+            p.passed(PASSED_BYTES_MAX as usize);
+            p.mark()
+        });
+        p.on_barrier_offset(at(1), older);
+        assert!(!p.may_pass(), "all but one byte came behind it");
+        p.on_barrier_offset(at(2), newer);
+        assert!(p.may_pass());
+        p.on_barrier_offset(at(1), older);
+        assert!(p.may_pass(), "an older one takes nothing back");
+    }
+
+    #[cfg(feature = "planted-bugs")]
+    #[test]
+    fn catches_a_barrier_that_covers_later_requests() {
+        planted::assert_catches(
+            "a_barrier_covers_only_the_requests_forwarded_before_it",
+            "fence_counts_what_came_after_it",
+        );
+    }
+}

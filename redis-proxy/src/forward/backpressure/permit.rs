@@ -1,0 +1,51 @@
+//! Decides when a client's requests may be forwarded to the server.
+//!
+//! The session's [pressure](crate::forward::backpressure) has two limits, and both must allow more requests. This module must not know a socket.
+
+use crate::session::Session;
+use crate::watched::Watched;
+use redoubt_env::net::BoxFuture;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+/// Makes one client wait until its requests may be forwarded.
+pub(crate) struct SendPermit {
+    session: Arc<Session>,
+    backpressure: Watched<bool>,
+    /// The future that waits for the next barrier. It is set while the client must wait for a barrier.
+    barrier_wait: Option<BoxFuture<'static, ()>>,
+}
+
+impl SendPermit {
+    pub(crate) fn new(session: Arc<Session>) -> Self {
+        let backpressure = Watched::new(session.pressure.watch());
+        SendPermit {
+            session,
+            backpressure,
+            barrier_wait: None,
+        }
+    }
+
+    /// Becomes ready when requests may be forwarded. Otherwise the task is woken when that may have changed.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.backpressure.follow(cx) {
+            return Poll::Pending;
+        }
+        while !self.session.pressure.may_pass() {
+            let session = Arc::clone(&self.session);
+            let barrier_wait = self
+                .barrier_wait
+                .get_or_insert_with(|| Box::pin(next_barrier(session)));
+            ready!(barrier_wait.as_mut().poll(cx));
+            self.barrier_wait = None;
+        }
+        Poll::Ready(())
+    }
+}
+
+async fn next_barrier(session: Arc<Session>) {
+    session
+        .pressure
+        .wait_for_barrier(|| session.hold.request_barrier())
+        .await;
+}

@@ -1,0 +1,273 @@
+//! Moves clients to a dedicated connection and back. A *proven* connection is known to reach the session's server process.
+//!
+//! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. If no
+//! connection is available, the client gets an error, and none of its pending commands has been executed.
+
+mod client_state;
+pub(crate) mod connection;
+pub mod replies;
+pub mod requests;
+pub(crate) mod while_busy;
+
+use super::reply_budget::warn_of_eviction;
+use super::resp_version::{Protocol, version_of};
+use super::shared::ClientNames;
+use super::shared::shareable::ShareableCommands;
+use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use crate::accept::thread_state::{ThreadContext, leave_requested, other_serving_cell, session_before_drain};
+use crate::session::Session;
+use crate::upstream::{Control, ProveError, Proven, prove_for_client};
+use bytes::BytesMut;
+use connection::{Connection, ConnectionEnd};
+use redoubt_env::net::Conn;
+use redoubt_resp::request::{RequestHead, RequestScanner};
+use redoubt_types::limits::UPSTREAM_RETRY_PAUSE;
+use replies::Replies;
+use requests::Requests;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use while_busy::BusyClientState;
+
+/// A client that is moving to a dedicated connection.
+pub(crate) struct MovingClient {
+    pub(crate) arrival: IncomingClient,
+    pub(crate) moved: RequestPosition,
+    /// A spare connection, if one was available.
+    pub(crate) spare: Option<Proven>,
+}
+
+/// A moving client's position in its requests.
+pub(crate) struct RequestPosition {
+    /// The scanner, which holds the bytes of `first`.
+    pub(crate) scanner: RequestScanner,
+    /// The client's next command, if its head was already scanned.
+    pub(crate) first: Option<RequestHead>,
+    pub(crate) shareable: Arc<ShareableCommands>,
+    /// Released replies that the client has not yet taken.
+    pub(crate) unsent_replies: BytesMut,
+    /// The state that the client set up while the server was busy.
+    pub(crate) busy_state: BusyClientState,
+}
+
+/// Serves a former shared client over a dedicated connection. Returns the client if it goes back to sharing.
+pub(crate) async fn serve_dedicated(
+    common: Arc<ThreadContext>,
+    session: Arc<Session>,
+    mut moving: MovingClient,
+) -> Option<IncomingClient> {
+    let permit = Arc::clone(&common.dedicated_permits).try_acquire_owned();
+    let proven = match moving.spare.take() {
+        _ if permit.is_err() => Err(Some(TOO_MANY_CLIENTS.to_owned())),
+        Some(proven) => Ok(proven),
+        None => while_busy::wait_for_proven_connection(&common, &session, &mut moving).await,
+    };
+    serve_or_reject(&common, session, proven, moving).await
+}
+
+/// Serves a client over a dedicated connection from the start. If the session ends before any of its commands was read, a later session
+/// serves it. Returns the client if another cell serves by now.
+pub(crate) async fn serve_dedicated_only(
+    common: &ThreadContext,
+    arrival: IncomingClient,
+) -> Option<IncomingClient> {
+    let mut moving = MovingClient {
+        arrival,
+        moved: RequestPosition {
+            scanner: RequestScanner::new(),
+            first: None,
+            // An empty table marks no command as shareable, so the client never moves to a shared connection.
+            shareable: Arc::default(),
+            unsent_replies: BytesMut::new(),
+            busy_state: BusyClientState::default(),
+        },
+        spare: None,
+    };
+    let (env, mut serving) = (&common.env, common.serving.clone());
+    let until = env.now().plus(common.options.release_deadline);
+    while env.now() < until {
+        let left = until.since(env.now());
+        let session = tokio::select! {
+            biased;
+            session = env.timeout(left, session_before_drain(common, &mut serving)) => session,
+            _ = other_serving_cell(common) => return Some(moving.arrival),
+        };
+        let Ok(Some(session)) = session else {
+            break;
+        };
+        let proven = while_busy::wait_for_proven_connection(common, &session, &mut moving).await;
+        let is_untouched = moving.moved.scanner.at_boundary() && moving.moved.busy_state.is_untouched();
+        if !matches!(proven, Err(None)) || session.ended().is_none() || !is_untouched {
+            serve_or_reject(common, session, proven, moving).await;
+            return None;
+        }
+    }
+    tracing::debug!(moving.arrival.peer, "nothing was served up to the deadline");
+    None
+}
+
+/// Serves a client over the connection that was found for it, or sends it the reason why there is none.
+async fn serve_or_reject(
+    common: &ThreadContext,
+    session: Arc<Session>,
+    proven: Result<Proven, Option<String>>,
+    moving: MovingClient,
+) -> Option<IncomingClient> {
+    let (arrival, deadline) = (moving.arrival, common.options.release_deadline);
+    let mut proven = match proven {
+        Ok(proven) => proven,
+        // Send the error only if no replies are pending. Otherwise the client would mistake it for one of them, or for part of one.
+        Err(Some(error)) if moving.moved.unsent_replies.is_empty() => {
+            reject_client(&common.env, arrival.conn, &error).await;
+            return None;
+        }
+        Err(_) => {
+            tracing::debug!(arrival.peer, "no connection to the server up to the deadline");
+            return None;
+        }
+    };
+    if let Err(error) =
+        restore_names_and_protocol(&mut proven, &arrival.names, arrival.protocol, deadline).await
+    {
+        tracing::debug!(arrival.peer, %error, "the server was not told who the client is");
+        return None;
+    }
+    if let Err(error) = moving.moved.busy_state.restore_on(&mut proven.control).await {
+        tracing::debug!(arrival.peer, %error, "the server was not told what the client had said");
+        return None;
+    }
+    serve_proven(common, session, proven, arrival, moving.moved).await
+}
+
+/// Restores the client's names and RESP version on its dedicated connection.
+async fn restore_names_and_protocol(
+    proven: &mut Proven,
+    names: &ClientNames,
+    protocol: Protocol,
+    deadline: Duration,
+) -> io::Result<()> {
+    let mut commands = names.commands();
+    if protocol == Protocol::Resp3 {
+        commands.insert(0, vec![b"HELLO", b"3"]);
+    }
+    if commands.is_empty() {
+        return Ok(());
+    }
+    let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
+    let replies = proven.control.call_all(&commands, deadline).await?;
+    // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
+    let granted =
+        protocol == Protocol::Resp2 || replies.first().and_then(version_of) == Some(Protocol::Resp3);
+    if granted {
+        Ok(())
+    } else {
+        Err(io::Error::other("the server does not speak RESP3 any more"))
+    }
+}
+
+/// Retries until it has a proven connection to this session's server.
+///
+/// # Errors
+/// The server's own error when it refuses the connection. `None` when the session is over.
+pub(crate) async fn prove_until_session_ends(
+    common: &ThreadContext,
+    session: &Session,
+) -> Result<Proven, Option<String>> {
+    while session.ended().is_none() {
+        match prove_for_client(session, &common.env).await {
+            Ok(proven) => return Ok(proven),
+            Err(ProveError::Refused(error)) => return Err(Some(error)),
+            Err(ProveError::Changed(_)) => return Err(None),
+            Err(ProveError::Unavailable(error)) => {
+                tracing::debug!(%error, "connection for a client");
+                common.env.sleep(UPSTREAM_RETRY_PAUSE).await;
+            }
+        }
+    }
+    Err(None)
+}
+
+/// Serves a client over a proven connection. Returns the client if it no longer needs that connection.
+async fn serve_proven(
+    common: &ThreadContext,
+    session: Arc<Session>,
+    proven: Proven,
+    arrival: IncomingClient,
+    moved: RequestPosition,
+) -> Option<IncomingClient> {
+    let IncomingClient {
+        conn,
+        peer,
+        input,
+        names,
+        protocol,
+        mut permit,
+    } = arrival;
+    permit.enter(&session.presence);
+    let leaves = leave_requested(common, &session);
+    let connection = match build_connection(common, session, proven, (conn, input), moved, names) {
+        Ok(connection) => connection,
+        Err(error) => {
+            tracing::debug!(peer, %error, "no connection to the server");
+            return None;
+        }
+    };
+    match connection.run(&mut permit.charge, leaves).await {
+        Ok(returning) => Some(IncomingClient {
+            conn: returning.client,
+            peer,
+            input: returning.input,
+            names: returning.names,
+            protocol: match returning.upstream_to_query {
+                None => protocol,
+                Some(upstream) => query_protocol(common, upstream).await?,
+            },
+            permit,
+        }),
+        Err(ConnectionEnd::Dropped(why)) => {
+            tracing::debug!(peer, why, "client connection dropped");
+            None
+        }
+        Err(ConnectionEnd::Evicted) => {
+            warn_of_eviction(&common.log, &peer);
+            None
+        }
+        Err(_) => None,
+    }
+}
+
+/// Asks an idle connection for its RESP version. Returns `None` if the server does not report it.
+async fn query_protocol(common: &ThreadContext, upstream: Box<dyn Conn>) -> Option<Protocol> {
+    let mut control = Control::over(&common.env, upstream);
+    let reply = control.call(&[b"HELLO"], common.options.release_deadline).await;
+    reply.ok().and_then(|reply| version_of(&reply))
+}
+
+fn build_connection(
+    common: &ThreadContext,
+    session: Arc<Session>,
+    proven: Proven,
+    (client, input): (Box<dyn Conn>, BytesMut),
+    moved: RequestPosition,
+    names: ClientNames,
+) -> io::Result<Connection> {
+    let (upstream, early) = proven.into_conn()?;
+    if !early.is_empty() {
+        return Err(io::Error::other("the server sent more than it was asked for"));
+    }
+    let requests = Requests::new(session.peers.clone(), Arc::clone(&common.marker_prefix));
+    let mut requests = requests.continue_from_shared(moved.scanner, moved.first, moved.shareable, names);
+    let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
+    let mut replies = replies.with_unsent(moved.unsent_replies);
+    moved.busy_state.resume(&mut requests, &mut replies);
+    let deadline = common.options.release_deadline;
+    Ok(Connection::new(
+        common.env.clone(),
+        session,
+        deadline,
+        (client, input),
+        upstream,
+        requests,
+        replies,
+    ))
+}

@@ -1,0 +1,201 @@
+//! Tracks the state that keeps a client on a dedicated connection.
+//!
+//! The client may share again when its commands have left no state on the connection, and it has sent only *plain* commands for a while.
+//! Those are commands that a shared connection accepts. This module must not know a connection.
+
+use crate::forward::resp_version::{Hello, parse_hello};
+use redoubt_resp::request::RequestHead;
+
+/// The number of plain commands in a row after which a client shares again. Without it, a client that needs a dedicated connection now and
+/// then would move with every command.
+pub(crate) const PLAIN_STREAK: u32 = 16;
+
+/// Commands that need a dedicated connection while they run, but leave no state on it. MULTI and WATCH are tracked separately.
+const STATELESS_COMMANDS: &[&str] = &[
+    "acl",
+    "bgrewriteaof",
+    "bgsave",
+    "blmove",
+    "blmpop",
+    "blpop",
+    "brpop",
+    "brpoplpush",
+    "bzmpop",
+    "bzpopmax",
+    "bzpopmin",
+    "cluster",
+    "command",
+    "config",
+    "dbsize",
+    "flushall",
+    "flushdb",
+    "sflush",
+    "debug",
+    "function",
+    "info",
+    "lastsave",
+    "latency",
+    "memory",
+    "module",
+    "object",
+    "pubsub",
+    "role",
+    "save",
+    "script",
+    "slowlog",
+    "wait",
+    "waitaof",
+    "xread",
+    "xreadgroup",
+];
+
+/// The state that a client has on its dedicated connection.
+#[derive(Debug, Default)]
+pub(crate) struct ClientState {
+    multi: bool,
+    watching: bool,
+    /// Whether the connection has state that the proxy can't track to its end.
+    has_untracked_state: bool,
+    /// Whether the connection's RESP version may have changed.
+    sent_hello: bool,
+    plain_streak: u32,
+}
+
+impl ClientState {
+    /// Records a forwarded command. A plain command leaves no state. It counts towards sharing again only if it arrived whole and as an
+    /// array, since a shared connection accepts no other form.
+    pub(crate) fn record_command(&mut self, head: &RequestHead, is_plain: bool, is_whole_array: bool) {
+        if is_plain && is_whole_array {
+            self.plain_streak = self.plain_streak.saturating_add(1);
+            return;
+        }
+        self.plain_streak = 0;
+        if is_plain {
+            return;
+        }
+        let is = |word: &&str| head.is(0, word);
+        let has_no_arguments = head.arg_count == 1;
+        match () {
+            // MULTI with arguments is an error, and changes nothing.
+            () if is(&"multi") && has_no_arguments => self.multi = true,
+            () if is(&"watch") => self.watching = true,
+            // Inside a MULTI, EXEC and DISCARD clear the queue and the watches, even if they fail. Outside a MULTI they are errors.
+            () if is(&"exec") || (is(&"discard") && has_no_arguments) => {
+                self.watching &= !self.multi;
+                self.multi = false;
+            }
+            // Inside a MULTI, UNWATCH is only queued.
+            () if is(&"unwatch") && has_no_arguments => self.watching &= self.multi,
+            () if is(&"multi") || is(&"discard") || is(&"unwatch") => {}
+            () if is(&"script") && head.is(1, "debug") => self.has_untracked_state = true,
+            // Inside a MULTI, HELLO might never be executed.
+            () if matches!(parse_hello(head), Some(Hello::Version(_))) && !self.multi => {
+                self.sent_hello = true
+            }
+            () if STATELESS_COMMANDS.iter().any(is) => {}
+            () => self.has_untracked_state = true,
+        }
+    }
+
+    /// Whether a command that is forwarded now is executed, and not only queued.
+    pub(crate) fn is_executed(&self) -> bool {
+        !self.multi
+    }
+
+    /// Whether the connection's RESP version may have changed.
+    pub(crate) fn sent_hello(&self) -> bool {
+        self.sent_hello
+    }
+
+    /// Whether the connection has no state, so that the client can leave it once it is idle.
+    pub(crate) fn may_share_again(&self) -> bool {
+        self.plain_streak >= PLAIN_STREAK && !self.multi && !self.watching && !self.has_untracked_state
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    fn pass(state: &mut ClientState, words: &str) {
+        let args: Vec<Bytes> = words
+            .split(' ')
+            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
+            .collect();
+        let arg_count = args.len();
+        let is_plain = matches!(words, "GET k");
+        state.record_command(&RequestHead { args, arg_count }, is_plain, true);
+    }
+
+    fn may_share_after(words: &[&str]) -> bool {
+        let mut state = ClientState::default();
+        words.iter().for_each(|w| pass(&mut state, w));
+        (0..PLAIN_STREAK).for_each(|_| pass(&mut state, "GET k"));
+        state.may_share_again()
+    }
+
+    #[test]
+    fn client_shares_again_after_stateless_or_undone_commands() {
+        for words in [
+            &["BLPOP l 1"][..],
+            &["MULTI", "EXEC"],
+            &["WATCH k", "MULTI", "DISCARD"],
+            &["WATCH k", "MULTI", "EXEC x"],
+            &["WATCH k", "UNWATCH"],
+            &["config get x"],
+            &["HELLO"],
+            &["HELLO 3 SETNAME me"],
+        ] {
+            assert!(may_share_after(words), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn connection_state_keeps_the_client_dedicated() {
+        for words in [
+            &["MULTI"][..],
+            &["MULTI", "DISCARD x"],
+            &["WATCH k", "EXEC"],
+            &["WATCH k", "DISCARD"],
+            &["WATCH k", "UNWATCH x"],
+            &["SCRIPT DEBUG YES"],
+            &["WATCH k"],
+            &["WATCH k", "MULTI", "UNWATCH"],
+            &["SELECT 1"],
+            &["SUBSCRIBE c"],
+            &["HELLO 3 AUTH u p"],
+            &["MULTI", "HELLO 3", "EXEC"],
+            &["CLIENT REPLY OFF"],
+            &["AUTH u p"],
+            &["WHO knows"],
+        ] {
+            assert!(!may_share_after(words), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn inline_plain_commands_neither_count_nor_prevent_sharing() {
+        let head = RequestHead {
+            args: vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")],
+            arg_count: 2,
+        };
+        let mut state = ClientState::default();
+        for _ in 0..100 {
+            state.record_command(&head, true, false);
+            assert!(!state.may_share_again());
+        }
+        (0..PLAIN_STREAK).for_each(|_| state.record_command(&head, true, true));
+        assert!(state.may_share_again());
+    }
+
+    #[test]
+    fn client_that_often_blocks_stays_dedicated() {
+        let mut state = ClientState::default();
+        for _ in 0..100 {
+            pass(&mut state, "BLPOP l 1");
+            pass(&mut state, "GET k");
+            assert!(!state.may_share_again());
+        }
+    }
+}

@@ -1,0 +1,496 @@
+//! Moves bytes between one client and its dedicated connection to the server.
+//!
+//! This module does the I/O for [`Requests`] and [`Replies`]. One task moves bytes in four directions. It waits for releases, the session's
+//! end, backpressure and the release deadline. It writes only released replies. Once the session is over or the deadline has passed, it
+//! writes nothing more and drops the connection, as if the server had died.
+//!
+//! Each round checks for the session's end, writes released replies, reads the server, writes to the server and reads the client, in that
+//! order. So work in progress goes before new work.
+
+mod reading;
+mod waiting;
+
+use super::client_state::PLAIN_STREAK;
+use super::replies::Replies;
+use super::requests::Requests;
+use crate::forward::backpressure::permit::SendPermit;
+use crate::forward::reply_budget::BudgetShare;
+use crate::forward::shared::ClientNames;
+use crate::hold::{Cache, Round};
+use crate::inspect::pause;
+use crate::session::{Lapse, Session};
+use crate::watched::Watched;
+use bytes::{Buf, BufMut, BytesMut};
+use redoubt_env::net::{BoxFuture, Conn};
+use redoubt_env::{Env, Timer, planted};
+use redoubt_types::BootTime;
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, CLIENT_ROUNDS_MAX};
+use std::future::{Future, poll_fn};
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// A connection without replies frees a buffer that is larger than this.
+const IDLE_BUFFER_BYTES_MAX: usize = 4 * CLIENT_READ_BYTES_MIN;
+
+/// How a connection ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ConnectionEnd {
+    /// The server closed its side, and all its replies were delivered.
+    Delivered,
+    /// The connection is dropped at once, for this reason.
+    Dropped(&'static str),
+    /// The client's unread replies exceeded the memory budget.
+    Evicted,
+    /// The client has all its replies and no longer needs a dedicated connection.
+    MayShare,
+}
+
+/// A client that no longer needs a dedicated connection.
+pub(crate) struct ReturningClient {
+    /// The connection to the client.
+    pub(crate) client: Box<dyn Conn>,
+    /// Input that was not forwarded: nothing, or part of a command.
+    pub(crate) input: BytesMut,
+    /// The names that the client has set for itself.
+    pub(crate) names: ClientNames,
+    /// The dedicated connection, if the server must be asked which RESP version it ended with.
+    pub(crate) upstream_to_query: Option<Box<dyn Conn>>,
+}
+
+/// The result of polling one direction.
+enum Step {
+    Progress,
+    Idle,
+    Close(ConnectionEnd),
+}
+
+/// A client and its dedicated connection.
+pub(crate) struct Connection {
+    env: Env,
+    session: Arc<Session>,
+    release_deadline: Duration,
+    client: Box<dyn Conn>,
+    requests: Requests,
+    upstream: Box<dyn Conn>,
+    replies: Replies,
+    input: BytesMut,
+    outbound: BytesMut,
+    client_read: ReadSize,
+    upstream_read: ReadSize,
+    client_read_side: ClientRead,
+    upstream_write_side: UpstreamWrite,
+    /// Whether the server connection can be read.
+    upstream_readable: bool,
+    /// The error line that the client gets once the server has closed.
+    last_line: Option<String>,
+    send_permit: SendPermit,
+    paused: pause::Watcher,
+    /// When the client's requests began to wait.
+    waiting_since: Option<BootTime>,
+    deadline: Option<Timer>,
+    /// Delays the client's next requests during a WAIT for more replicas than exist, or until a CLIENT PAUSE is answered.
+    pause: Option<Timer>,
+    /// Holds the reply to a CLIENT PAUSE, and the requests after it, until all threads obey the pause.
+    pause_propagation: Option<BoxFuture<'static, ()>>,
+    /// Set when draining begins. It limits the wait for blocked commands.
+    drain: Option<Timer>,
+    /// Set once the client caches its reads.
+    cache: Option<Cache>,
+    /// When the client was last read.
+    last_read_at: BootTime,
+    /// Waits for the next barrier (the proxy's `INFO replication`), whose reply shows whether the server is busy.
+    next_barrier: Option<BoxFuture<'static, ()>>,
+    /// Whether the reply to that barrier has just arrived.
+    has_barrier_reply: bool,
+    /// Whether reading from the server is paused, because the memory budget is exceeded.
+    waits_for_budget: bool,
+    lapse: Watched<Lapse>,
+    /// When the client first got a reply after it asked for invalidations or messages.
+    listening_since: Option<BootTime>,
+    /// Whether the session counts this client among those with an uncommitted change of functions.
+    changes_functions: bool,
+}
+
+/// Why the client is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClientRead {
+    Requests,
+    /// The client made a protocol error, and is read only to detect when it closes. A blocked command must not outlive its client.
+    EndOnly,
+    ConnectionEnd,
+}
+
+/// Whether the server can be written to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum UpstreamWrite {
+    Open,
+    /// The write side closes once everything is written.
+    Closing,
+    Closed,
+}
+
+/// The size of the next read. It doubles when a read fills it, and halves when a read falls far short.
+struct ReadSize(usize);
+
+impl ReadSize {
+    fn adapt(&mut self, n: usize) {
+        if n >= self.0 {
+            self.0 = (self.0 * 2).min(CLIENT_READ_BYTES_MAX);
+        } else if n < self.0 / 4 {
+            self.0 = (self.0 / 2).max(CLIENT_READ_BYTES_MIN);
+        }
+    }
+}
+
+impl Connection {
+    /// Creates a connection. The caller must have checked that `upstream` reaches the session's server process.
+    pub(crate) fn new(
+        env: Env,
+        session: Arc<Session>,
+        release_deadline: Duration,
+        (client, input): (Box<dyn Conn>, BytesMut),
+        upstream: Box<dyn Conn>,
+        requests: Requests,
+        replies: Replies,
+    ) -> Self {
+        Connection {
+            send_permit: SendPermit::new(Arc::clone(&session)),
+            paused: pause::Watcher::new(Arc::clone(&session), env.clone()),
+            lapse: Watched::new(session.lapse.subscribe()),
+            waits_for_budget: false,
+            listening_since: None,
+            changes_functions: false,
+            waiting_since: None,
+            last_read_at: env.now(),
+            env,
+            session,
+            release_deadline,
+            client,
+            upstream,
+            requests,
+            replies,
+            input,
+            outbound: BytesMut::new(),
+            client_read: ReadSize(CLIENT_READ_BYTES_MIN),
+            upstream_read: ReadSize(CLIENT_READ_BYTES_MIN),
+            client_read_side: ClientRead::Requests,
+            upstream_write_side: UpstreamWrite::Open,
+            upstream_readable: true,
+            last_line: None,
+            deadline: None,
+            pause: None,
+            pause_propagation: None,
+            drain: None,
+            cache: None,
+            next_barrier: None,
+            has_barrier_reply: false,
+        }
+    }
+
+    /// Serves the client until the connection ends. Once `drains` is ready, the connection ends as soon as the client has the replies to
+    /// the commands that it has sent so far. If the client no longer needs a dedicated connection, returns it, and the caller continues to
+    /// serve it.
+    ///
+    /// # Errors
+    /// When the connection has ended. The error says how.
+    pub(crate) async fn run(
+        mut self,
+        charge: &mut BudgetShare,
+        drains: impl Future<Output = ()>,
+    ) -> Result<ReturningClient, ConnectionEnd> {
+        let session = Arc::clone(&self.session);
+        let mut drains = pin!(drains);
+        let mut session_end = pin!(session.wait_end());
+        poll_fn(|cx| {
+            charge.wake_with(cx.waker());
+            Poll::Ready(())
+        })
+        .await;
+        let ended = poll_fn(|cx| {
+            if session_end.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(ConnectionEnd::Dropped("the session is over"));
+            }
+            if self.drain.is_none() && drains.as_mut().poll(cx).is_ready() {
+                self.begin_drain(cx);
+            }
+            if charge.is_evicted() {
+                return Poll::Ready(ConnectionEnd::Evicted);
+            }
+            // The cache must see each wake-up: see `Cache::waker`.
+            match self.cache.as_ref().map(|cache| cache.waker(cx.waker())) {
+                Some(waker) => self.poll(charge, &mut Context::from_waker(&waker)),
+                None => {
+                    let polled = self.poll(charge, cx);
+                    if self.cache.is_some() {
+                        // The new cache has no waker yet, and every write would wait for it.
+                        cx.waker().wake_by_ref();
+                    }
+                    polled
+                }
+            }
+        })
+        .await;
+        match ended {
+            ConnectionEnd::MayShare => {
+                let (names, sent_hello) = self.requests.into_names();
+                return Ok(ReturningClient {
+                    client: self.client,
+                    input: self.input,
+                    names,
+                    upstream_to_query: sent_hello.then_some(self.upstream),
+                });
+            }
+            ConnectionEnd::Delivered => {
+                drop(self.requests);
+                drop(self.upstream);
+                // The client gets nothing more, so no write may wait for its cache.
+                drop(self.cache);
+                linger(&self.env, self.client).await;
+            }
+            ConnectionEnd::Dropped(_) | ConnectionEnd::Evicted => {}
+        }
+        Err(ended)
+    }
+
+    fn poll(&mut self, charge: &mut BudgetShare, cx: &mut Context<'_>) -> Poll<ConnectionEnd> {
+        if self.cache.is_some() && planted::held("pause_caching_clients") {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        // Register before querying the hold, or a release in between would wake no task.
+        self.replies.waiter().register(cx.waker());
+        // Note the current invalidation round before reading, so that the reads happen in that round or a later one.
+        let invalidation_round = self.cache.as_ref().map(|cache| cache.begin_reading());
+        for round in 1.. {
+            let mut progress = false;
+            // Keep reading for a caching client even over the budget, because the replies to other clients' writes wait for its
+            // invalidations.
+            self.waits_for_budget = self.cache.is_none() && charge.must_wait();
+            for direction in [
+                Self::write_client,
+                Self::read_upstream,
+                Self::write_upstream,
+                Self::read_client,
+            ] {
+                match direction(self, cx) {
+                    Step::Progress => progress = true,
+                    Step::Idle => {}
+                    Step::Close(ended) => return Poll::Ready(ended),
+                }
+            }
+            charge.set(self.replies.outbox(), 0, &self.env, || cx.waker().clone());
+            if !progress {
+                if let Some(ended) = self.report_invalidation_round(invalidation_round, cx) {
+                    return Poll::Ready(ended);
+                }
+                self.replies.shrink(IDLE_BUFFER_BYTES_MAX);
+                if self.may_share_again() {
+                    return Poll::Ready(ConnectionEnd::MayShare);
+                }
+                break;
+            }
+            if round == CLIENT_ROUNDS_MAX {
+                cx.waker().wake_by_ref();
+                break;
+            }
+        }
+        if let Some(ended) = self.poll_lapse(cx) {
+            return Poll::Ready(ended);
+        }
+        ready!(self.poll_deadline(cx));
+        Poll::Ready(ConnectionEnd::Dropped("it waited past the deadline"))
+    }
+
+    /// Reports whether a caching client has been sent its invalidations up to the round `round`. Call it when the server connection has no
+    /// more input.
+    fn report_invalidation_round(
+        &mut self,
+        round: Option<Round>,
+        cx: &mut Context<'_>,
+    ) -> Option<ConnectionEnd> {
+        if self.cache.is_none() && self.replies.has_invalidations() {
+            // Another connection redirects its invalidations to this one.
+            self.cache = Some(self.session.hold.cache());
+        }
+        let round = round.filter(|round| {
+            self.pause_propagation.is_none() && self.replies.has_delivered_invalidations(*round)
+        })?;
+        // Another thread may have released an invalidation since the last write.
+        match (self.write_client(cx), &self.cache) {
+            (Step::Idle, Some(cache)) if self.replies.has_invalidations() => cache.confirm_round(round),
+            (Step::Idle, Some(cache)) => cache.confirm_and_go_idle(round),
+            (Step::Idle, None) => {}
+            (Step::Progress, _) => cx.waker().wake_by_ref(),
+            (Step::Close(ended), _) => return Some(ended),
+        }
+        None
+    }
+
+    /// Whether this connection is idle and the client no longer needs it.
+    fn may_share_again(&self) -> bool {
+        let quiet = self.client_read_side == ClientRead::Requests
+            && self.outbound.is_empty()
+            && self.replies.is_empty()
+            && self.replies.small_reply_streak() >= PLAIN_STREAK.into();
+        quiet && self.requests.replies_owed_before_sharing() == Some(self.replies.reply_count())
+    }
+
+    /// Writes released replies to the client.
+    fn write_client(&mut self, cx: &mut Context<'_>) -> Step {
+        if let Some(propagation) = &mut self.pause_propagation {
+            if propagation.as_mut().poll(cx).is_pending() {
+                return Step::Idle;
+            }
+            self.pause_propagation = None;
+        }
+        let released = self.replies.released();
+        if !released.is_empty() {
+            return match Pin::new(&mut self.client).poll_write(cx, released) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    self.replies.written(n);
+                    self.note_written();
+                    Step::Progress
+                }
+                Poll::Ready(_) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
+                Poll::Pending => Step::Idle,
+            };
+        }
+        if self.upstream_readable || !self.replies.is_empty() {
+            return Step::Idle;
+        }
+        Step::Close(ConnectionEnd::Delivered)
+    }
+
+    /// Updates the state after replies were written to the client.
+    fn note_written(&mut self) {
+        if self.listening_since.is_none() && self.is_listening() {
+            self.listening_since = Some(self.env.now());
+        }
+        if self.changes_functions
+            && self.replies.is_empty()
+            && self.requests.is_settled(self.replies.reply_count())
+        {
+            self.changes_functions = false;
+            self.session.hold.end_function_change();
+        }
+    }
+
+    /// Reads the server's replies and holds them.
+    fn read_upstream(&mut self, cx: &mut Context<'_>) -> Step {
+        let has_space =
+            (self.replies.has_space() && !self.waits_for_budget) || planted::on("hold_without_bound");
+        if !self.upstream_readable || !has_space {
+            return Step::Idle;
+        }
+        let tail = self.replies.tail(self.upstream_read.0);
+        let read = poll_read(&mut self.upstream, tail, cx);
+        match read {
+            Poll::Ready(Ok(n)) if n > 0 => {
+                self.upstream_read.adapt(n);
+                let now = self.env.now();
+                match self.replies.received(n, now) {
+                    Ok(()) => {
+                        for pause_request in self.replies.take_asked() {
+                            self.session.pause.apply(pause_request, now);
+                            let propagation =
+                                pause::propagate_pause(Arc::clone(&self.session), self.env.clone());
+                            self.pause_propagation = Some(Box::pin(propagation));
+                            self.pause = None;
+                        }
+                        Step::Progress
+                    }
+                    Err(_) => Step::Close(ConnectionEnd::Dropped("the server's answers can't be read")),
+                }
+            }
+            // Treat an error like a close: the replies before it stay valid.
+            Poll::Ready(_) => {
+                self.upstream_readable = false;
+                self.replies.end_begun(self.env.now());
+                self.stop_requests(UpstreamWrite::Closed);
+                if let Some(line) = self.last_line.take() {
+                    self.replies.append_line(&line, self.env.now());
+                }
+                Step::Progress
+            }
+            Poll::Pending => Step::Idle,
+        }
+    }
+
+    /// Writes pending requests to the server, and then closes the write side if that is due.
+    fn write_upstream(&mut self, cx: &mut Context<'_>) -> Step {
+        if self.upstream_write_side == UpstreamWrite::Closed {
+            return Step::Idle;
+        }
+        if !self.outbound.is_empty() {
+            return match Pin::new(&mut self.upstream).poll_write(cx, &self.outbound) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    self.outbound.advance(n);
+                    Step::Progress
+                }
+                // The server has closed. Its earlier replies must still be read.
+                Poll::Ready(_) => {
+                    self.stop_requests(UpstreamWrite::Closed);
+                    Step::Progress
+                }
+                Poll::Pending => Step::Idle,
+            };
+        }
+        if self.upstream_write_side == UpstreamWrite::Closing {
+            return match Pin::new(&mut self.upstream).poll_shutdown(cx) {
+                Poll::Ready(_) => {
+                    self.upstream_write_side = UpstreamWrite::Closed;
+                    Step::Progress
+                }
+                Poll::Pending => Step::Idle,
+            };
+        }
+        Step::Idle
+    }
+
+    /// Becomes ready when a reply was held, or a request has waited, past the deadline. One timer is set for the oldest of them, and is not
+    /// changed until it fires. A timer per reply would cost more than handling the reply.
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        while let Some(since) = self
+            .replies
+            .held_since()
+            .into_iter()
+            .chain(self.waiting_since)
+            .min()
+        {
+            let at = self.session.deadline_start(since).plus(self.release_deadline);
+            let timer = self.deadline.get_or_insert_with(|| self.env.timer_until(at));
+            ready!(timer.as_mut().poll(cx));
+            self.deadline = None;
+            // The deadline may have moved since the timer was set.
+            if self.env.now() >= at && !planted::on("no_deadline") {
+                return Poll::Ready(());
+            }
+        }
+        Poll::Pending
+    }
+}
+
+/// Closes a connection so that the client receives all written bytes. After the shutdown it reads and discards the client's input for a
+/// moment, because closing with unread input would reset the connection.
+pub(crate) async fn linger(env: &Env, mut client: Box<dyn Conn>) {
+    let drained = async {
+        client.shutdown().await?;
+        let mut discarded = [0; 4096];
+        while client.read(&mut discarded).await? > 0 {}
+        io::Result::Ok(())
+    };
+    // The connection is closed whether or not this succeeds.
+    let _ = env.timeout(CLIENT_LINGER, drained).await;
+}
+
+fn poll_read(
+    conn: &mut Box<dyn Conn>,
+    to: &mut impl BufMut,
+    cx: &mut Context<'_>,
+) -> Poll<io::Result<usize>> {
+    pin!(conn.read_buf(to)).poll(cx)
+}

@@ -1,0 +1,238 @@
+//! Reads a dedicated connection's client, and decides which of its bytes the server gets.
+//!
+//! No request is forwarded while backpressure holds the client back, or while a CLIENT PAUSE covers the request. A waiting client is still
+//! read, so that the proxy notices when it leaves.
+
+use super::{ClientRead, Connection, ConnectionEnd, Step, UpstreamWrite, poll_read};
+use crate::forward::dedicated::requests::{NotForwarded, ProtocolError};
+use crate::hold::{Busy, BusyState};
+use crate::inspect::pause::PauseKind;
+use redoubt_types::limits::{
+    CLIENT_OUTBOUND_BYTES_MAX, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, DRAIN_WAITING_MAX,
+    PAUSE_REPLY_WAIT_MAX,
+};
+use std::io;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+impl Connection {
+    /// Takes no more of the client's requests.
+    pub(super) fn stop_requests(&mut self, write: UpstreamWrite) {
+        self.client_read_side = ClientRead::ConnectionEnd;
+        self.input.clear();
+        if write == UpstreamWrite::Closed {
+            self.outbound.clear();
+        }
+        if self.upstream_write_side != UpstreamWrite::Closed {
+            self.upstream_write_side = write;
+        }
+    }
+
+    /// Reads the client and queues its requests for the server.
+    pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
+        let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
+        if self.client_read_side == ClientRead::ConnectionEnd || full || self.pause_propagation.is_some() {
+            return Step::Idle;
+        }
+        if let Some(pause) = &mut self.pause {
+            if pause.as_mut().poll(cx).is_pending() {
+                // The requests after a CLIENT PAUSE must still be forwarded.
+                let has_more_input = !self.requests.is_paused() && !self.input.is_empty();
+                return if has_more_input {
+                    Step::Idle
+                } else {
+                    self.end_drain(cx)
+                };
+            }
+            self.pause = None;
+        }
+        // A request that CLIENT PAUSE holds has no deadline.
+        let paused = self.paused.poll(cx);
+        if paused == Some(PauseKind::All) {
+            self.waiting_since = None;
+            let has_more_input = !self.input.is_empty() || self.requests.has_pending();
+            return if has_more_input || self.drain.is_none() {
+                self.read_ahead(cx)
+            } else {
+                self.end_drain(cx)
+            };
+        }
+        if self.send_permit.poll(cx).is_pending() {
+            let step = self.read_ahead(cx);
+            if !self.input.is_empty() || self.requests.has_pending() {
+                self.waiting_since.get_or_insert_with(|| self.env.now());
+            }
+            return step;
+        }
+        let waited_since = self.waiting_since.take();
+        self.requests.hold_writes(self.paused.held_writes(paused));
+        let has_barrier_reply = std::mem::take(&mut self.has_barrier_reply);
+        let busy_state = self.session.hold.busy_state(self.env.now());
+        self.requests.server_is(match busy_state {
+            // This client has waited for a barrier. That barrier's reply counts, however old it is by now.
+            BusyState::Unasked if has_barrier_reply => BusyState::Free,
+            known => known,
+        });
+        if self.forward_requests() {
+            return Step::Progress;
+        }
+        if let Some(reason) = self.requests.not_forwarded() {
+            let busy = self.session.hold.busy().borrow().clone();
+            match busy.filter(|busy| busy.asked_at >= self.last_read_at) {
+                Some(busy) if reason == NotForwarded::Refusable => return self.refuse_next(&busy, cx),
+                _ => {}
+            }
+            let session = Arc::clone(&self.session);
+            let next_barrier = self
+                .next_barrier
+                .get_or_insert_with(|| Box::pin(async move { session.next_barrier().await }));
+            if next_barrier.as_mut().poll(cx).is_ready() {
+                (self.next_barrier, self.has_barrier_reply) = (None, reason == NotForwarded::Unasked);
+                return Step::Progress;
+            }
+            self.waiting_since = waited_since.or_else(|| Some(self.env.now()));
+            return self.read_ahead(cx);
+        }
+        if self.requests.is_stalled() {
+            return self.read_ahead(cx);
+        }
+        if self.drain.is_some() {
+            return self.end_drain(cx);
+        }
+        self.input.reserve(self.client_read.0);
+        match self.read_input(cx) {
+            Poll::Ready(Ok(n)) if n > 0 => {
+                self.client_read.adapt(n);
+                self.forward_requests();
+                Step::Progress
+            }
+            Poll::Ready(Ok(_)) => {
+                self.stop_requests(UpstreamWrite::Closing);
+                Step::Progress
+            }
+            Poll::Ready(Err(_)) => Step::Close(ConnectionEnd::Dropped("the client is gone")),
+            Poll::Pending => Step::Idle,
+        }
+    }
+
+    /// Reads as many of the client's bytes as fit into `input`.
+    fn read_input(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let read = poll_read(&mut self.client, &mut self.input, cx);
+        if matches!(read, Poll::Ready(Ok(1..))) {
+            self.last_read_at = self.env.now();
+        }
+        read
+    }
+
+    /// Refuses the next command with the busy server's error, once the client has the replies to all earlier commands.
+    fn refuse_next(&mut self, busy: &Busy, cx: &mut Context<'_>) -> Step {
+        let reply_count = self.replies.reply_count();
+        let all_answered = self.replies.is_empty()
+            && self.replies.is_between_replies()
+            && self.requests.replies_owed(reply_count) == Some(reply_count);
+        if !all_answered {
+            return self.read_ahead(cx);
+        }
+        self.replies.refuse(&busy.says);
+        self.requests.refuse_next();
+        Step::Progress
+    }
+
+    /// Begins to drain: reads what the client has sent so far. Later requests are neither read nor executed, so that the replies come to an
+    /// end.
+    pub(super) fn begin_drain(&mut self, cx: &mut Context<'_>) {
+        self.drain = Some(self.env.timer(DRAIN_WAITING_MAX));
+        while self.client_read_side == ClientRead::Requests && self.input.len() < CLIENT_READ_BYTES_MAX {
+            self.input.reserve(CLIENT_READ_BYTES_MIN);
+            match self.read_input(cx) {
+                Poll::Ready(Ok(n)) if n > 0 => {}
+                // The next write detects a client that has closed or is gone.
+                Poll::Ready(_) | Poll::Pending => break,
+            }
+        }
+    }
+
+    /// While draining, closes the write side to the server once the client has its replies. Call it after all allowed requests were
+    /// forwarded. A blocked command may never get a reply, so it ends with its connection, as when a client leaves. All replies that the
+    /// server sends until then are delivered.
+    pub(super) fn end_drain(&mut self, cx: &mut Context<'_>) -> Step {
+        let Some(drain_timer) = &mut self.drain else {
+            return Step::Idle;
+        };
+        let done = match self.requests.replies_owed(self.replies.reply_count()) {
+            _ if !self.outbound.is_empty() => false,
+            Some(owed) => self.replies.is_empty() && self.replies.reply_count() >= owed,
+            None => drain_timer.as_mut().poll(cx).is_ready(),
+        };
+        if !done {
+            return Step::Idle;
+        }
+        self.stop_requests(UpstreamWrite::Closing);
+        Step::Progress
+    }
+
+    /// Reads a few of the client's bytes without forwarding them. The release deadline applies to a request that waits, as it does to a
+    /// held reply. Closing then is safe: the request has not been executed, and its client may have left long ago.
+    pub(super) fn read_ahead(&mut self, cx: &mut Context<'_>) -> Step {
+        if self.input.len() < CLIENT_READ_BYTES_MIN && self.drain.is_none() {
+            self.input.reserve(CLIENT_READ_BYTES_MIN);
+            match self.read_input(cx) {
+                Poll::Ready(Ok(n)) if n > 0 => return Step::Progress,
+                // Ignore a close for now. A later read sees it again, after the earlier bytes were forwarded.
+                Poll::Ready(Ok(_)) | Poll::Pending => {}
+                Poll::Ready(Err(_)) => return Step::Close(ConnectionEnd::Dropped("the client is gone")),
+            }
+        }
+        Step::Idle
+    }
+
+    /// Moves the requests that can be decided from `input` to `outbound`. Returns whether it made progress.
+    pub(super) fn forward_requests(&mut self) -> bool {
+        if self.client_read_side == ClientRead::EndOnly {
+            self.input.clear();
+        }
+        let pending = self.requests.is_paused() || self.requests.has_pending();
+        if self.pause.is_some() || (self.input.is_empty() && !pending) {
+            return false;
+        }
+        if !self.requests.knows_server() {
+            self.requests.know_server(self.session.server_commands().cloned());
+        }
+        let before = (self.input.len(), self.outbound.len());
+        let passed = self
+            .requests
+            .pass(&mut self.input, &mut self.outbound, CLIENT_OUTBOUND_BYTES_MAX);
+        self.session.pressure.passed(self.outbound.len() - before.1);
+        self.replies.expect_markers(passed.markers);
+        self.replies.expect(self.requests.take_asked());
+        if passed.caches && self.cache.is_none() {
+            self.cache = Some(self.session.hold.cache());
+        }
+        if self.requests.take_function_change() && !std::mem::replace(&mut self.changes_functions, true) {
+            self.session.hold.begin_function_change();
+        }
+        if passed.monitor {
+            let own_logins = self.session.upstream.login().is_some();
+            self.replies.expect_monitor(own_logins);
+        }
+        self.replies
+            .expect_redacted(passed.redacted, passed.redacts_any, &self.session.peers);
+        if passed.asked {
+            self.pause = Some(self.env.timer(PAUSE_REPLY_WAIT_MAX));
+            return true;
+        }
+        if let Some(requested_pause) = passed.pause {
+            self.pause = Some(self.env.timer(requested_pause.min(self.release_deadline)));
+            return true;
+        }
+        match passed.error {
+            None => {}
+            Some(ProtocolError::LeftToServer) => self.client_read_side = ClientRead::EndOnly,
+            Some(ProtocolError::Midway(line)) => {
+                self.stop_requests(UpstreamWrite::Closing);
+                self.last_line = Some(line);
+            }
+        }
+        before != (self.input.len(), self.outbound.len())
+    }
+}

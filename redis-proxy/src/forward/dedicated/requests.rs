@@ -1,0 +1,543 @@
+//! Decides which bytes the server gets for each command of a dedicated connection.
+//!
+//! A command is forwarded unchanged, or replaced by a *marker* if it is refused. A marker is a command that no server knows. So the server
+//! itself replies with an error in the right order, aborts an open MULTI, and stays silent under CLIENT REPLY OFF. The reply path then
+//! replaces the error's text ([`super::replies`]). For the same reasons, a WAIT becomes a script that returns its reply, and a CLIENT PAUSE
+//! becomes a command that needs the same permissions.
+//!
+//! No byte of a command is forwarded before its *head* (its name and first arguments) was inspected. This module must not know a socket.
+
+mod kinds;
+
+use super::client_state::ClientState;
+use crate::forward::resp_version::{Hello, parse_hello};
+use crate::forward::shared::ClientNames;
+use crate::forward::shared::shareable::{ConnectionNeed, ShareableCommands};
+use crate::hold::{BusyState, RequestKind, ServerCommands};
+use crate::inspect::pause::WriteCommands;
+use crate::inspect::protected_connections::Peers;
+use crate::inspect::wait::Wait;
+use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
+use crate::rewrite::server_info::Redacted;
+use bytes::{BufMut, BytesMut};
+use kinds::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
+use redoubt_env::planted;
+use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::stream::encode_command;
+use redoubt_types::limits::{LINE_BYTES_MAX, REQUEST_HOLD_BYTES_MAX};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What happens to the bytes of the command in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Route {
+    Forward,
+    Drop,
+    /// Dropped if the bytes contain `set_repl`, and otherwise forwarded.
+    ForwardUnlessSetRepl(RefusalCode),
+}
+
+/// The events of one call to [`Requests::pass`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Passed {
+    /// The number of markers that were sent.
+    pub markers: usize,
+    /// Whether MONITOR was sent.
+    pub monitor: bool,
+    /// Whether the client has begun to cache its reads.
+    pub caches: bool,
+    /// How long forwarding must stop. [`Duration::MAX`] leaves the limit to the caller.
+    pub pause: Option<Duration>,
+    /// Whether the client sent CLIENT PAUSE or UNPAUSE. Nothing more may be forwarded before the reply.
+    pub asked: bool,
+    /// The replies to redact, with their numbers.
+    pub redacted: Vec<(u64, Redacted)>,
+    /// Whether a reply at an unknown position must be redacted.
+    pub redacts_any: bool,
+    /// The client's protocol error. It is reported once.
+    pub error: Option<ProtocolError>,
+}
+
+/// A client's protocol error. None of its later bytes are forwarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProtocolError {
+    /// The server got bytes that make it reply with the same error and close the connection.
+    LeftToServer,
+    /// The error is inside a command that the server has partly received. The server must get no more, so that it never executes that part.
+    /// The client gets this line.
+    Midway(String),
+}
+
+/// Why a command is not forwarded now. This concerns commands such as scripts, whose reply could look like a busy server's refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NotForwarded {
+    /// The server is busy. The command must be refused once all earlier ones are answered.
+    Refusable,
+    /// The proxy must first ask whether the server is busy.
+    Unasked,
+}
+
+/// The state of one client's request path.
+#[derive(Debug)]
+pub struct Requests {
+    scanner: RequestScanner,
+    peers: Peers,
+    /// The prefix of every marker's name.
+    marker_prefix: Arc<str>,
+    route: Route,
+    /// Whether the scanner has returned a command's head, but not yet the first bytes of that command.
+    body_due: bool,
+    /// The bytes so far of a command whose route depends on them.
+    undecided: BytesMut,
+    /// Whether the server has received part of the command in progress.
+    midway: bool,
+    failed: bool,
+    /// The next command, if its head was already scanned. A client may bring it from a shared connection.
+    first: Option<RequestHead>,
+    /// The table of commands that may use a shared connection, if the client may return to one.
+    plain: Option<Arc<ShareableCommands>>,
+    client_state: ClientState,
+    /// The names that the client has set for itself.
+    names: ClientNames,
+    /// The number of commands that the server has received, wholly or in part.
+    commands: u64,
+    /// The number of the last whole command.
+    last_whole_command: u64,
+    /// The number of the last command that may block.
+    last_blocking_command: u64,
+    /// Whether replies can no longer be matched to commands.
+    uncountable: bool,
+    /// A WAIT that is answered once its pause is over.
+    paused: Option<Wait>,
+    /// `Some` inside a transaction. The value says whether a queued command may write.
+    multi: Option<bool>,
+    /// The number of queued commands, and those whose replies must be redacted.
+    queued: (usize, Vec<(usize, Redacted)>),
+    /// Set while commands that may write are held back.
+    held_writes: Option<Arc<WriteCommands>>,
+    /// Whether the next command is held back because it may write.
+    stalled: bool,
+    /// Whether a script keeps the server busy.
+    server_is: BusyState,
+    /// Why the next command is not forwarded, if that depends on `server_is`.
+    not_forwarded: Option<NotForwarded>,
+    /// Whether the proxy has answered the next command, which is therefore dropped.
+    drops_next: bool,
+    /// The commands whose replies come from the server itself, and not from a script or module.
+    server: Option<Arc<ServerCommands>>,
+    /// The kinds of the commands that were sent since the last `take_asked`.
+    asked: Vec<RequestKind>,
+    /// Whether the client has ever asked for messages.
+    has_subscribed: bool,
+    /// Whether a command that changes functions was forwarded since the last `take_function_change`.
+    changes_functions: bool,
+}
+
+impl Requests {
+    /// Creates the request path of a new connection.
+    pub fn new(peers: Peers, marker_prefix: Arc<str>) -> Self {
+        let scanner = RequestScanner::new();
+        Requests {
+            scanner,
+            peers,
+            marker_prefix,
+            route: Route::Forward,
+            body_due: false,
+            undecided: BytesMut::new(),
+            midway: false,
+            failed: false,
+            first: None,
+            plain: None,
+            client_state: ClientState::default(),
+            names: ClientNames::default(),
+            commands: 0,
+            last_whole_command: 0,
+            last_blocking_command: 0,
+            uncountable: false,
+            paused: None,
+            multi: None,
+            queued: Default::default(),
+            held_writes: None,
+            stalled: false,
+            server_is: BusyState::Free,
+            not_forwarded: None,
+            drops_next: false,
+            server: None,
+            asked: Vec::new(),
+            has_subscribed: false,
+            changes_functions: false,
+        }
+    }
+
+    /// Sets the commands whose replies come from the server itself. Until then, no command counts as one of them.
+    pub fn know_server(&mut self, commands: Option<Arc<ServerCommands>>) {
+        self.server = commands;
+    }
+
+    /// Whether the server's commands are known.
+    pub fn knows_server(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Takes the kinds of the commands that were sent since the last call. Returns `None` when replies can no longer be matched to
+    /// commands.
+    pub fn take_asked(&mut self) -> Option<impl Iterator<Item = RequestKind>> {
+        let asked = self.asked.drain(..);
+        (!self.uncountable).then_some(asked)
+    }
+
+    /// Records a command that the client sent on an earlier connection, and that the proxy repeated on this one.
+    pub(crate) fn record_repeated(&mut self, head: &RequestHead) {
+        self.track_transaction(head);
+        self.client_state.record_command(head, false, true);
+    }
+
+    /// Continues the requests of a client that comes from a shared connection and may return there. `first` is its next command, whose
+    /// bytes are still in `scanner`.
+    pub(crate) fn continue_from_shared(
+        self,
+        scanner: RequestScanner,
+        first: Option<RequestHead>,
+        plain: Arc<ShareableCommands>,
+        names: ClientNames,
+    ) -> Self {
+        Requests {
+            scanner,
+            first,
+            names,
+            plain: Some(plain),
+            ..self
+        }
+    }
+
+    /// Returns the client's names, and whether it may have changed its RESP version.
+    pub(crate) fn into_names(self) -> (ClientNames, bool) {
+        (self.names, self.client_state.sent_hello())
+    }
+
+    /// Whether a command is waiting to be forwarded, even without new input.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.first.is_some()
+    }
+
+    /// Holds back the commands that may write. `None` lets them pass again.
+    pub fn hold_writes(&mut self, writes: Option<Arc<WriteCommands>>) {
+        self.held_writes = writes;
+    }
+
+    /// Whether the next command waits because it may write.
+    pub fn is_stalled(&self) -> bool {
+        self.stalled
+    }
+
+    /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that did run could return the same
+    /// error. So scripts are forwarded only to a free server. While it is busy, the proxy refuses them itself and so knows that they did
+    /// not run.
+    pub fn server_is(&mut self, server_is: BusyState) {
+        self.server_is = server_is;
+    }
+
+    /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
+    pub fn not_forwarded(&self) -> Option<NotForwarded> {
+        self.not_forwarded
+    }
+
+    /// Drops the next command, which the proxy has refused.
+    pub fn refuse_next(&mut self) {
+        self.drops_next = true;
+        self.not_forwarded = None;
+    }
+
+    /// Returns the total number of replies that the client is owed, if it may return to a shared connection once it has them.
+    pub(crate) fn replies_owed_before_sharing(&self) -> Option<u64> {
+        let quiet = self.scanner.at_boundary() && !self.body_due && !self.failed && self.first.is_none();
+        (self.plain.is_some() && quiet && self.client_state.may_share_again()).then_some(self.commands)
+    }
+
+    /// Returns the number of replies that the client is owed for whole commands. `reply_count` is the number that it has received. Returns
+    /// `None` while that is unknown, for example for a subscriber.
+    pub(crate) fn replies_owed(&self, reply_count: u64) -> Option<u64> {
+        let blocked = self.paused.is_some() || reply_count < self.last_blocking_command;
+        (!self.uncountable && !blocked).then_some(self.last_whole_command)
+    }
+
+    /// Whether a blocking command is unanswered after `reply_count` replies.
+    pub(crate) fn is_blocked(&self, reply_count: u64) -> bool {
+        reply_count < self.last_blocking_command
+    }
+
+    /// Whether the server has executed every command after `reply_count` replies.
+    pub(crate) fn is_settled(&self, reply_count: u64) -> bool {
+        !self.uncountable && self.multi.is_none() && reply_count >= self.commands
+    }
+
+    pub(crate) fn has_subscribed(&self) -> bool {
+        self.has_subscribed
+    }
+
+    /// Whether a command that changes functions was forwarded since the last call.
+    pub(crate) fn take_function_change(&mut self) -> bool {
+        std::mem::take(&mut self.changes_functions)
+    }
+
+    /// Whether a WAIT is pending. It is sent when its pause ends, even without new input.
+    pub fn is_paused(&self) -> bool {
+        self.paused.is_some()
+    }
+
+    /// Takes the commands that can be decided from `input`, and appends the server's bytes to `output`. It stops when `output` has
+    /// `output_bytes_max`, which bounds the memory for a client that sends faster than the server reads. It forwards nothing after an
+    /// [`ProtocolError`]. If it returns a pause, call it again when the pause is over, and not before.
+    pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
+        let mut passed = Passed::default();
+        (self.stalled, self.not_forwarded) = (false, None);
+        if let Some(wait) = self.paused.take() {
+            wait.encode(output);
+        }
+        // The first bytes of a command arrive with its head and wait in the scanner, so they are always taken.
+        while !self.failed && self.paused.is_none() {
+            if !self.body_due && (passed.asked || output.len() >= output_bytes_max) {
+                break;
+            }
+            let event = match self.first.take() {
+                Some(first) => Ok(Some(RequestEvent::Head(first))),
+                None => self.scanner.next(input),
+            };
+            match event {
+                Ok(Some(RequestEvent::Head(_))) if std::mem::take(&mut self.drops_next) => {
+                    self.body_due = true;
+                    self.route = Route::Drop;
+                }
+                Ok(Some(RequestEvent::Head(head))) if self.why_not_forwarded(&head).is_some() => {
+                    self.not_forwarded = self.why_not_forwarded(&head);
+                    self.first = Some(head);
+                    break;
+                }
+                Ok(Some(RequestEvent::Head(head))) if self.is_held(&head) => {
+                    self.first = Some(head);
+                    self.stalled = true;
+                    break;
+                }
+                Ok(Some(RequestEvent::Head(head))) => {
+                    self.body_due = true;
+                    self.track_transaction(&head);
+                    self.commands += 1;
+                    let asked = self.server.as_ref().map(|server| server.kind_of(&head));
+                    self.asked.push(asked.unwrap_or(RequestKind::Anything));
+                    passed.caches |= begins_to_cache(&head);
+                    self.has_subscribed |= subscribes(&head);
+                    self.changes_functions |= changes_functions(&head);
+                    match reply_pattern(&head) {
+                        ReplyPattern::AtOnce => {}
+                        ReplyPattern::MayBlock => self.last_blocking_command = self.commands,
+                        ReplyPattern::NoneOrMany => self.uncountable = true,
+                    }
+                    if let Some(plain) = &self.plain {
+                        let need = plain.connection_need(&head);
+                        // Libraries try SETINFO on every server. It sets no state on a server that does not know it.
+                        let is_unknown_setinfo =
+                            head.is(0, "client") && head.is(1, "setinfo") && !plain.knows("client|setinfo");
+                        let remembers = need == ConnectionNeed::Names && self.client_state.is_executed();
+                        if remembers {
+                            self.names.remember(&head);
+                        }
+                        if let Some(Hello::Version(Some(name))) = parse_hello(&head) {
+                            self.names.remember_name(name);
+                        }
+                        let is_plain = need == ConnectionNeed::Plain || remembers || is_unknown_setinfo;
+                        let may_be_shared =
+                            need == ConnectionNeed::Plain && self.scanner.holds_whole_multibulk();
+                        self.client_state.record_command(&head, is_plain, may_be_shared);
+                    }
+                    self.route = match inspect(&head, || self.scanner.whole_head(), &self.peers) {
+                        CommandAction::Forward => self.redact(&head, output, &mut passed),
+                        CommandAction::ForwardMonitor => {
+                            passed.monitor = true;
+                            Route::Forward
+                        }
+                        CommandAction::ForwardUnlessSetRepl(code) => Route::ForwardUnlessSetRepl(code),
+                        CommandAction::Answer(wait) => {
+                            // The proxy's own script answers it, and returns only the fixed reply.
+                            self.replace_last_kind(RequestKind::Command);
+                            passed.pause = wait.pause;
+                            match wait.pause {
+                                Some(_) => self.paused = Some(wait),
+                                None => wait.encode(output),
+                            }
+                            Route::Drop
+                        }
+                        CommandAction::Pause(asked, _) if self.multi.is_none() => {
+                            let marker = format!("{}{}", self.marker_prefix, asked.code());
+                            // This command needs the same permissions as a pause, and its error repeats the marker.
+                            encode_command(&[b"CLIENT", b"KILL", b"TYPE", marker.as_bytes()], output);
+                            self.replace_last_kind(RequestKind::Command);
+                            passed.markers += 1;
+                            passed.asked = true;
+                            Route::Drop
+                        }
+                        CommandAction::Pause(_, code) | CommandAction::Refuse(code) => {
+                            self.refuse(code, output, &mut passed)
+                        }
+                    };
+                }
+                Ok(Some(RequestEvent::Body { mut bytes, last })) => {
+                    self.body_due = false;
+                    if last {
+                        self.last_whole_command = self.commands;
+                    }
+                    if let Route::ForwardUnlessSetRepl(code) = self.route {
+                        // Always search the same number of bytes, however the command was split into reads.
+                        self.undecided.extend_from_slice(&bytes);
+                        if !last && self.undecided.len() < REQUEST_HOLD_BYTES_MAX {
+                            continue;
+                        }
+                        bytes = std::mem::take(&mut self.undecided).freeze();
+                        let refused = names_set_repl(&bytes[..bytes.len().min(REQUEST_HOLD_BYTES_MAX)]);
+                        self.route = if refused {
+                            self.refuse(code, output, &mut passed)
+                        } else {
+                            Route::Forward
+                        };
+                    }
+                    if self.route == Route::Forward {
+                        output.extend_from_slice(&bytes);
+                        self.midway = !last;
+                    }
+                }
+                Ok(None) => break,
+                Err(error) => {
+                    self.failed = true;
+                    passed.error = Some(self.handle_protocol_error(error, output));
+                }
+            }
+        }
+        passed
+    }
+
+    /// Returns why this command must not be forwarded now, if a busy server's refusal could be confused with the command's own replies. For
+    /// example, a script can return any reply, and MONITOR any number of replies.
+    fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
+        let reason = match self.server_is {
+            BusyState::Free => return None,
+            BusyState::Busy => NotForwarded::Refusable,
+            BusyState::Unasked => NotForwarded::Unasked,
+        };
+        let asked = self.server.as_ref().map(|server| server.kind_of(head));
+        let loses_count = matches!(reply_pattern(head), ReplyPattern::NoneOrMany);
+        let must_wait = !self.uncountable
+            && self.multi.is_none()
+            && (asked == Some(RequestKind::Anything) || (loses_count && asked.is_some()));
+        must_wait.then_some(reason)
+    }
+
+    /// Records a reply that must be redacted, and asks the server for more than the client did if necessary.
+    fn redact(&mut self, head: &RequestHead, output: &mut BytesMut, passed: &mut Passed) -> Route {
+        let ends_multi = head.is(0, "exec") && !self.queued.1.is_empty();
+        let redacted = if ends_multi {
+            Some(Redacted::Exec(std::mem::take(&mut self.queued.1)))
+        } else {
+            Redacted::of(head)
+        };
+        let Some(redacted) = redacted else {
+            return Route::Forward;
+        };
+        if self.uncountable {
+            passed.redacts_any = true;
+            return Route::Forward;
+        }
+        let replacement = redacted.question(head);
+        if self.multi.is_some() {
+            self.queued.1.push((self.queued.0 - 1, redacted));
+        } else {
+            passed.redacted.push((self.commands, redacted));
+        }
+        let Some(replacement) = replacement else {
+            return Route::Forward;
+        };
+        let replacement: Vec<&[u8]> = replacement.iter().map(|arg| &arg[..]).collect();
+        encode_command(&replacement, output);
+        Route::Drop
+    }
+
+    /// Whether a write pause holds this command back.
+    fn is_held(&self, head: &RequestHead) -> bool {
+        let Some(writes) = &self.held_writes else {
+            return false;
+        };
+        writes.may_write(head) || (head.is(0, "exec") && self.multi == Some(true))
+    }
+
+    /// Tracks the commands that are queued in a transaction. The table of writes is known only during a pause, so otherwise every command
+    /// counts as a write.
+    fn track_transaction(&mut self, head: &RequestHead) {
+        let is = |word: &str| head.is(0, word);
+        if is("multi") && head.arg_count == 1 {
+            if self.multi.is_none() {
+                self.queued = Default::default();
+            }
+            self.multi.get_or_insert(false);
+        } else if is("exec") || is("discard") || is("reset") {
+            self.multi = None;
+        } else if let Some(may_write) = &mut self.multi {
+            // WATCH is never queued.
+            self.queued.0 += usize::from(!is("watch"));
+            *may_write |= self
+                .held_writes
+                .as_ref()
+                .is_none_or(|writes| writes.may_write(head));
+        }
+    }
+
+    /// Records that the server gets another command in place of the client's last one.
+    fn replace_last_kind(&mut self, asked: RequestKind) {
+        if let Some(last) = self.asked.last_mut() {
+            *last = asked;
+        }
+    }
+
+    fn refuse(&mut self, code: RefusalCode, output: &mut BytesMut, passed: &mut Passed) -> Route {
+        self.replace_last_kind(RequestKind::NoData);
+        if planted::on("refused_without_a_reply") {
+            return Route::Drop;
+        }
+        let name = format!("{}{:02}", self.marker_prefix, code.get());
+        encode_command(&[name.as_bytes()], output);
+        passed.markers += 1;
+        Route::Drop
+    }
+
+    fn handle_protocol_error(&mut self, error: RequestError, output: &mut BytesMut) -> ProtocolError {
+        if self.midway {
+            return ProtocolError::Midway(format!("-ERR {error}"));
+        }
+        append_error_trigger(error, output);
+        self.asked.push(RequestKind::NoData);
+        ProtocolError::LeftToServer
+    }
+}
+
+/// Appends the shortest bytes that make a server reply with `error` at the start of a command. The client's own bytes can't be used,
+/// because the server may be less strict than the proxy's scanner.
+fn append_error_trigger(error: RequestError, output: &mut BytesMut) {
+    let endless = |begin: &[u8], output: &mut BytesMut| {
+        output.put_slice(begin);
+        output.put_bytes(b'1', LINE_BYTES_MAX + 1);
+    };
+    match error {
+        RequestError::InvalidMultibulkLength => output.put_slice(b"*x\r\n"),
+        RequestError::InvalidBulkLength => output.put_slice(b"*1\r\n$x\r\n"),
+        RequestError::ExpectedDollar(got) => {
+            output.put_slice(b"*1\r\n");
+            // A NUL stops the server's search for the end of the line.
+            output.put_u8(if got == 0 { b'.' } else { got });
+            output.put_slice(b"\r\n");
+        }
+        RequestError::TooBigCount => endless(b"*", output),
+        RequestError::TooBigBulkCount => endless(b"*1\r\n$", output),
+        RequestError::TooBigInline => endless(b"", output),
+        RequestError::UnbalancedQuotes => output.put_slice(b"\"\r\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,437 @@
+//! Serves clients that need a dedicated connection while a script keeps the server busy.
+//!
+//! A connection is *proven* once INFO shows that it reaches the session's server process (H9). That is impossible while a script runs,
+//! because the server then refuses nearly every command. But the client that wants to kill the script may have just connected, and many
+//! libraries begin with HELLO or AUTH. So the client is served over an unproven connection until a proven one exists, and gets the server's
+//! own replies. No command that reads or writes data ever goes over the unproven connection, even if the server is no longer busy:
+//!
+//! | the client sends | the server gets |
+//! |---|---|
+//! | `HELLO`, `AUTH`, `RESET`, `QUIT`, `MULTI`, `EXEC`, `DISCARD`, `UNWATCH`, `SCRIPT KILL`, `FUNCTION KILL` | the same |
+//! | anything else | `PING`, in its place |
+//!
+//! A busy server refuses the `PING` as it would refuse the command (`-BUSY …`), and likewise aborts an open transaction. Only `WATCH` would
+//! have been accepted. These replies depend on no data, so they wait for no barrier. A successful `PING` means that the script has ended.
+//! The command then waits for the proven connection, on which the proxy first restores the client's state.
+
+use super::replies::Replies;
+use super::requests::Requests;
+use super::{MovingClient, prove_until_session_ends};
+use crate::accept::incoming::IncomingClient;
+use crate::accept::thread_state::{ThreadContext, leave_requested};
+use crate::forward::resp_version::Protocol;
+use crate::hold::Busy;
+use crate::session::Session;
+use crate::upstream::{Control, OWN, Proven, connect_unproven};
+use bytes::{Bytes, BytesMut};
+use redoubt_env::Env;
+use redoubt_resp::request::{RequestEvent, RequestHead, RequestScanner};
+use redoubt_resp::stream::encode_command;
+use redoubt_types::limits::{
+    CLIENT_READ_BYTES_MIN, PROVE_DEADLINE, REQUEST_HOLD_BYTES_MAX, UPSTREAM_RETRY_PAUSE,
+};
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+
+/// A command that no server knows. It aborts a transaction.
+const UNKNOWN_COMMAND: &[&[u8]] = &[b"REDOUBT-ABORTS"];
+
+/// The connection state that a client has set up over the unproven connection.
+#[derive(Debug, Default)]
+pub(crate) struct BusyClientState {
+    /// The commands that changed the connection's state, as they were sent.
+    setup_commands: Vec<(RequestHead, Bytes)>,
+    /// `Some` while a transaction is open. The value says whether the transaction is already aborted.
+    multi: Option<bool>,
+}
+
+/// The command that a possibly busy server gets for a client's command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Forwarding {
+    /// The command itself, which concerns the connection or the running script.
+    Same,
+    /// A `PING` in its place.
+    Ping,
+}
+
+impl Forwarding {
+    fn for_command(head: &RequestHead, in_multi: bool) -> Self {
+        let is = |word: &&str| head.is(0, word);
+        let kills = (is(&"script") || is(&"function")) && head.is(1, "kill");
+        let transacts = ["multi", "exec", "discard", "reset", "quit"].iter().any(is);
+        // Inside a transaction, the server would only queue these commands.
+        let connects = ["hello", "auth", "unwatch"].iter().any(is) && !in_multi;
+        if transacts || connects || (kills && !in_multi) {
+            Forwarding::Same
+        } else {
+            Forwarding::Ping
+        }
+    }
+}
+
+/// Waits for a proven connection for a client, and serves the client meanwhile if a script keeps the server busy.
+///
+/// # Errors
+/// The server's own error when it refuses the connection. `None` when the deadline passes, the session is over or the client has left.
+pub(crate) async fn wait_for_proven_connection(
+    common: &ThreadContext,
+    session: &Session,
+    moving: &mut MovingClient,
+) -> Result<Proven, Option<String>> {
+    let mut proving = pin!(prove_until_session_ends(common, session));
+    let mut busy = session.hold.busy();
+    tokio::select! {
+        biased;
+        proven = &mut proving => return proven,
+        () = wait_until_busy(&mut busy) => {}
+        () = common.env.sleep(common.options.release_deadline) => return Err(None),
+    }
+    let MovingClient { arrival, moved, .. } = moving;
+    // A client that comes from a shared connection keeps that connection's RESP version.
+    let protocol = arrival.protocol;
+    let mut client = Client {
+        env: &common.env,
+        write_timeout: common.options.release_deadline,
+        arrival,
+        scanner: &mut moved.scanner,
+        first: &mut moved.first,
+    };
+    let mut server = Server {
+        session,
+        env: &common.env,
+        protocol,
+        link: None,
+    };
+    client.write(&moved.unsent_replies.split()).await.ok_or(None)?;
+    let mut waiting_since = None;
+    loop {
+        tokio::select! {
+            biased;
+            // Switch only between commands: a command that began on the unproven connection ends there.
+            proven = &mut proving => return proven,
+            () = leave_requested(common, session) => return Err(None),
+            received = client.read_head() => received.ok_or(None)?,
+        }
+        match moved
+            .busy_state
+            .serve_command(&mut client, &mut server)
+            .await
+            .ok_or(None)?
+        {
+            BusyOutcome::Replied => waiting_since = None,
+            BusyOutcome::Deferred => {
+                let since = *waiting_since.get_or_insert(common.env.now());
+                if common.env.now() >= since.plus(common.options.release_deadline) {
+                    return Err(None);
+                }
+                tokio::select! {
+                    biased;
+                    proven = &mut proving => return proven,
+                    // Another script may keep the server busy by now.
+                    () = common.env.sleep(UPSTREAM_RETRY_PAUSE) => {}
+                }
+            }
+        }
+    }
+}
+
+/// Waits until a script keeps the server busy.
+async fn wait_until_busy(busy: &mut watch::Receiver<Option<Busy>>) {
+    if busy.wait_for(Option::is_some).await.is_err() {
+        // The session is gone, and other code detects that.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// The outcome of a command.
+enum BusyOutcome {
+    Replied,
+    /// The command must wait for the proven connection.
+    Deferred,
+}
+
+/// A server that is not proven to be the session's.
+struct Server<'a> {
+    session: &'a Session,
+    env: &'a Env,
+    /// The RESP version that the connection starts with.
+    protocol: Protocol,
+    /// The connection, which is opened on first use.
+    link: Option<Control>,
+}
+
+/// A client and its position in its requests.
+struct Client<'a> {
+    env: &'a Env,
+    /// How long the client may take to read a reply.
+    write_timeout: Duration,
+    arrival: &'a mut IncomingClient,
+    scanner: &'a mut RequestScanner,
+    first: &'a mut Option<RequestHead>,
+}
+
+impl Client<'_> {
+    /// Waits for the head of a command and stores it in `first`. Returns `None` when the client is gone. Cancel-safe.
+    async fn read_head(&mut self) -> Option<()> {
+        while self.first.is_none() {
+            match self.scanner.next(&mut self.arrival.input) {
+                Ok(Some(RequestEvent::Head(head))) => *self.first = Some(head),
+                Ok(Some(RequestEvent::Body { .. })) => {
+                    debug_assert!(false, "a command was answered that has not come to its end");
+                    return None;
+                }
+                Ok(None) => self.read().await?,
+                Err(error) => {
+                    self.write(format!("-ERR {error}\r\n").as_bytes()).await;
+                    return None;
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Returns all bytes of the command whose head was taken. The command MUST be small.
+    async fn read_command(&mut self) -> Option<Bytes> {
+        let mut whole = BytesMut::new();
+        while whole.len() <= REQUEST_HOLD_BYTES_MAX {
+            let (bytes, last) = self.read_body().await?;
+            whole.extend_from_slice(&bytes);
+            if last {
+                return Some(whole.freeze());
+            }
+        }
+        None
+    }
+
+    /// Discards all bytes of the command whose head was taken. Otherwise the proven connection would execute a command that the client saw
+    /// refused.
+    async fn skip_command(&mut self) -> Option<()> {
+        while !self.read_body().await?.1 {}
+        Some(())
+    }
+
+    /// Returns the next bytes of the command whose head was taken, and whether they are the last.
+    async fn read_body(&mut self) -> Option<(Bytes, bool)> {
+        loop {
+            match self.scanner.next(&mut self.arrival.input) {
+                Ok(Some(RequestEvent::Body { bytes, last })) => return Some((bytes, last)),
+                Ok(None) => self.read().await?,
+                Ok(Some(RequestEvent::Head(_))) | Err(_) => return None,
+            }
+        }
+    }
+
+    async fn read(&mut self) -> Option<()> {
+        self.arrival.input.reserve(CLIENT_READ_BYTES_MIN);
+        let read = self.arrival.conn.read_buf(&mut self.arrival.input).await;
+        read.ok().filter(|n| *n > 0).map(drop)
+    }
+
+    async fn write(&mut self, bytes: &[u8]) -> Option<()> {
+        let written = self
+            .env
+            .timeout(self.write_timeout, self.arrival.conn.write_all(bytes))
+            .await;
+        written.ok()?.ok()
+    }
+}
+
+impl BusyClientState {
+    /// Whether the client has set up no state here.
+    pub(crate) fn is_untouched(&self) -> bool {
+        self.setup_commands.is_empty() && self.multi.is_none()
+    }
+
+    /// Answers the client's next command over the unproven connection. Returns `None` when the client's connection must end.
+    async fn serve_command(
+        &mut self,
+        client: &mut Client<'_>,
+        server: &mut Server<'_>,
+    ) -> Option<BusyOutcome> {
+        let head = client.first.take()?;
+        let forwarding = Forwarding::for_command(&head, self.multi.is_some());
+        let command = match forwarding {
+            Forwarding::Same => client.read_command().await?,
+            Forwarding::Ping => encoded(&[b"PING", OWN]),
+        };
+        let Ok(reply) = self.send_command(server, &command).await else {
+            if forwarding == Forwarding::Same {
+                // The command's outcome is unknown.
+                return None;
+            }
+            *client.first = Some(head);
+            return Some(BusyOutcome::Deferred);
+        };
+        let refused = reply.starts_with(b"-");
+        if forwarding == Forwarding::Ping {
+            if !refused {
+                *client.first = Some(head);
+                return Some(BusyOutcome::Deferred);
+            }
+            client.skip_command().await?;
+        }
+        client.write(&reply).await?;
+        let quits = head.is(0, "quit");
+        self.track_command(head, command, refused);
+        (!quits).then_some(BusyOutcome::Replied)
+    }
+
+    /// Sends one command and returns its reply. Opens the connection if needed, and drops it on a failure.
+    async fn send_command(&self, server: &mut Server<'_>, command: &[u8]) -> io::Result<Bytes> {
+        let mut control = match server.link.take() {
+            Some(control) => control,
+            None => {
+                let mut control = connect_unproven(server.session, server.env).await?;
+                if server.protocol == Protocol::Resp3 {
+                    control.pass(&encoded(&[b"HELLO", b"3"]), PROVE_DEADLINE).await?;
+                }
+                self.restore_on(&mut control).await?;
+                control
+            }
+        };
+        let reply = control.pass(command, PROVE_DEADLINE).await?;
+        server.link = Some(control);
+        Ok(reply)
+    }
+
+    /// Updates the connection state after a command.
+    fn track_command(&mut self, head: RequestHead, command: Bytes, refused: bool) {
+        let is = |word: &str| head.is(0, word);
+        match () {
+            () if is("exec") => self.multi = None,
+            () if is("multi") && !refused => self.multi = Some(false),
+            () if is("discard") && !refused => self.multi = None,
+            () if is("reset") && !refused => {
+                // Remember the RESET itself, because it also clears state that the client had before the server became busy.
+                *self = BusyClientState::default();
+                self.setup_commands.push((head, command));
+            }
+            () if (is("hello") || is("auth")) && !refused => self.setup_commands.push((head, command)),
+            // A nested MULTI is refused and changes nothing.
+            () if is("multi") && head.arg_count == 1 => {}
+            () if refused => self.multi = self.multi.map(|_| true),
+            () => {}
+        }
+    }
+
+    /// Restores the client's state on `control`.
+    ///
+    /// # Errors
+    /// When the connection fails, or the server refuses a command that it accepted before.
+    pub(crate) async fn restore_on(&self, control: &mut Control) -> io::Result<()> {
+        let multi = self.multi.map(|_| encoded(&[b"MULTI"]));
+        let commands = self
+            .setup_commands
+            .iter()
+            .map(|(_, command)| command)
+            .chain(&multi);
+        for command in commands {
+            if control.pass(command, PROVE_DEADLINE).await?.starts_with(b"-") {
+                return Err(io::Error::other(
+                    "the server does not take again what it took before",
+                ));
+            }
+        }
+        if self.multi == Some(true) {
+            control.pass(&encoded(UNKNOWN_COMMAND), PROVE_DEADLINE).await?;
+        }
+        Ok(())
+    }
+
+    /// Passes the client's state to `requests` and `replies`.
+    pub(crate) fn resume(&self, requests: &mut Requests, replies: &mut Replies) {
+        self.setup_commands
+            .iter()
+            .for_each(|(head, _)| requests.record_repeated(head));
+        if self.multi.is_some() {
+            requests.record_repeated(&RequestHead {
+                args: vec![Bytes::from_static(b"MULTI")],
+                arg_count: 1,
+            });
+            replies.expected().begun_in_multi();
+        }
+    }
+}
+
+fn encoded(args: &[&[u8]]) -> Bytes {
+    let mut command = BytesMut::new();
+    encode_command(args, &mut command);
+    command.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(words: &str) -> RequestHead {
+        let args: Vec<Bytes> = words
+            .split(' ')
+            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
+            .collect();
+        let arg_count = args.len();
+        RequestHead { args, arg_count }
+    }
+
+    #[test]
+    fn h09_no_data_command_uses_an_unproven_connection() {
+        for words in [
+            "GET k",
+            "SET k v",
+            "EVAL x 0",
+            "SCRIPT FLUSH",
+            "FUNCTION STATS",
+            "WATCH k",
+            "INFO",
+            "x",
+        ] {
+            assert_eq!(
+                Forwarding::for_command(&head(words), false),
+                Forwarding::Ping,
+                "{words}"
+            );
+        }
+        for words in [
+            "HELLO 3",
+            "auth u p",
+            "SCRIPT KILL",
+            "function kill",
+            "MULTI",
+            "EXEC",
+            "QUIT",
+        ] {
+            assert_eq!(
+                Forwarding::for_command(&head(words), false),
+                Forwarding::Same,
+                "{words}"
+            );
+        }
+        assert_eq!(Forwarding::for_command(&head("AUTH p"), true), Forwarding::Ping);
+    }
+
+    #[test]
+    fn connection_state_follows_accepted_and_refused_commands() {
+        let mut state = BusyClientState::default();
+        let mut track = |words: &str, refused| {
+            state.track_command(head(words), Bytes::copy_from_slice(words.as_bytes()), refused);
+            (state.setup_commands.len(), state.multi)
+        };
+        assert_eq!(track("HELLO 3", false), (1, None));
+        assert_eq!(track("AUTH wrong", true), (1, None));
+        assert_eq!(track("GET k", true), (1, None));
+        assert_eq!(track("MULTI", false), (1, Some(false)));
+        assert_eq!(
+            track("MULTI", true),
+            (1, Some(false)),
+            "one within another changes nothing"
+        );
+        assert_eq!(track("MULTI x", true), (1, Some(true)));
+        assert_eq!(track("EXEC", true), (1, None));
+        assert_eq!(track("MULTI", false), (1, Some(false)));
+        assert_eq!(track("GET k", true), (1, Some(true)));
+        assert_eq!(track("RESET", false), (1, None));
+        assert!(state.setup_commands[0].0.is(0, "reset"));
+    }
+}

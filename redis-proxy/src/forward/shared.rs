@@ -1,0 +1,23 @@
+//! Serves many clients over one shared connection to the server.
+//!
+//! Most clients never need a dedicated connection. One task, the *worker*, reads all clients that have input. It sends their commands in
+//! one write (a *pipeline batch*), followed by a *barrier*, which asks for the server's replication offset. It delivers the replies when
+//! the journal has committed that offset. So the server makes few system calls for many clients, and the barrier costs no extra round trip.
+//!
+//! If a command needs a dedicated connection, its client moves there once it has all its replies, and returns when it no longer needs that
+//! connection. Each thread has one worker for each version of RESP.
+//!
+//! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`] decides which
+//! commands may go there, and `in_flight_limit` how many at once. `worker` moves the bytes, and [`crate::hold`] decides when replies may leave.
+
+mod client;
+mod client_info;
+mod in_flight_limit;
+mod link;
+mod pipeline;
+mod ready;
+pub mod shareable;
+mod worker;
+
+pub(crate) use client_info::ClientNames;
+pub(crate) use worker::run_workers;

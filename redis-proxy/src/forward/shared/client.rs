@@ -1,0 +1,288 @@
+//! Decides which bytes of one shared client may go to the shared connection.
+//!
+//! Only two things go there: whole *plain* commands (those that need no state on the connection), unchanged, and a stand-in for each
+//! command that the proxy answers itself. An incomplete command is never sent, nor are bytes that a server could parse differently. This
+//! module must not know the other clients.
+
+use super::client_info::ClientNames;
+use super::in_flight_limit::InFlightLimit;
+use super::pipeline::{ClientKey, Piece};
+use super::ready::ClientWaker;
+use super::shareable::{ConnectionNeed, ShareableCommands};
+use crate::accept::client_limit::ClientPermit;
+use crate::hold::clean_reads::command_keys::KeyedCommands;
+use crate::hold::{Outbox, ReadKeys, runs_script};
+use crate::inspect::pause::WriteCommands;
+use crate::inspect::protected_connections::Peers;
+use crate::inspect::{CommandAction, inspect, names_set_repl};
+use bytes::{Bytes, BytesMut};
+use redoubt_env::Env;
+use redoubt_env::net::Conn;
+use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
+use redoubt_types::BootTime;
+use std::sync::Arc;
+use std::task::Waker;
+
+/// Replaces a command that the proxy answers. It has one reply, which the proxy replaces, and MONITOR does not show it.
+const STAND_IN: &[u8] = b"*2\r\n$4\r\nPING\r\n$7\r\nredoubt\r\n";
+
+/// What happens to a client once it has all its replies.
+#[derive(Debug)]
+pub(super) enum AfterReplies {
+    /// It stays on the shared connection.
+    Stays,
+    /// It is closed, after QUIT or an error.
+    Ends,
+    /// The client moves to a dedicated connection. The cause is this command, whose bytes are still in the scanner. With `None`, the cause
+    /// is the size of its replies.
+    Moves(Option<RequestHead>),
+}
+
+/// The result of scanning a client's bytes.
+#[derive(Debug)]
+pub(super) enum ParseOutcome {
+    /// A command for the server, the replacement for its reply, if any, and whether it runs a script.
+    Command(Bytes, Option<Bytes>, bool),
+    /// A read for the server, whose reply shows only these keys.
+    Read(Bytes, ReadKeys),
+    /// More bytes are needed.
+    Incomplete,
+    /// The client sends no more commands here: see [`SharedClient::after_replies`].
+    Stopped,
+}
+
+/// A shared client.
+pub(super) struct SharedClient {
+    /// The client's identity in the worker.
+    pub(super) slot: ClientKey,
+    /// The connection to the client.
+    pub(super) conn: Box<dyn Conn>,
+    /// The client's address.
+    pub(super) peer: String,
+    /// The client's waker.
+    pub(super) waker_state: Arc<ClientWaker>,
+    /// Input that is not yet scanned.
+    pub(super) input: BytesMut,
+    /// The client's replies.
+    pub(super) outbox: Outbox,
+    /// The number of commands without a reply.
+    pub(super) unanswered: usize,
+    /// The limit for `unanswered`.
+    pub(super) in_flight_limit: InFlightLimit,
+    /// Whether the client was not read because it has reached the limit for `unanswered`.
+    pub(super) is_full: bool,
+    /// The next command, if it was scanned ahead. Its body is still in the scanner.
+    pub(super) next: Option<RequestHead>,
+    /// What happens once the client has all its replies.
+    pub(super) after_replies: AfterReplies,
+    /// Whether the client is on the list of clients that must wait to send.
+    pub(super) deferred: bool,
+    /// When the client's input began to wait for the server, or for backpressure to end.
+    pub(super) waiting_since: Option<BootTime>,
+    /// When the client's input was read, while a script keeps the server busy.
+    pub(super) last_read_at: Option<BootTime>,
+    /// The names that the client has set for itself.
+    pub(super) names: ClientNames,
+    /// The client's slot under the limit on connected clients.
+    pub(super) permit: ClientPermit,
+    /// Scans the client's commands.
+    pub(super) scanner: RequestScanner,
+}
+
+impl SharedClient {
+    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write that is `held_writes` moves the client to a
+    /// dedicated connection.
+    pub(super) fn take_command(
+        &mut self,
+        plain: &ShareableCommands,
+        peers: &Peers,
+        keyed: Option<&KeyedCommands>,
+        held_writes: Option<&WriteCommands>,
+    ) -> ParseOutcome {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return ParseOutcome::Stopped;
+        }
+        let head = match self.next_head() {
+            Ok(Some(head)) => head,
+            Ok(None) => return ParseOutcome::Incomplete,
+            Err(error) => {
+                self.after_replies = AfterReplies::Ends;
+                return stand_in(format!("-ERR {error}\r\n"));
+            }
+        };
+        let need = match held_writes {
+            Some(writes) if writes.may_write(&head) => ConnectionNeed::Needs,
+            _ => self.connection_need(plain, &head),
+        };
+        if need == ConnectionNeed::Needs {
+            self.after_replies = AfterReplies::Moves(Some(head));
+            return ParseOutcome::Stopped;
+        }
+        let bytes = match self.scanner.next(&mut self.input) {
+            Ok(Some(RequestEvent::Body { bytes, .. })) => bytes,
+            _ => return ParseOutcome::Incomplete,
+        };
+        match need {
+            ConnectionNeed::Names => {
+                self.names.remember(&head);
+                stand_in("+OK\r\n".to_owned())
+            }
+            ConnectionNeed::Quits => {
+                self.after_replies = AfterReplies::Ends;
+                stand_in("+OK\r\n".to_owned())
+            }
+            ConnectionNeed::Plain | ConnectionNeed::Needs => {
+                match inspect(&head, || RequestHead::whole(&bytes), peers) {
+                    CommandAction::Refuse(code) => stand_in(format!("-{}\r\n", code.text())),
+                    CommandAction::ForwardUnlessSetRepl(code) if names_set_repl(&bytes) => {
+                        stand_in(format!("-{}\r\n", code.text()))
+                    }
+                    _ if keyed.is_some_and(|keyed| keyed.reads_only_named(&head)) => {
+                        match ReadKeys::of(&head) {
+                            Some(keys) => ParseOutcome::Read(bytes, keys),
+                            None => ParseOutcome::Command(bytes, None, false),
+                        }
+                    }
+                    _ => ParseOutcome::Command(bytes, None, runs_script(&head)),
+                }
+            }
+        }
+    }
+
+    /// Refuses the client's commands with a busy server's error, and sends none of them. Returns why it stopped. All earlier commands MUST
+    /// be answered.
+    pub(super) fn refuse(&mut self, plain: &ShareableCommands, error: &str) -> ParseOutcome {
+        while matches!(self.after_replies, AfterReplies::Stays) && !self.is_backlogged() {
+            let head = match self.next_head() {
+                Ok(Some(head)) => head,
+                Ok(None) => return ParseOutcome::Incomplete,
+                Err(error) => {
+                    self.after_replies = AfterReplies::Ends;
+                    self.outbox.refuse(format!("-ERR {error}\r\n").as_bytes());
+                    break;
+                }
+            };
+            let need = self.connection_need(plain, &head);
+            if need == ConnectionNeed::Needs {
+                self.after_replies = AfterReplies::Moves(Some(head));
+                break;
+            }
+            // The command is whole, since a partial one needs a dedicated connection.
+            if !matches!(
+                self.scanner.next(&mut self.input),
+                Ok(Some(RequestEvent::Body { .. }))
+            ) {
+                return ParseOutcome::Incomplete;
+            }
+            if need == ConnectionNeed::Quits {
+                self.after_replies = AfterReplies::Ends;
+                self.outbox.refuse(b"+OK\r\n");
+            } else {
+                self.outbox.refuse(format!("-{error}\r\n").as_bytes());
+            }
+        }
+        ParseOutcome::Stopped
+    }
+
+    /// Examines the next command without taking it. A client that needs a dedicated connection then does not wait for the shared one.
+    pub(super) fn peek_command(&mut self, plain: &ShareableCommands) {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return;
+        }
+        // Ignore a protocol error here. It is found again when the command is taken.
+        if let Ok(Some(head)) = self.next_head() {
+            match self.connection_need(plain, &head) {
+                ConnectionNeed::Needs => self.after_replies = AfterReplies::Moves(Some(head)),
+                ConnectionNeed::Plain | ConnectionNeed::Names | ConnectionNeed::Quits => {
+                    self.next = Some(head)
+                }
+            }
+        }
+    }
+
+    /// Whether the client's next command runs a script, and would go to the shared connection.
+    pub(super) fn script_is_next(&mut self, plain: &ShareableCommands) -> bool {
+        if !matches!(self.after_replies, AfterReplies::Stays) {
+            return false;
+        }
+        // Ignore a protocol error here. It is found again when the command is taken.
+        self.next = self.next_head().ok().flatten();
+        self.next.as_ref().is_some_and(|head| {
+            runs_script(head) && self.connection_need(plain, head) == ConnectionNeed::Plain
+        })
+    }
+
+    fn next_head(&mut self) -> Result<Option<RequestHead>, RequestError> {
+        if let Some(head) = self.next.take() {
+            return Ok(Some(head));
+        }
+        match self.scanner.next(&mut self.input)? {
+            Some(RequestEvent::Head(head)) => Ok(Some(head)),
+            // A body follows its head, and the two are always taken together.
+            Some(RequestEvent::Body { .. }) | None => Ok(None),
+        }
+    }
+
+    /// Returns what the command needs from its connection. Its body is in the scanner.
+    fn connection_need(&self, plain: &ShareableCommands, head: &RequestHead) -> ConnectionNeed {
+        // An inline command could be parsed in two ways, and only part of a large command has arrived.
+        if self.scanner.holds_whole_multibulk() {
+            plain.connection_need(head)
+        } else {
+            ConnectionNeed::Needs
+        }
+    }
+
+    /// Receives a piece of a reply.
+    pub(super) fn receive(&mut self, piece: Piece<'_>) {
+        piece.add_to_outbox(&mut self.outbox);
+        self.unanswered -= usize::from(piece.ends);
+        self.in_flight_limit.received(piece.bytes.len(), piece.ends);
+        if self.in_flight_limit.is_exceeded() && matches!(self.after_replies, AfterReplies::Stays) {
+            // On a dedicated connection, the server is read no faster than the client takes its replies.
+            self.after_replies = AfterReplies::Moves(None);
+        }
+    }
+
+    /// Charges the client's replies to the memory budget.
+    pub(super) fn update_charge(&mut self, env: &Env) {
+        let waker = || Waker::from(Arc::clone(&self.waker_state));
+        self.permit
+            .charge
+            .set(&self.outbox, self.in_flight_limit.largest(), env, waker);
+    }
+
+    /// Whether one more of the client's commands may be sent.
+    pub(super) fn has_space(&self) -> bool {
+        self.in_flight_limit.has_space(self.unanswered, self.outbox.len())
+    }
+
+    /// Whether the client must take some of its replies before it is read again.
+    pub(super) fn is_backlogged(&self) -> bool {
+        !self.in_flight_limit.has_space(0, self.outbox.len())
+    }
+
+    /// Whether the client has no pending input, commands or replies.
+    pub(super) fn is_idle(&self) -> bool {
+        let quiet = self.unanswered == 0 && self.outbox.is_empty();
+        quiet && self.input.is_empty() && self.next.is_none() && self.scanner.at_boundary()
+    }
+
+    /// Whether the client can now be closed or moved, as `after_replies` says.
+    pub(super) fn may_detach(&self) -> bool {
+        self.unanswered == 0
+            && match self.after_replies {
+                AfterReplies::Stays => false,
+                AfterReplies::Ends => self.outbox.is_empty(),
+                // Released replies need not be written first: they move with the client.
+                AfterReplies::Moves(_) => !self.outbox.has_held(),
+            }
+    }
+}
+
+fn stand_in(reply: String) -> ParseOutcome {
+    ParseOutcome::Command(Bytes::from_static(STAND_IN), Some(reply.into()), false)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,119 @@
+//! Decides which commands may share a connection with other clients' commands.
+//!
+//! It uses the server's command table (`COMMAND`, read when a session begins) and a command's head. A command is *plain* if it neither
+//! needs nor sets state on its connection, never blocks, and has exactly one reply. An unknown command is not plain. This module must not
+//! know a connection.
+
+use crate::forward::resp_version::is_plain_name;
+use crate::upstream::command_table::{Command, CommandMap};
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+
+/// Commands that are plain although their flags don't show it. They touch only data, or nothing at all.
+const PLAIN_DESPITE_FLAGS: &[&str] = &[
+    "echo",
+    "eval",
+    "eval_ro",
+    "evalsha",
+    "evalsha_ro",
+    "fcall",
+    "fcall_ro",
+    "ping",
+    "publish",
+    "spublish",
+    "time",
+];
+/// A plain command has one of these flags.
+const DATA_FLAGS: &[&str] = &["readonly", "write"];
+/// A plain command has none of these flags.
+const UNSHAREABLE_FLAGS: &[&str] = &["admin", "blocking", "module", "noscript", "pubsub"];
+
+/// The kind of connection that a command needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionNeed {
+    /// The command may use a shared connection.
+    Plain,
+    /// The proxy must remember the client's name, library or version.
+    Names,
+    /// The connection must close.
+    Quits,
+    /// A dedicated connection.
+    Needs,
+}
+
+/// The server's commands, each with the kind of connection that it needs.
+#[derive(Clone, Debug, Default)]
+pub struct ShareableCommands {
+    /// A command that has subcommands is listed only through them.
+    commands: CommandMap<ConnectionNeed>,
+}
+
+impl ShareableCommands {
+    /// Builds the table from the reply to `COMMAND`. A command whose entry can't be parsed is not plain.
+    pub fn from_command_reply(reply: &Value) -> Self {
+        let need = |command: &Command<'_>| (!command.has_subcommands()).then(|| need_of(command));
+        ShareableCommands {
+            commands: CommandMap::from_reply(reply, need),
+        }
+    }
+
+    /// Whether nothing is known to be plain.
+    pub fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    /// Whether the server has this subcommand, given in lower case as `command|subcommand`.
+    pub fn knows(&self, name: &str) -> bool {
+        self.commands.contains(name)
+    }
+
+    /// Returns what this command needs from its connection.
+    pub fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
+        let subcommand = (head.arg_count > 1).then(|| head.arg(1));
+        let need = self
+            .commands
+            .get(head.name(), subcommand)
+            .unwrap_or(ConnectionNeed::Needs);
+        match need {
+            ConnectionNeed::Names if !is_valid_name_command(head) => ConnectionNeed::Needs,
+            // A shared connection is always in database 0.
+            ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {
+                ConnectionNeed::Plain
+            }
+            ConnectionNeed::Quits if head.arg_count != 1 => ConnectionNeed::Needs,
+            need => need,
+        }
+    }
+}
+
+fn need_of(command: &Command<'_>) -> ConnectionNeed {
+    match &*command.name {
+        "client|setname" | "client|setinfo" => ConnectionNeed::Names,
+        "quit" => ConnectionNeed::Quits,
+        // On newer servers these commands block the connection until the keys are deleted.
+        "flushall" | "flushdb" | "sflush" => ConnectionNeed::Needs,
+        name if PLAIN_DESPITE_FLAGS.contains(&name) => ConnectionNeed::Plain,
+        _ if command.has_any_flag(DATA_FLAGS) && !command.has_any_flag(UNSHAREABLE_FLAGS) => {
+            ConnectionNeed::Plain
+        }
+        _ => ConnectionNeed::Needs,
+    }
+}
+
+/// Whether every server accepts this `CLIENT SETNAME` or `SETINFO`. Any other form goes to the server, which may refuse it.
+fn is_valid_name_command(head: &RequestHead) -> bool {
+    let value = match () {
+        () if head.is(1, "setname") && head.arg_count == 3 => head.arg(2),
+        () if head.is(1, "setinfo")
+            && head.arg_count == 4
+            && (head.is(2, "lib-name") || head.is(2, "lib-ver")) =>
+        {
+            head.arg(3)
+        }
+        () => return false,
+    };
+    !head.is_partial() && is_plain_name(value)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,243 @@
+//! The worker is one task that moves the bytes of all clients of a shared connection.
+//!
+//! It decides when to read and send. A client gets only replies that their batch's barrier has released. Each client's commands are
+//! executed and answered in order, even across a move to a dedicated connection. A client is dropped if the outcome of its command is
+//! unknown. A read never overtakes the same client's earlier write, because both use the same connection in order.
+//!
+//! The worker polls its parts in a fixed order. [`SharedConnection`] reads the server, [`ReplyReleaser`] follows the journal's progress,
+//! [`ClientTable`] writes to the clients, and [`BatchSender`] reads the clients and sends batches.
+
+mod blocked;
+mod clients;
+mod connection;
+mod departures;
+mod drain;
+mod queue;
+mod reply;
+mod send;
+mod spare;
+mod timer;
+
+use super::link::Link;
+use crate::accept::incoming::IncomingClient;
+use crate::accept::thread_state::{ThreadContext, leave_requested, session_before_drain};
+use crate::forward::resp_version::Protocol;
+use crate::session::{OwedBytes, Session};
+use clients::ClientTable;
+use connection::SharedConnection;
+use departures::Departures;
+use redoubt_env::net::BoxFuture;
+use redoubt_env::{Timer, planted};
+use redoubt_types::limits::{ARRIVALS_MAX, CLIENT_ROUNDS_MAX};
+use reply::ReplyReleaser;
+use send::BatchSender;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use timer::poll_timer;
+use tokio::sync::mpsc;
+
+/// How many times per release deadline the worker looks for overdue clients. A timer for each batch would cost more than the batch.
+const CHECKS_PER_DEADLINE: u32 = 16;
+
+/// Runs this thread's workers for each session, one for each RESP version. Clients reach them through `common.worker_sender`.
+pub(crate) async fn run_workers(common: Arc<ThreadContext>) {
+    let mut serving = common.serving.clone();
+    loop {
+        let Some(session) = session_before_drain(&common, &mut serving).await else {
+            return;
+        };
+        let (worker_sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
+        let (other_worker, others) = mpsc::channel(ARRIVALS_MAX);
+        common.worker_sender.send_replace(Some(worker_sender.clone()));
+        let workers = [
+            (Protocol::Resp2, arrivals, other_worker),
+            (Protocol::Resp3, others, worker_sender),
+        ];
+        // Each worker is its own task, so that the next session has workers even if one of these fails.
+        let workers = workers.map(|(protocol, arrivals, other_worker)| {
+            let worker = Worker::new(
+                Arc::clone(&common),
+                Arc::clone(&session),
+                protocol,
+                arrivals,
+                other_worker,
+            );
+            common.env.spawn(worker.run())
+        });
+        let ended = async {
+            for worker in workers {
+                worker.await;
+            }
+        };
+        let mut leaving = session.leaving();
+        let closes = async {
+            if leaving.wait_for(|leaves| *leaves).await.is_ok() {
+                common.worker_sender.send_replace(None);
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = ended => {}
+            () = closes => {}
+        }
+        common.worker_sender.send_replace(None);
+    }
+}
+
+/// The state of one worker, for one session.
+struct Worker {
+    common: Arc<ThreadContext>,
+    session: Arc<Session>,
+    arrivals: mpsc::Receiver<IncomingClient>,
+    clients: ClientTable,
+    server: SharedConnection,
+    releaser: ReplyReleaser,
+    sender: BatchSender,
+    total: OwedBytes,
+    deadline: Option<Timer>,
+    /// Becomes ready when the clients must leave.
+    drain: BoxFuture<'static, ()>,
+}
+
+impl Worker {
+    /// Creates a worker of `session` for the clients from `arrivals`. A client that changes its RESP version goes to `other_worker`.
+    fn new(
+        common: Arc<ThreadContext>,
+        session: Arc<Session>,
+        protocol: Protocol,
+        arrivals: mpsc::Receiver<IncomingClient>,
+        other_worker: mpsc::Sender<IncomingClient>,
+    ) -> Self {
+        let total = OwedBytes::default();
+        session.register_unsent_bytes(total.clone());
+        let mut releaser = ReplyReleaser::new(&session, common.env.clone());
+        let departures = Departures::new(Arc::clone(&common), Arc::clone(&session), protocol, other_worker);
+        Worker {
+            drain: Box::pin(leave_requested(&common, &session)),
+            clients: ClientTable::new(Arc::clone(&common), Arc::clone(&session), departures),
+            server: SharedConnection::new(
+                &common,
+                Arc::clone(&session),
+                protocol,
+                releaser.release_point.get(),
+            ),
+            sender: BatchSender::new(Arc::clone(&common), Arc::clone(&session)),
+            releaser,
+            common,
+            session,
+            arrivals,
+            total,
+            deadline: None,
+        }
+    }
+
+    /// Serves until the session is over, and then drops every client's connection. While the proxy stops, the worker keeps running even
+    /// without clients, since the other worker may still send some.
+    async fn run(mut self) {
+        let session = Arc::clone(&self.session);
+        // End the session however the worker ends, so that nothing waits for the worker for ever.
+        let end = session.end_with_guard("nobody serves those who share a connection any more");
+        // Except when the proxy stops: the worker is then dropped after its last client, while the session still has bytes to commit.
+        let _end = end.unless(self.common.draining.clone());
+        if self.server.protocol == Protocol::Resp2 && self.common.env.threads() > 1 {
+            // Connect now: a thread may get its first client when the server accepts no more connections.
+            self.server.open_link();
+        }
+        let mut session_end = pin!(session.wait_end());
+        // The worker counts its rounds and yields by itself. Tokio's budget of socket calls is turned off, because it would end a round in
+        // the middle of a batch.
+        let serve = poll_fn(|cx| {
+            if session_end.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+            self.poll(cx);
+            Poll::Pending
+        });
+        tokio::task::unconstrained(serve).await;
+        self.total.set(0);
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) {
+        // Register before taking the list, or a client that is listed in between would wake no task.
+        self.clients.register(cx.waker());
+        if !self.clients.draining && self.drain.as_mut().poll(cx).is_ready() {
+            self.clients.begin_drain();
+        }
+        for round in 1.. {
+            let mut progress = self.take_arrivals(cx);
+            progress |= self.server.read_link(cx, &mut self.clients);
+            progress |= self.releaser.release(cx, &mut self.server, &mut self.clients);
+            progress |= self.clients.serve_listed(&self.server.pipeline);
+            progress |= self.sender.send_batch(cx, &mut self.server, &mut self.clients);
+            if !progress {
+                break;
+            }
+            if round == CLIENT_ROUNDS_MAX {
+                cx.waker().wake_by_ref();
+                break;
+            }
+        }
+        let has_had_clients = self.clients.has_had_clients();
+        let spares = &mut self.clients.departures.spares;
+        spares.keep_spares(cx, &self.session, &self.common.env, has_had_clients);
+        self.poll_deadline(cx);
+        debug_assert!(
+            self.clients.owed == 0 || !self.clients.clients.is_empty(),
+            "{} bytes are owed to nobody",
+            self.clients.owed
+        );
+        self.total.set(self.clients.owed);
+    }
+
+    /// Admits new and returning clients.
+    fn take_arrivals(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut progress = false;
+        self.clients.departures.remove_finished(cx);
+        while let Some(arrival) = self.clients.departures.next_returning(cx) {
+            if arrival.protocol == self.server.protocol {
+                self.admit(arrival);
+            } else {
+                self.clients.departures.pass_to_other(arrival);
+            }
+            progress = true;
+        }
+        while let Poll::Ready(Some(arrival)) = self.arrivals.poll_recv(cx) {
+            self.admit(arrival);
+            progress = true;
+        }
+        progress
+    }
+
+    fn admit(&mut self, mut arrival: IncomingClient) {
+        arrival.permit.enter(&self.session.presence);
+        if matches!(self.server.link, Link::Unopened) {
+            // Connect only now, since not every session has clients of both RESP versions.
+            self.server.open_link();
+        }
+        let key = self.clients.insert(arrival);
+        if self.clients.draining {
+            self.clients.read_final_input(key);
+        }
+    }
+
+    /// Drops the clients whose replies were held, or whose commands have waited, past the deadline.
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) {
+        let deadline = self.common.options.release_deadline;
+        loop {
+            if !self.clients.queue.has_stalled_clients() && !self.server.pipeline.is_holding() {
+                self.deadline = None;
+                return;
+            }
+            let every = deadline / CHECKS_PER_DEADLINE;
+            if !poll_timer(cx, &mut self.deadline, &self.common.env, every) {
+                return;
+            }
+            if !planted::on("no_deadline") {
+                self.clients.drop_overdue(deadline);
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Handles the waiting clients while their commands can't be sent: the server is busy, the clients are paused, or sending has stalled.
+//!
+//! During a stall a waiting client is still read, to detect that it needs a dedicated connection or has left.
+
+use super::clients::{ClientTable, read_into};
+use crate::forward::shared::client::{AfterReplies, ParseOutcome};
+use crate::forward::shared::pipeline::{ClientKey, Pipeline};
+use crate::hold::Busy;
+use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+impl ClientTable {
+    /// Refuses the commands of all waiting clients. Returns whether it made progress.
+    pub(super) fn refuse_all(&mut self, busy: &Busy, pipeline: &Pipeline) -> bool {
+        let mut progress = false;
+        // Visit each client once. A client with more input is listed again.
+        for _ in 0..self.queue.slots().len() {
+            if let Some(slot) = self.queue.pop() {
+                progress |= self.refuse(slot, busy, pipeline);
+            }
+        }
+        self.queue.mark_all_ahead();
+        progress
+    }
+
+    /// Refuses the commands of a client that was taken off the list, as the busy server would. The server gets none of them, because the
+    /// script may be running on the shared connection, and no command should wait behind it. Input that arrived after the last barrier
+    /// waits until the server reports again that it is busy. Returns whether it made progress.
+    fn refuse(&mut self, slot: ClientKey, busy: &Busy, pipeline: &Pipeline) -> bool {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+            return false;
+        };
+        client.deferred = false;
+        client.waiting_since = None;
+        if client.unanswered > 0 {
+            // The client is listed again once it has its replies.
+            client.is_full = true;
+            return true;
+        }
+        let was_read = client.last_read_at.is_some() || self.draining;
+        if client.last_read_at.is_some_and(|at| at > busy.asked_at) && !self.draining {
+            self.queue_for_reading(slot);
+            return false;
+        }
+        let owed = client.outbox.len();
+        client.last_read_at = None;
+        let has_stopped =
+            was_read && !matches!(client.refuse(&self.plain, &busy.says), ParseOutcome::Incomplete);
+        self.owed += client.outbox.len() - owed;
+        if has_stopped {
+            self.serve(slot, pipeline);
+            return true;
+        }
+        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let cx = &mut Context::from_waker(&waker);
+        let has_new_input = !was_read && (client.next.is_some() || !client.input.is_empty());
+        let has_more = match read_into(client, &mut self.scratch, cx) {
+            _ if self.draining => {
+                client.after_replies = AfterReplies::Ends;
+                false
+            }
+            Poll::Ready(Some(0)) if !has_new_input => {
+                client.after_replies = AfterReplies::Ends;
+                false
+            }
+            Poll::Ready(Some(1..)) => true,
+            Poll::Ready(None) => {
+                self.remove_client(slot.key);
+                return true;
+            }
+            Poll::Ready(Some(0)) | Poll::Pending => has_new_input,
+        };
+        if has_more {
+            client.last_read_at = Some(self.common.env.now());
+        }
+        let is_served = client.outbox.len() > owed || !matches!(client.after_replies, AfterReplies::Stays);
+        if has_more {
+            self.queue_for_reading(slot);
+        }
+        if is_served {
+            self.serve(slot, pipeline);
+        }
+        true
+    }
+
+    /// Waits out a CLIENT PAUSE. No client is read, and their commands have no deadline.
+    pub(super) fn wait_for_pause(&mut self) {
+        for slot in self.queue.slots() {
+            if let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == *slot) {
+                client.waiting_since = None;
+            }
+        }
+    }
+
+    /// Reads ahead on the clients that wait during a stall.
+    pub(super) fn read_ahead(&mut self) -> bool {
+        let read_ahead_list = self.queue.take_ahead();
+        for slot in &read_ahead_list {
+            self.read_ahead_of_client(*slot);
+        }
+        !read_ahead_list.is_empty()
+    }
+
+    /// Reads a little from a waiting client. The release deadline applies to its commands, as it does to held replies. Closing then is
+    /// safe: none of the commands has been executed, and the client may have left long ago.
+    fn read_ahead_of_client(&mut self, slot: ClientKey) {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+            return;
+        };
+        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let cx = &mut Context::from_waker(&waker);
+        while !self.draining
+            && client.input.len() < CLIENT_READ_BYTES_MIN
+            && let Poll::Ready(read) = read_into(client, &mut self.scratch, cx)
+        {
+            match read {
+                Some(0) if client.is_idle() => {
+                    client.after_replies = AfterReplies::Ends;
+                    return self.close_or_move(slot);
+                }
+                // A later read sees the close again, after the earlier bytes were taken.
+                Some(0) => break,
+                Some(_) => {}
+                None => {
+                    self.remove_client(slot.key);
+                    return;
+                }
+            }
+        }
+        // Until the server's commands are known, none counts as shareable. That must not move the client to a dedicated connection.
+        if client.unanswered == 0 && !self.plain.is_empty() {
+            client.peek_command(&self.plain);
+        }
+        if client.may_detach() {
+            return self.close_or_move(slot);
+        }
+        // A client that waits for its own earlier reply has no deadline. A server would set none either.
+        if client.unanswered == 0 && (!client.input.is_empty() || client.next.is_some()) {
+            client.waiting_since.get_or_insert(self.common.env.now());
+        }
+    }
+}

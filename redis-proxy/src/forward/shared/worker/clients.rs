@@ -1,0 +1,238 @@
+//! Keeps the clients of one worker, and writes their released replies.
+//!
+//! A client gets only replies that their batch's barrier has released. It is closed or moved once it has all its replies.
+
+use super::super::ready::{ClientWaker, ReadyList};
+use super::departures::Departures;
+use super::queue::SendQueue;
+use crate::accept::incoming::IncomingClient;
+use crate::accept::thread_state::ThreadContext;
+use crate::forward::reply_budget::warn_of_eviction;
+use crate::forward::shared::client::{AfterReplies, SharedClient};
+use crate::forward::shared::in_flight_limit::InFlightLimit;
+use crate::forward::shared::pipeline::{ClientKey, Pipeline};
+use crate::forward::shared::shareable::ShareableCommands;
+use crate::hold::{EarlyRelease, Outbox, ReadKeys};
+use crate::session::Session;
+use redoubt_resp::request::RequestScanner;
+use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
+use redoubt_types::{BootTime, Offset};
+use slab::Slab;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// An idle client keeps a reply buffer of at most this size, so that small replies need no allocation.
+const IDLE_BUFFER_BYTES_MAX: usize = 256;
+
+impl EarlyRelease for Session {
+    fn server_is_busy(&self) -> bool {
+        self.hold.is_busy()
+    }
+
+    fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
+        self.clean.are_clean(keys, committed)
+    }
+}
+
+/// The clients of one worker.
+pub(super) struct ClientTable {
+    pub(super) common: Arc<ThreadContext>,
+    session: Arc<Session>,
+    pub(super) departures: Departures,
+    pub(super) clients: Slab<SharedClient>,
+    next_id: u64,
+    ready: Arc<ReadyList>,
+    /// The keys of the clients to poll in this round.
+    listed: Vec<usize>,
+    pub(super) queue: SendQueue,
+    /// The commands that may use the shared connection.
+    pub(super) plain: Arc<ShareableCommands>,
+    /// The buffer for every read, so that an idle client needs none.
+    pub(super) scratch: Box<[u8]>,
+    /// The bytes owed to all clients.
+    pub(super) owed: usize,
+    /// Whether the clients must leave. Their later input is not read.
+    pub(super) draining: bool,
+}
+
+impl ClientTable {
+    pub(super) fn new(common: Arc<ThreadContext>, session: Arc<Session>, departures: Departures) -> Self {
+        ClientTable {
+            common,
+            session,
+            departures,
+            clients: Slab::new(),
+            next_id: 0,
+            ready: Arc::default(),
+            listed: Vec::new(),
+            queue: SendQueue::default(),
+            plain: Arc::default(),
+            scratch: vec![0; CLIENT_READ_BYTES_MIN].into(),
+            owed: 0,
+            draining: false,
+        }
+    }
+
+    /// Registers the task to wake when a client becomes ready.
+    pub(super) fn register(&self, waker: &Waker) {
+        self.ready.register(waker);
+    }
+
+    /// Whether a client was ever added.
+    pub(super) fn has_had_clients(&self) -> bool {
+        self.next_id > 0
+    }
+
+    /// Adds a client, and returns its key.
+    pub(super) fn insert(&mut self, arrival: IncomingClient) -> usize {
+        let entry = self.clients.vacant_entry();
+        let slot = ClientKey {
+            key: entry.key(),
+            id: self.next_id,
+        };
+        self.next_id += 1;
+        entry.insert(SharedClient {
+            slot,
+            conn: arrival.conn,
+            peer: arrival.peer,
+            waker_state: ClientWaker::new(slot.key, Arc::clone(&self.ready)),
+            input: arrival.input,
+            outbox: Outbox::default(),
+            unanswered: 0,
+            in_flight_limit: InFlightLimit::default(),
+            is_full: false,
+            next: None,
+            after_replies: AfterReplies::Stays,
+            deferred: false,
+            waiting_since: None,
+            last_read_at: None,
+            names: arrival.names,
+            permit: arrival.permit,
+            scanner: RequestScanner::new(),
+        });
+        slot.key
+    }
+
+    /// Serves each client that is ready.
+    pub(super) fn serve_listed(&mut self, pipeline: &Pipeline) -> bool {
+        let mut listed = std::mem::take(&mut self.listed);
+        self.ready.take(&mut listed);
+        for key in &listed {
+            if let Some(client) = self.clients.get(*key) {
+                client.waker_state.mark_polled();
+                let slot = client.slot;
+                self.serve(slot, pipeline);
+            }
+        }
+        let any = !listed.is_empty();
+        listed.clear();
+        self.listed = listed;
+        any
+    }
+
+    /// Writes a client's released replies. Then lists it for reading, or closes or moves it.
+    pub(super) fn serve(&mut self, slot: ClientKey, pipeline: &Pipeline) {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+            return;
+        };
+        if client.permit.charge.is_evicted() {
+            warn_of_eviction(&self.common.log, &client.peer);
+            self.remove_client(slot.key);
+            return;
+        }
+        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let cx = &mut Context::from_waker(&waker);
+        let released = pipeline.released();
+        loop {
+            let bytes = client.outbox.release(&released, &*self.session);
+            if bytes.is_empty() {
+                client.outbox.shrink(IDLE_BUFFER_BYTES_MAX);
+                break;
+            }
+            match Pin::new(&mut client.conn).poll_write(cx, bytes) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    client.outbox.written(n);
+                    self.owed -= n;
+                }
+                Poll::Ready(_) => {
+                    self.remove_client(slot.key);
+                    return;
+                }
+                Poll::Pending => {
+                    if matches!(client.after_replies, AfterReplies::Stays) && client.is_backlogged() {
+                        // The client might not read until it has sent all its commands. Move it to a dedicated connection, where the server
+                        // buffers its replies until then.
+                        client.after_replies = AfterReplies::Moves(None);
+                    }
+                    break;
+                }
+            }
+        }
+        client.update_charge(&self.common.env);
+        match client.after_replies {
+            AfterReplies::Stays => self.queue_for_reading(slot),
+            _ if client.may_detach() => self.close_or_move(slot),
+            _ => {}
+        }
+    }
+
+    /// Lists a client to be read as soon as possible.
+    pub(super) fn queue_for_reading(&mut self, slot: ClientKey) {
+        self.queue.push(&mut self.clients[slot.key]);
+    }
+
+    /// Closes or moves a client: see [`SharedClient::may_detach`].
+    pub(super) fn close_or_move(&mut self, slot: ClientKey) {
+        let client = self.remove_client(slot.key);
+        self.departures.start(client, &self.plain);
+    }
+
+    /// Drops the clients whose replies were held, or whose commands have waited, for `deadline`.
+    pub(super) fn drop_overdue(&mut self, deadline: Duration) {
+        let now = self.common.env.now();
+        let session = Arc::clone(&self.session);
+        let overdue = |since: BootTime| now >= session.deadline_start(since).plus(deadline);
+        self.drop_clients(|client| {
+            client.outbox.held_since().is_some_and(overdue) || client.waiting_since.is_some_and(overdue)
+        });
+    }
+
+    /// Removes a client. Every client leaves this way, so that `owed` stays right.
+    pub(super) fn remove_client(&mut self, key: usize) -> SharedClient {
+        let client = self.clients.remove(key);
+        self.owed -= client.outbox.len();
+        client
+    }
+
+    /// Drops a client at once, if it is still there.
+    pub(super) fn drop_client(&mut self, slot: ClientKey) {
+        if self.clients.get(slot.key).is_some_and(|g| g.slot == slot) {
+            self.remove_client(slot.key);
+        }
+    }
+
+    pub(super) fn drop_clients(&mut self, is_dropped: impl Fn(&SharedClient) -> bool) {
+        let dropped = self.clients.iter().filter(|(_, client)| is_dropped(client));
+        for key in dropped.map(|(key, _)| key).collect::<Vec<_>>() {
+            self.remove_client(key);
+        }
+    }
+}
+
+/// Reads into a client's input. Returns the number of bytes: 0 when the client has closed, and `None` when its connection has failed.
+pub(super) fn read_into(
+    client: &mut SharedClient,
+    scratch: &mut [u8],
+    cx: &mut Context<'_>,
+) -> Poll<Option<usize>> {
+    let mut buffer = ReadBuf::new(scratch);
+    Pin::new(&mut client.conn).poll_read(cx, &mut buffer).map(|read| {
+        read.ok().map(|()| {
+            client.input.extend_from_slice(buffer.filled());
+            buffer.filled().len()
+        })
+    })
+}

@@ -1,0 +1,220 @@
+//! Opens, reads and writes the worker's connection to the server.
+//!
+//! When the connection is lost, every client that waits for a reply on it is dropped.
+
+use super::super::link::Link;
+use super::clients::ClientTable;
+use crate::accept::thread_state::ThreadContext;
+use crate::forward::resp_version::Protocol;
+use crate::forward::shared::pipeline::{OutOfStep, Pipeline, Received};
+use crate::hold::{BatchId, ReleasePoint};
+use crate::session::{EndReason, Mark, Session};
+use crate::upstream::barrier::{BarrierResult, BarrierTimeout, barrier_result_of};
+use bytes::{Buf, BytesMut};
+use redoubt_env::{Env, planted};
+use redoubt_resp::reply::Value;
+use redoubt_types::BootTime;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The reply to a barrier.
+struct BarrierReply {
+    batch: BatchId,
+    reply: Value,
+    /// How much had been forwarded when the barrier was sent.
+    mark: Mark,
+}
+
+/// A worker's connection to the server, with the pipeline batches that were sent on it.
+pub(super) struct SharedConnection {
+    env: Env,
+    session: Arc<Session>,
+    /// The RESP version of this worker's clients.
+    pub(super) protocol: Protocol,
+    pub(super) link: Link,
+    pub(super) pipeline: Pipeline,
+    /// The bytes that the server has not taken yet.
+    pub(super) outbound: BytesMut,
+    patience: BarrierTimeout,
+}
+
+impl SharedConnection {
+    /// Creates the connection's state. [`SharedConnection::open_link`] opens the connection.
+    pub(super) fn new(
+        common: &ThreadContext,
+        session: Arc<Session>,
+        protocol: Protocol,
+        release_point: ReleasePoint,
+    ) -> Self {
+        SharedConnection {
+            env: common.env.clone(),
+            session,
+            protocol,
+            link: Link::Unopened,
+            pipeline: Pipeline::new(release_point),
+            outbound: BytesMut::new(),
+            patience: BarrierTimeout::new(common.options.fence_failing_max),
+        }
+    }
+
+    /// Opens the connection, or reads it and processes the server's replies.
+    pub(super) fn read_link(&mut self, cx: &mut Context<'_>, clients: &mut ClientTable) -> bool {
+        if let Poll::Ready((plain, keyed)) = self.link.poll_opened(cx) {
+            clients.plain = plain;
+            self.session.clean.set_keyed(keyed);
+            if self.pipeline.wants_barrier() {
+                self.send_barrier();
+            }
+            return true;
+        }
+        let Some(conn) = self.link.conn() else {
+            return false;
+        };
+        let mut buffer = ReadBuf::new(&mut clients.scratch);
+        match Pin::new(conn).poll_read(cx, &mut buffer) {
+            Poll::Pending => return false,
+            Poll::Ready(Ok(())) if !buffer.filled().is_empty() => {}
+            Poll::Ready(_) => {
+                self.lose_link("it was closed", clients);
+                return true;
+            }
+        }
+        // Read the clock after receiving: H14 counts from this time.
+        let now = self.env.now();
+        let (mut barriers, mut unblocked) = (Vec::new(), Vec::new());
+        let shared_clients = &mut clients.clients;
+        let result = self.pipeline.received(buffer.filled(), now, |item| match item {
+            Received::Reply(piece) => {
+                let slot = piece.slot();
+                if let Some(client) = shared_clients.get_mut(slot.key).filter(|g| g.slot == slot) {
+                    client.receive(piece);
+                    client.update_charge(&self.env);
+                    clients.owed += piece.bytes.len();
+                    if client.is_full && client.has_space() {
+                        client.is_full = false;
+                        unblocked.push(slot);
+                    }
+                }
+            }
+            Received::Barrier(batch, reply, mark) => barriers.push(BarrierReply { batch, reply, mark }),
+        });
+        for slot in unblocked {
+            clients.queue_for_reading(slot);
+        }
+        if let Err(error) = result {
+            return self.handle_mismatched_replies(&error, now, clients);
+        }
+        barriers
+            .into_iter()
+            .all(|barrier| self.handle_barrier_reply(&barrier, now, clients))
+    }
+
+    /// Processes the reply to a barrier. Returns false if that has ended the session.
+    fn handle_barrier_reply(
+        &mut self,
+        barrier: &BarrierReply,
+        now: BootTime,
+        clients: &mut ClientTable,
+    ) -> bool {
+        let barrier_result = match planted::held("pause_before_fence") {
+            // Act as if the server were unreachable, so that the barrier is repeated.
+            true => BarrierResult::NoReply,
+            false => barrier_result_of(&self.session, &barrier.reply),
+        };
+        barrier_result.record(&self.session, barrier.mark, now);
+        if let BarrierResult::Busy(_) = barrier_result {
+            // Replies that depend on no data may leave.
+            for slot in self.pipeline.slots_until(barrier.batch) {
+                clients.serve(slot, &self.pipeline);
+            }
+        }
+        let recorded = match self.patience.offset_of(barrier_result, now) {
+            Ok(Some(offset)) => {
+                self.session
+                    .pressure
+                    .on_barrier_offset(offset, barrier.mark.passed);
+                let round = self.session.hold.begin_round();
+                let recorded = self.pipeline.record_barrier(barrier.batch, offset, now, round);
+                self.session.hold.note_barrier_reply(now);
+                recorded.map_err(|e| EndReason::ServerChanged(e.to_string()))
+            }
+            Ok(None) => Ok(()),
+            Err(reason) => Err(reason),
+        };
+        recorded.map_err(|reason| self.session.end(reason)).is_ok()
+    }
+
+    /// Handles replies that no longer match their commands. All replies since the last barrier are discarded.
+    fn handle_mismatched_replies(
+        &mut self,
+        error: &OutOfStep,
+        now: BootTime,
+        clients: &mut ClientTable,
+    ) -> bool {
+        tracing::warn!(%error, "the connection that clients share is out of step");
+        for slot in self.pipeline.discard_since_barrier() {
+            clients.drop_client(slot);
+        }
+        self.lose_link("it is out of step", clients);
+        // Don't wait for ever for a server that never answers a barrier properly.
+        match self
+            .patience
+            .offset_of(BarrierResult::Failed(error.to_string()), now)
+        {
+            Ok(_) => true,
+            Err(reason) => {
+                self.session.end(reason);
+                false
+            }
+        }
+    }
+
+    /// Drops the clients whose commands have an unknown outcome, and starts opening another connection.
+    fn lose_link(&mut self, why: &str, clients: &mut ClientTable) {
+        tracing::info!(why, "the connection that clients share is lost");
+        self.pipeline.connection_lost();
+        self.outbound.clear();
+        clients.drop_clients(|client| client.unanswered > 0);
+        // Drop the spares too. An administrator kills this connection after giving the user `default` a password, and older connections
+        // would still work without that password.
+        clients.departures.spares.clear();
+        self.open_link();
+    }
+
+    /// Starts opening a connection.
+    pub(super) fn open_link(&mut self) {
+        let (session, env) = (Arc::clone(&self.session), self.env.clone());
+        self.link = Link::open(session, self.protocol, env);
+    }
+
+    /// Ends a batch, or repeats the barrier of a completed one.
+    pub(super) fn send_barrier(&mut self) {
+        let mark = self.session.mark(self.env.now());
+        self.pipeline.seal(mark, &mut self.outbound);
+    }
+
+    pub(super) fn write_link(&mut self, cx: &mut Context<'_>) -> bool {
+        let mut progress = false;
+        while !self.outbound.is_empty() {
+            let Some(conn) = self.link.conn() else {
+                break;
+            };
+            match Pin::new(conn).poll_write(cx, &self.outbound) {
+                Poll::Ready(Ok(n)) if n > 0 => {
+                    self.outbound.advance(n);
+                    progress = true;
+                }
+                Poll::Ready(_) => {
+                    // The server's replies from before it closed must still be read.
+                    self.outbound.clear();
+                    self.link.stop_writing();
+                    return true;
+                }
+                Poll::Pending => break,
+            }
+        }
+        progress
+    }
+}

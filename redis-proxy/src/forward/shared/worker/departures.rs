@@ -1,0 +1,115 @@
+//! Runs the tasks of the clients that have left the shared connection.
+//!
+//! Such a client is closed, or is served over a dedicated connection. From there it may return, to this worker or to the worker for the
+//! other RESP version.
+
+use super::spare::Spares;
+use crate::accept::incoming::IncomingClient;
+use crate::accept::thread_state::ThreadContext;
+use crate::forward::dedicated::connection::linger;
+use crate::forward::dedicated::while_busy::BusyClientState;
+use crate::forward::dedicated::{MovingClient, RequestPosition, serve_dedicated};
+use crate::forward::resp_version::Protocol;
+use crate::forward::shared::client::{AfterReplies, SharedClient};
+use crate::forward::shared::shareable::ShareableCommands;
+use crate::session::Session;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use redoubt_env::Task;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::sync::mpsc;
+
+/// The clients that have left one worker's shared connection.
+pub(super) struct Departures {
+    common: Arc<ThreadContext>,
+    session: Arc<Session>,
+    /// The RESP version of this worker's clients.
+    protocol: Protocol,
+    /// The channel to the worker for the other RESP version.
+    other: mpsc::Sender<IncomingClient>,
+    /// The tasks of clients on dedicated connections. Each returns its client if that goes back to sharing.
+    dedicated_tasks: FuturesUnordered<Task<Option<IncomingClient>>>,
+    /// The tasks that close clients, or pass them to the other worker.
+    closing_tasks: FuturesUnordered<Task<()>>,
+    pub(super) spares: Spares,
+}
+
+impl Departures {
+    pub(super) fn new(
+        common: Arc<ThreadContext>,
+        session: Arc<Session>,
+        protocol: Protocol,
+        other: mpsc::Sender<IncomingClient>,
+    ) -> Self {
+        Departures {
+            common,
+            session,
+            protocol,
+            other,
+            dedicated_tasks: FuturesUnordered::new(),
+            closing_tasks: FuturesUnordered::new(),
+            spares: Spares::default(),
+        }
+    }
+
+    /// Starts the task that closes `client`, or serves it over a dedicated connection.
+    pub(super) fn start(&mut self, mut client: SharedClient, plain: &Arc<ShareableCommands>) {
+        let env = self.common.env.clone();
+        match client.after_replies {
+            AfterReplies::Moves(first) => {
+                let first = first.or(client.next);
+                let moving = MovingClient {
+                    spare: self.spares.take_spare(first.as_ref()),
+                    arrival: IncomingClient {
+                        conn: client.conn,
+                        peer: client.peer,
+                        input: client.input,
+                        names: client.names,
+                        protocol: self.protocol,
+                        permit: client.permit,
+                    },
+                    moved: RequestPosition {
+                        scanner: client.scanner,
+                        first,
+                        shareable: Arc::clone(plain),
+                        unsent_replies: client.outbox.take_released(),
+                        busy_state: BusyClientState::default(),
+                    },
+                };
+                let (common, session) = (Arc::clone(&self.common), Arc::clone(&self.session));
+                self.dedicated_tasks
+                    .push(env.spawn(serve_dedicated(common, session, moving)));
+            }
+            AfterReplies::Stays | AfterReplies::Ends => {
+                let (conn, permit) = (client.conn, client.permit);
+                self.closing_tasks.push(self.common.env.spawn(async move {
+                    linger(&env, conn).await;
+                    drop(permit);
+                }));
+            }
+        }
+    }
+
+    /// Removes the finished tasks that closed a client, or passed one to the other worker.
+    pub(super) fn remove_finished(&mut self, cx: &mut Context<'_>) {
+        while let Poll::Ready(Some(_)) = self.closing_tasks.poll_next_unpin(cx) {}
+    }
+
+    /// Returns the next client that comes back from a dedicated connection, if there is one.
+    pub(super) fn next_returning(&mut self, cx: &mut Context<'_>) -> Option<IncomingClient> {
+        while let Poll::Ready(Some(returned)) = self.dedicated_tasks.poll_next_unpin(cx) {
+            if let Some(arrival) = returned.flatten() {
+                return Some(arrival);
+            }
+        }
+        None
+    }
+
+    /// Passes a client to the worker for the other RESP version.
+    pub(super) fn pass_to_other(&mut self, arrival: IncomingClient) {
+        let other = self.other.clone();
+        // If the other worker is gone, the session is over too.
+        let handed = async move { drop(other.send(arrival).await) };
+        self.closing_tasks.push(self.common.env.spawn(handed));
+    }
+}

@@ -1,0 +1,52 @@
+//! Drains the shared clients when the proxy stops.
+//!
+//! The commands that they have sent by then are executed and answered, and later ones are not. Each client is closed once it has its
+//! replies.
+
+use super::clients::{ClientTable, read_into};
+use crate::forward::shared::client::AfterReplies;
+use crate::forward::shared::pipeline::ClientKey;
+use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+impl ClientTable {
+    /// Begins to drain: reads what the clients have sent so far. Later input is not read.
+    pub(super) fn begin_drain(&mut self) {
+        self.draining = true;
+        let keys: Vec<usize> = self.clients.iter().map(|(key, _)| key).collect();
+        keys.into_iter().for_each(|key| self.read_final_input(key));
+    }
+
+    /// Reads what a client has sent so far, and lists the client for sending.
+    pub(super) fn read_final_input(&mut self, key: usize) {
+        let client = &mut self.clients[key];
+        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let cx = &mut Context::from_waker(&waker);
+        // The next write detects a client that has closed or is gone.
+        while client.input.len() < CLIENT_READ_BYTES_MAX
+            && let Poll::Ready(Some(1..)) = read_into(client, &mut self.scratch, cx)
+        {}
+        let slot = client.slot;
+        self.queue_for_reading(slot);
+    }
+
+    /// While draining, closes the clients that have nothing to send. They need not wait for the shared connection.
+    pub(super) fn close_idle_clients(&mut self) -> bool {
+        if !self.draining {
+            return false;
+        }
+        let clients = &mut self.clients;
+        let is_idle = |slot: &&ClientKey| {
+            let client = clients.get(slot.key).filter(|g| g.slot == **slot);
+            client
+                .is_some_and(|client| matches!(client.after_replies, AfterReplies::Stays) && client.is_idle())
+        };
+        let idle: Vec<ClientKey> = self.queue.slots().iter().filter(is_idle).copied().collect();
+        for slot in &idle {
+            self.clients[slot.key].after_replies = AfterReplies::Ends;
+            self.close_or_move(*slot);
+        }
+        !idle.is_empty()
+    }
+}

@@ -1,0 +1,239 @@
+//! Reads the shared clients, and sends their commands in pipeline batches.
+//!
+//! Each client's commands are sent in order, whole, and not before their turn.
+
+use super::clients::{ClientTable, read_into};
+use super::connection::SharedConnection;
+use super::timer::poll_timer;
+use crate::accept::thread_state::ThreadContext;
+use crate::forward::backpressure::permit::SendPermit;
+use crate::forward::shared::client::{AfterReplies, ParseOutcome};
+use crate::forward::shared::pipeline::ClientKey;
+use crate::forward::shared::shareable::ShareableCommands;
+use crate::hold::{Busy, BusyState};
+use crate::inspect::pause::{self, PauseKind, WriteCommands};
+use crate::session::Session;
+use crate::watched::Watched;
+use bytes::Bytes;
+use redoubt_env::Timer;
+use redoubt_types::limits::{BATCHES_IN_FLIGHT_MAX, PIPELINE_BATCH_BYTES_MAX, SHARED_BARRIER_EVERY};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+/// Decides when a worker sends a pipeline batch, and fills that batch.
+pub(super) struct BatchSender {
+    common: Arc<ThreadContext>,
+    session: Arc<Session>,
+    /// The scripts of the batch that is being filled, with their clients.
+    scripts: Vec<(ClientKey, Bytes)>,
+    /// Whether the last batch had scripts.
+    last_batch_had_scripts: bool,
+    /// Whether the last batch was sent to check that the server is not busy, because a script waits to be sent.
+    probed: bool,
+    /// The server's error while a script keeps it busy.
+    busy: Watched<Option<Busy>>,
+    has_permit: SendPermit,
+    paused: pause::Watcher,
+    /// The commands that a write pause holds back. A client that sends one waits on a dedicated connection.
+    held_writes: Option<Arc<WriteCommands>>,
+    /// The timer for using an idle connection, so that the server does not close it.
+    idle: Option<Timer>,
+}
+
+impl BatchSender {
+    pub(super) fn new(common: Arc<ThreadContext>, session: Arc<Session>) -> Self {
+        BatchSender {
+            has_permit: SendPermit::new(Arc::clone(&session)),
+            paused: pause::Watcher::new(Arc::clone(&session), common.env.clone()),
+            busy: Watched::new(session.hold.busy()),
+            common,
+            session,
+            scripts: Vec::new(),
+            last_batch_had_scripts: false,
+            probed: false,
+            held_writes: None,
+            idle: None,
+        }
+    }
+
+    /// Reads the clients that may be read, and sends their commands as one batch.
+    pub(super) fn send_batch(
+        &mut self,
+        cx: &mut Context<'_>,
+        server: &mut SharedConnection,
+        clients: &mut ClientTable,
+    ) -> bool {
+        let has_permit = self.has_permit.poll(cx).is_ready();
+        let paused = self.paused.poll(cx);
+        self.held_writes = self.paused.held_writes(paused);
+        // Send nothing after a script until it has ended, because the server would not read it while the script runs.
+        let in_flight_max = if self.last_batch_had_scripts || self.probed {
+            1
+        } else {
+            BATCHES_IN_FLIGHT_MAX
+        };
+        let free = server.outbound.is_empty() && server.pipeline.batches_in_flight() < in_flight_max;
+        let can_send = has_permit && free && server.link.accepts_commands();
+        let stalled = clients.queue.poll_stall(
+            cx,
+            can_send,
+            &server.pipeline,
+            &self.session.hold,
+            &self.common.env,
+        );
+        let mut progress = false;
+        if paused == Some(PauseKind::All) {
+            self.probed = false;
+            clients.wait_for_pause();
+            if server.pipeline.batches_in_flight() == 0 && server.link.accepts_commands() {
+                self.keep_link_alive(cx, server, &clients.plain);
+            }
+            progress |= clients.close_idle_clients();
+        } else if let Some(busy) = self.busy.follow(cx) {
+            progress |= clients.refuse_all(&busy, &server.pipeline);
+        } else if can_send && !stalled {
+            // Reading a client may close or move it, which needs another round.
+            progress |= !clients.queue.slots().is_empty();
+            self.fill_batch(server, clients);
+            if server.pipeline.batches_in_flight() == 0 {
+                self.keep_link_alive(cx, server, &clients.plain);
+            }
+        } else if !clients.queue.slots().is_empty() {
+            progress |= stalled && clients.read_ahead();
+            progress |= clients.close_idle_clients();
+        }
+        progress | server.write_link(cx)
+    }
+
+    /// Fills a batch from the listed clients, and seals it unless it is empty.
+    ///
+    /// A script is sent only if the server has just answered. Otherwise it first waits for one barrier. The reason is that another
+    /// connection's script may be running, and a `-BUSY` in reply to a script must be held until the running script ends.
+    fn fill_batch(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
+        let is_free = self.probed || self.session.hold.busy_state(self.common.env.now()) == BusyState::Free;
+        let (mut script_bytes, mut waiting) = (0, Vec::new());
+        while server.outbound.len() + script_bytes < PIPELINE_BATCH_BYTES_MAX
+            && let Some(slot) = clients.queue.pop()
+        {
+            let known = self.scripts.len();
+            self.read(server, clients, slot, (!is_free).then_some(&mut waiting));
+            script_bytes += self.scripts[known..]
+                .iter()
+                .map(|(_, script)| script.len())
+                .sum::<usize>();
+        }
+        self.send_scripts(server, clients);
+        self.probed = !waiting.is_empty();
+        waiting
+            .into_iter()
+            .for_each(|slot| clients.queue_for_reading(slot));
+        if self.probed || !server.outbound.is_empty() {
+            self.session.pressure.passed(server.outbound.len());
+            server.send_barrier();
+        }
+    }
+
+    /// Sends the scripts of a batch, after all its other commands. Their clients are read again for the next batch.
+    fn send_scripts(&mut self, server: &mut SharedConnection, clients: &mut ClientTable) {
+        if !server.outbound.is_empty() || !self.scripts.is_empty() {
+            self.last_batch_had_scripts = !self.scripts.is_empty();
+        }
+        for (slot, script) in std::mem::take(&mut self.scripts) {
+            server.outbound.extend_from_slice(&script);
+            server.pipeline.send_script(slot);
+            clients.queue_for_reading(slot);
+        }
+    }
+
+    /// Sends a barrier on an idle connection, so that the server does not close it.
+    fn keep_link_alive(
+        &mut self,
+        cx: &mut Context<'_>,
+        server: &mut SharedConnection,
+        plain: &ShareableCommands,
+    ) {
+        // If no client can share this connection, the server may refuse barriers on it.
+        let shares = !plain.is_empty();
+        if shares && poll_timer(cx, &mut self.idle, &self.common.env, SHARED_BARRIER_EVERY) {
+            server.send_barrier();
+        }
+    }
+
+    /// Takes as many commands as allowed from a client that was taken off the list. If `scripts_wait` is given, it stops before a script
+    /// and adds the client to that list.
+    fn read(
+        &mut self,
+        server: &mut SharedConnection,
+        clients: &mut ClientTable,
+        slot: ClientKey,
+        mut scripts_wait: Option<&mut Vec<ClientKey>>,
+    ) {
+        let Some(client) = clients.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+            return;
+        };
+        client.deferred = false;
+        client.waiting_since = None;
+        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let cx = &mut Context::from_waker(&waker);
+        let keyed = self
+            .common
+            .options
+            .clean_reads
+            .then(|| self.session.clean.command_table());
+        let keyed = keyed.flatten();
+        loop {
+            client.is_full = !client.has_space();
+            if client.is_full {
+                // The client is listed again when a reply arrives for it, or when replies are written to it.
+                return;
+            }
+            if server.outbound.len() >= PIPELINE_BATCH_BYTES_MAX {
+                return clients.queue_for_reading(slot);
+            }
+            if let Some(waiting) = &mut scripts_wait
+                && client.script_is_next(&clients.plain)
+            {
+                return waiting.push(slot);
+            }
+            match client.take_command(
+                &clients.plain,
+                &self.session.peers,
+                keyed,
+                self.held_writes.as_deref(),
+            ) {
+                ParseOutcome::Command(bytes, _, true) => {
+                    client.unanswered += 1;
+                    return self.scripts.push((slot, bytes));
+                }
+                ParseOutcome::Command(bytes, replacement, false) => {
+                    server.outbound.extend_from_slice(&bytes);
+                    client.unanswered += 1;
+                    server.pipeline.send(slot, replacement);
+                }
+                ParseOutcome::Read(bytes, keys) => {
+                    server.outbound.extend_from_slice(&bytes);
+                    client.unanswered += 1;
+                    server.pipeline.send_read(slot, keys);
+                }
+                ParseOutcome::Stopped if client.may_detach() => return clients.close_or_move(slot),
+                ParseOutcome::Stopped => return,
+                ParseOutcome::Incomplete if clients.draining => {
+                    client.after_replies = AfterReplies::Ends;
+                    if client.may_detach() {
+                        clients.close_or_move(slot);
+                    }
+                    return;
+                }
+                ParseOutcome::Incomplete => match read_into(client, &mut clients.scratch, cx) {
+                    Poll::Ready(Some(0)) => client.after_replies = AfterReplies::Ends,
+                    Poll::Ready(Some(_)) => {}
+                    Poll::Ready(None) => {
+                        clients.remove_client(slot.key);
+                        return;
+                    }
+                    Poll::Pending => return,
+                },
+            }
+        }
+    }
+}

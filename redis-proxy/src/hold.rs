@@ -1,0 +1,521 @@
+//! Holds every reply until it may leave.
+//!
+//! This module wraps the [`gate`] in a lock. It adds counters of released batches, which clients read without the lock, and the wakers of
+//! waiting clients. A client is woken when its ticket is released or the server becomes busy, and not at every commit. This module must not
+//! know what a reply looks like, or which client it belongs to.
+//!
+//! It has three kinds of users:
+//!
+//! - Clients take a ticket for each reply ([`Waiter`]). The ticket names the reply's batch.
+//! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::on_barrier_reply`]).
+//! - The task that appends to the journal reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
+//!
+//! A write's reply also waits until caching clients have its invalidations (`caches`). [`CleanReads`] decides which reads need no commit.
+//!
+//! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing about
+//! the data, according to [`ExpectedReplies`], may then leave.
+
+pub mod clean_reads;
+mod early_release;
+mod gate;
+mod invalidations;
+mod outbox;
+mod release_point;
+mod waiter;
+
+pub use crate::compat::in_hold::*;
+pub use clean_reads::CleanReads;
+pub use clean_reads::dirty_keys::{DirtyKeys, ReadKeys};
+pub use early_release::{
+    ExpectedReplies, ReplyClass, RequestKind, ServerCommands, is_certain_refusal, runs_script,
+};
+pub use gate::{BarrierWentBack, BatchId, Gate, Released, Ticket};
+pub use invalidations::{Cache, Round};
+#[cfg(test)]
+pub(crate) use outbox::tests::FakeSession;
+pub use outbox::{EarlyRelease, Invalidates, Outbox, ReplyKind};
+pub use release_point::ReleasePoint;
+pub use waiter::Waiter;
+
+use futures_util::task::AtomicWaker;
+use invalidations::Caches;
+use redoubt_env::Env;
+use redoubt_types::limits::STALL_AFTER;
+use redoubt_types::{BootTime, Offset};
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// Whether a script keeps the server busy, as far as the proxy knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BusyState {
+    /// The server replied a moment ago.
+    Free,
+    /// The server answered the proxy's last command of its own with `BUSY`.
+    Busy,
+    /// The server may have become busy since it was last asked.
+    Unasked,
+}
+
+/// The refusal of a server that a script keeps busy.
+#[derive(Clone, Debug)]
+pub struct Busy {
+    /// The server's error.
+    pub says: Arc<str>,
+    /// When the proxy last asked the server. The server may be free again by now, so this refusal does not apply to later commands.
+    pub asked_at: BootTime,
+}
+
+/// Holds the replies of one session. It is cheap to clone.
+#[derive(Clone)]
+pub struct Hold {
+    shared: Arc<SharedHold>,
+}
+
+struct SharedHold {
+    env: Env,
+    state: Mutex<HoldState>,
+    /// A copy of the gate's `released_end`, so that a woken client takes no lock.
+    released_end: AtomicU64,
+    /// Notified when the open batch gets its first reply.
+    joined: Notify,
+    /// A copy of the gate's release point, for the gates of shared connections.
+    release_point: watch::Sender<ReleasePoint>,
+    /// When the newest barrier that replies depend on was answered.
+    barrier_replied_at: watch::Sender<BootTime>,
+    /// The server's refusal, if its last reply to the proxy's own commands was `BUSY`.
+    busy: watch::Sender<Option<Busy>>,
+    /// How many times the server was found free. It changes only under the lock of `busy`.
+    times_free: AtomicU64,
+    /// When the server was last found free, in nanoseconds of the boot-time clock.
+    free_at: AtomicU64,
+    /// The caching clients, which must get a write's invalidations before its reply leaves.
+    caches: Arc<Caches>,
+    /// The number of batches whose round all caching clients have confirmed.
+    invalidated_end: AtomicU64,
+    /// The number of clients that have sent a change of the server's functions, and have not got its reply.
+    function_changes: AtomicU64,
+}
+
+struct HoldState {
+    gate: Gate,
+    /// The clients that wait for each batch, oldest batch first. A client appears at most once per batch.
+    waiting: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
+    /// The clients whose batch is committed and current, but still waits for the caching clients.
+    waiting_for_caches: VecDeque<(BatchId, Vec<Arc<AtomicWaker>>)>,
+}
+
+impl Hold {
+    /// Creates the hold of a session that begins at the offset `committed`, with a lease until `lease_until` (less its margin).
+    pub fn new(committed: Offset, lease_until: BootTime, env: Env) -> Self {
+        Hold::before(ReleasePoint::new(committed, lease_until), env)
+    }
+
+    /// Creates the hold of a session that begins with this release point.
+    pub fn before(release_point: ReleasePoint, env: Env) -> Self {
+        let state = HoldState {
+            gate: Gate::before(release_point),
+            waiting: VecDeque::new(),
+            waiting_for_caches: VecDeque::new(),
+        };
+        Hold {
+            shared: Arc::new(SharedHold {
+                env,
+                state: Mutex::new(state),
+                released_end: AtomicU64::new(0),
+                joined: Notify::new(),
+                release_point: watch::Sender::new(release_point),
+                barrier_replied_at: watch::Sender::default(),
+                busy: watch::Sender::new(None),
+                times_free: AtomicU64::new(0),
+                free_at: AtomicU64::new(0),
+                caches: Arc::default(),
+                invalidated_end: AtomicU64::new(0),
+                function_changes: AtomicU64::new(0),
+            }),
+        }
+    }
+
+    /// Returns a new client's handle on the hold. One task at a time may wait on it.
+    pub fn waiter(&self) -> Waiter {
+        Waiter::new(self.clone())
+    }
+
+    /// Waits until the open batch has a reply and no other batch waits for its barrier. Then seals the open batch. The barrier task MUST
+    /// send the barrier only after this: see [`gate`]. Cancel-safe.
+    pub async fn next_batch(&self) -> BatchId {
+        loop {
+            let joined = self.shared.joined.notified();
+            if let Some(batch) = self.lock().gate.seal() {
+                return batch;
+            }
+            joined.await;
+        }
+    }
+
+    /// Requests a barrier although no reply waits for one.
+    pub fn request_barrier(&self) {
+        self.lock().gate.join();
+        self.shared.joined.notify_one();
+    }
+
+    /// Gives the sealed batch its barrier offset. Call it right after receiving the barrier's reply, because it reads the clock.
+    ///
+    /// # Errors
+    /// When the offset is below an earlier one. The session must then end.
+    pub fn on_barrier_reply(&self, batch: BatchId, barrier_offset: Offset) -> Result<(), BarrierWentBack> {
+        let at = self.shared.env.now();
+        let round = self.begin_round();
+        let result = self.change(|gate| gate.on_barrier_reply(batch, barrier_offset, at, round));
+        self.note_barrier_reply(at);
+        result
+    }
+
+    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and [`Hold::on_barrier_reply`]
+    /// calls it for dedicated connections.
+    pub fn note_barrier_reply(&self, at: BootTime) {
+        self.shared.barrier_replied_at.send_if_modified(|newest| {
+            let is_newer = *newest < at;
+            *newest = at.max(*newest);
+            is_newer
+        });
+    }
+
+    /// Waits until a quorum round is needed: some replies depend on a barrier that is not known to be current. Cancel-safe.
+    pub async fn wants_round(&self) {
+        let release_point = self.release_point();
+        let mut barrier_replied_at = self.shared.barrier_replied_at.subscribe();
+        // This can't fail, because `self` holds the sender.
+        let _ = barrier_replied_at
+            .wait_for(|at| !release_point.borrow().is_present(*at))
+            .await;
+    }
+
+    /// Begins a round of invalidations, after a barrier was answered. The barrier's replies wait until all caching clients confirm it.
+    pub fn begin_round(&self) -> Round {
+        self.shared.caches.begin_round()
+    }
+
+    /// Subscribes to the last round that all caching clients have confirmed.
+    pub fn confirmed_round(&self) -> watch::Receiver<Round> {
+        self.shared.caches.confirmed_round()
+    }
+
+    /// Registers a caching client until the returned guard is dropped.
+    pub fn cache(&self) -> Cache {
+        self.shared.caches.join()
+    }
+
+    /// Records that a client is about to send a command that changes the server's functions.
+    pub(crate) fn begin_function_change(&self) {
+        self.shared.function_changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Records that a client that changed the functions has got its replies. A client that disconnects earlier stays counted, because the
+    /// server may still execute its change at any time.
+    pub(crate) fn end_function_change(&self) {
+        self.shared.function_changes.fetch_sub(1, Ordering::SeqCst);
+    }
+
+    /// Runs the rounds of the caching clients, for as long as it is polled.
+    pub async fn run_invalidation_rounds(&self) {
+        let (caches, env) = (&self.shared.caches, &self.shared.env);
+        let mut confirmed = caches.confirmed_round();
+        let forward_rounds = async {
+            while confirmed.changed().await.is_ok() {
+                let round = *confirmed.borrow();
+                self.change(|gate| gate.confirmed_round(round));
+            }
+        };
+        tokio::join!(caches.run(|d| env.sleep_on_all_threads(d)), forward_rounds);
+    }
+
+    /// Records an append's response: everything before `end` is committed. `sent_at` is when the successful attempt was handed to the
+    /// network. `lease` is the lease's duration, and the writer subtracts `margin` from it for safety.
+    ///
+    /// Only a new commit renews the lease and counts as a quorum round. A `duplicate` is the response to a retry of bytes that the journal
+    /// already has. It proves only that those bytes are committed (H14).
+    pub fn on_appended(
+        &self,
+        end: Offset,
+        sent_at: BootTime,
+        duplicate: bool,
+        lease: Duration,
+        margin: Duration,
+    ) {
+        self.change(|gate| {
+            gate.committed(end);
+            if !duplicate {
+                gate.lease(sent_at.plus(lease.saturating_sub(margin)));
+                gate.round(sent_at);
+            }
+        });
+    }
+
+    /// Records a successful renewal of the lease that was sent at `sent_at`.
+    pub fn on_renewed(&self, sent_at: BootTime, lease: Duration, margin: Duration) {
+        self.change(|gate| {
+            gate.lease(sent_at.plus(lease.saturating_sub(margin)));
+            gate.round(sent_at);
+        });
+    }
+
+    /// Records that a quorum confirmed that this epoch is still the newest. The quorum was asked at `sent_at` or later.
+    pub fn on_confirmed(&self, sent_at: BootTime) {
+        self.change(|gate| gate.round(sent_at));
+    }
+
+    /// Returns the committed end, as far as the hold knows.
+    pub fn committed(&self) -> Offset {
+        self.lock().gate.committed_end()
+    }
+
+    /// Returns how many clients wait for a commit, for monitoring.
+    pub(crate) fn waiting(&self) -> u64 {
+        let state = self.lock();
+        let wakers = state.waiting.iter().flat_map(|(_, wakers)| wakers);
+        // A client that waits for several batches counts once.
+        wakers.map(Arc::as_ptr).collect::<BTreeSet<_>>().len() as u64
+    }
+
+    /// Subscribes to the release point, for the gates of shared connections.
+    pub fn release_point(&self) -> watch::Receiver<ReleasePoint> {
+        self.shared.release_point.subscribe()
+    }
+
+    /// Records that the server has answered one of the proxy's own commands. The caller MUST do this before it uses the barrier offset from
+    /// that reply. Otherwise a client could get a reply that waited for the barrier, and then be refused because of an older `BUSY`.
+    ///
+    /// The proxy can't distinguish a reply from before a script began and a reply from after its end, so both clear the busy state. If the
+    /// script still runs, commands then wait until the server refuses the proxy again.
+    pub fn server_is_free(&self) {
+        let now = self.shared.env.now().since_boot().as_nanos() as u64;
+        self.shared.free_at.store(now, Ordering::Relaxed);
+        self.shared.busy.send_if_modified(|published| {
+            self.shared.times_free.fetch_add(1, Ordering::Relaxed);
+            published.take().is_some()
+        });
+    }
+
+    /// Records that the server no longer answers. No client is then refused because of an earlier `BUSY`.
+    pub fn server_is_silent(&self) {
+        self.shared
+            .busy
+            .send_if_modified(|published| published.take().is_some());
+    }
+
+    /// Returns when the server last answered one of the proxy's own commands, on any connection.
+    pub(crate) fn free_at(&self) -> BootTime {
+        BootTime::new(Duration::from_nanos(self.shared.free_at.load(Ordering::Relaxed)))
+    }
+
+    /// Returns whether a script keeps the server busy at `now`, as far as the proxy knows.
+    pub fn busy_state(&self, now: BootTime) -> BusyState {
+        match () {
+            () if self.is_busy() => BusyState::Busy,
+            () if now.since(self.free_at()) < STALL_AFTER => BusyState::Free,
+            () => BusyState::Unasked,
+        }
+    }
+
+    /// Returns how many times the server was found free. Read it before sending a command to the server.
+    pub fn times_free(&self) -> u64 {
+        self.shared.times_free.load(Ordering::Relaxed)
+    }
+
+    /// Records that the server refused one of the proxy's own commands with the error `error`, because a script keeps it busy. The command
+    /// was sent at `asked_at`, and `times_free` is the count of that moment. The refusal is ignored if the server was found free since
+    /// then.
+    pub fn server_is_busy(&self, error: &str, times_free: u64, asked_at: BootTime) {
+        let mut became_busy = false;
+        self.shared.busy.send_if_modified(|published| {
+            if self.times_free() != times_free {
+                return false;
+            }
+            became_busy = published.is_none();
+            *published = Some(Busy {
+                says: error.into(),
+                asked_at: published
+                    .as_ref()
+                    .map_or(asked_at, |busy| busy.asked_at.max(asked_at)),
+            });
+            true
+        });
+        if became_busy {
+            // Keep sending barriers, to detect when the script ends.
+            self.request_barrier();
+            let state = self.lock();
+            for waker in state.waiting.iter().flat_map(|(_, wakers)| wakers) {
+                waker.wake();
+            }
+        }
+    }
+
+    /// Subscribes to the busy server's refusal. Each repeated refusal counts as a change.
+    pub fn busy(&self) -> watch::Receiver<Option<Busy>> {
+        self.shared.busy.subscribe()
+    }
+
+    /// Whether a script keeps the server busy, as far as the proxy knows.
+    pub fn is_busy(&self) -> bool {
+        self.shared.busy.borrow().is_some()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HoldState> {
+        // The gate is valid between any two of its statements, so it is still usable after a panic.
+        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the gate, and wakes the clients whose batches are now released.
+    fn change<T>(&self, f: impl FnOnce(&mut Gate) -> T) -> T {
+        let mut released = Vec::new();
+        let mut state = self.lock();
+        let result = f(&mut state.gate);
+        let Released {
+            end, invalidated_end, ..
+        } = state.gate.released();
+        while state
+            .waiting_for_caches
+            .front()
+            .is_some_and(|(batch, _)| batch.get() < invalidated_end)
+        {
+            released.extend(state.waiting_for_caches.pop_front());
+        }
+        while state.waiting.front().is_some_and(|(batch, _)| batch.get() < end) {
+            released.extend(state.waiting.pop_front());
+        }
+        let not_invalidated = released
+            .iter()
+            .filter(|(batch, _)| batch.get() >= invalidated_end);
+        state.waiting_for_caches.extend(not_invalidated.cloned());
+        // Store before waking, and under the lock, so that two changes can't store in the wrong order.
+        self.shared.released_end.store(end, Ordering::Release);
+        self.shared
+            .invalidated_end
+            .store(invalidated_end, Ordering::Release);
+        let release_point = state.gate.release_point();
+        self.shared
+            .release_point
+            .send_if_modified(|published| std::mem::replace(published, release_point) != release_point);
+        drop(state);
+        for waker in released.iter().flat_map(|(_, wakers)| wakers) {
+            waker.wake();
+        }
+        result
+    }
+}
+
+impl fmt::Debug for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Hold").field(&self.lock().gate).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(3);
+    const MARGIN: Duration = Duration::from_millis(300);
+
+    fn hold(committed: u64) -> (Hold, Env) {
+        let env = Env::real();
+        (
+            Hold::new(Offset::new(committed), env.now().plus(LEASE), env.clone()),
+            env,
+        )
+    }
+
+    #[tokio::test]
+    async fn a_ticket_is_released_when_its_batch_is_committed() {
+        let (hold, env) = hold(0);
+        let mut waiter = hold.waiter();
+        let ticket = waiter.ticket();
+        let batch = hold.next_batch().await;
+        hold.on_barrier_reply(batch, Offset::new(10)).unwrap();
+        assert!(!waiter.is_released(ticket));
+        let other = hold.clone();
+        let task = env.spawn(async move { waiter.released(ticket).await });
+        tokio::task::yield_now().await;
+        assert!(!task.is_finished());
+        other.on_appended(Offset::new(10), env.now(), false, LEASE, MARGIN);
+        assert!(task.await.is_some());
+    }
+
+    #[tokio::test]
+    async fn the_barrier_task_is_woken_by_the_first_reply_of_a_batch() {
+        let (hold, env) = hold(0);
+        let sealing = hold.clone();
+        let task = env.spawn(async move { sealing.next_batch().await });
+        tokio::task::yield_now().await;
+        assert!(!task.is_finished());
+        let mut waiter = hold.waiter();
+        let ticket = waiter.ticket();
+        assert_eq!(task.await, Some(ticket.batch()));
+    }
+
+    #[tokio::test]
+    async fn replies_that_join_during_a_barrier_form_the_next_batch() {
+        let (hold, _) = hold(0);
+        let mut waiter = hold.waiter();
+        let first = waiter.ticket();
+        let batch = hold.next_batch().await;
+        let second = waiter.ticket();
+        hold.on_barrier_reply(batch, Offset::ZERO).unwrap();
+        assert!(waiter.is_released(first));
+        assert!(!waiter.is_released(second));
+        assert!(hold.next_batch().await > batch);
+    }
+
+    #[tokio::test]
+    async fn h14_a_successful_retry_commits_but_renews_no_lease() {
+        let env = Env::real();
+        let hold = Hold::new(Offset::ZERO, BootTime::default(), env.clone());
+        let mut waiter = hold.waiter();
+        let ticket = waiter.ticket();
+        let batch = hold.next_batch().await;
+        hold.on_barrier_reply(batch, Offset::new(10)).unwrap();
+        hold.on_appended(Offset::new(10), env.now(), true, LEASE, MARGIN);
+        assert_eq!(hold.committed(), Offset::new(10));
+        assert!(!waiter.is_released(ticket));
+        hold.on_renewed(env.now(), LEASE, MARGIN);
+        assert!(waiter.is_released(ticket));
+    }
+
+    #[tokio::test]
+    async fn clients_that_come_and_go_leave_nothing_behind() {
+        let (hold, _) = hold(0);
+        let mut stays = hold.waiter();
+        for n in 1..100 {
+            stays.ticket();
+            let mut goes = hold.waiter();
+            goes.ticket();
+            let batch = hold.next_batch().await;
+            hold.on_barrier_reply(batch, Offset::new(n)).unwrap();
+            goes.ticket();
+        }
+        let ticket = stays.ticket();
+        let wakers: usize = hold.lock().waiting.iter().map(|(_, wakers)| wakers.len()).sum();
+        assert_eq!(wakers, 100, "one per batch for the client that stays");
+        let batch = hold.next_batch().await;
+        hold.on_barrier_reply(batch, Offset::new(100)).unwrap();
+        hold.on_appended(Offset::new(100), hold.shared.env.now(), false, LEASE, MARGIN);
+        assert!(stays.is_released(ticket));
+        assert!(hold.lock().waiting.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_barrier_offset_that_goes_back_is_reported() {
+        let (hold, _) = hold(100);
+        let mut waiter = hold.waiter();
+        waiter.ticket();
+        let batch = hold.next_batch().await;
+        hold.on_barrier_reply(batch, Offset::new(50)).unwrap();
+        waiter.ticket();
+        let batch = hold.next_batch().await;
+        assert!(hold.on_barrier_reply(batch, Offset::new(49)).is_err());
+    }
+}

@@ -1,0 +1,451 @@
+//! Refuses the client commands that would break Redoubt's guarantees.
+//!
+//! A command's *head* (its name and first arguments) is usually enough to decide. If not, the whole command is inspected. A command is
+//! refused if the deciding argument lies beyond the bytes that the proxy buffers. Nothing is guaranteed about what a script or a module
+//! does inside the server. This module must not know a connection: it asks [`protected_connections`] which connections are the proxy's own.
+//!
+//! `docs/semantics.md` lists the refused commands and the reasons.
+
+mod kill;
+mod options;
+pub mod pause;
+pub mod protected_connections;
+pub mod server_bugs;
+pub mod wait;
+
+use crate::upstream::DEFAULT_USER;
+use bytes::Bytes;
+use pause::PauseRequest;
+use protected_connections::Peers;
+use redoubt_env::planted;
+use redoubt_resp::request::RequestHead;
+use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
+use std::ops::Range;
+use wait::Wait;
+
+/// What to do with a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CommandAction {
+    /// Forward it.
+    Forward,
+    /// Forward it. The server then reports the commands of all clients on this connection.
+    ForwardMonitor,
+    /// Forward it unless its bytes contain `set_repl`. This is for a script that is too long to inspect.
+    ForwardUnlessSetRepl(RefusalCode),
+    /// Answer it in place of the server.
+    Answer(Wait),
+    /// Pause clients in the proxy, if the server would allow this client to do so. If the proxy can't see the server's reply, it refuses
+    /// the command with this code.
+    Pause(PauseRequest, RefusalCode),
+    /// Refuse it.
+    Refuse(RefusalCode),
+}
+
+/// The rule that refused a command. The error reply is built from it later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RefusalCode(u8);
+
+impl RefusalCode {
+    /// The deciding argument lies beyond the bytes that the proxy holds of a command.
+    const UNSEEN: RefusalCode = RefusalCode(RULES.len() as u8);
+
+    /// Returns the code as a number below 100.
+    pub const fn get(self) -> u8 {
+        self.0
+    }
+
+    /// Returns the code `n`, if there is such a rule.
+    pub fn new(n: u8) -> Option<Self> {
+        (n <= Self::UNSEEN.0).then_some(RefusalCode(n))
+    }
+
+    /// Returns the error that the client gets, without `-` and CR LF.
+    pub fn text(self) -> String {
+        let (label, why) = match RULES.get(usize::from(self.0)) {
+            Some(rule) => (rule.label, rule.why),
+            None => (
+                "this command with more than 64 KB",
+                "what it would do can't be seen before it is passed on",
+            ),
+        };
+        format!("ERR {label} is refused by Redoubt: {why}")
+    }
+}
+
+/// The forms of a command that a rule refuses.
+enum Check {
+    /// Every form.
+    Always,
+    /// These subcommands.
+    Subcommands(&'static [&'static str]),
+    /// All subcommands but these.
+    SubcommandsExcept(&'static [&'static str]),
+    /// `CONFIG SET` of a parameter that Redoubt relies on.
+    ConfigSet,
+    /// `CLIENT KILL` that may match one of the proxy's own connections.
+    ClientKill,
+    /// `CLIENT UNBLOCK` of one of the proxy's own connections. Redis 7.0 replies twice to the blocked command, so the clients of a shared
+    /// connection would get each other's replies from then on.
+    ClientUnblock,
+    /// `CLIENT TRACKING` that redirects invalidations to one of the proxy's own connections.
+    ClientTracking,
+    /// `ACL` that changes users on whose connections the proxy relies.
+    Acl,
+    /// `CLIENT PAUSE` in a form that servers interpret differently. The proxy implements the other forms.
+    ClientPause,
+    /// `HPERSIST`, on a server where a late replay changes its effect.
+    Hpersist,
+    /// `HGETEX` that removes a field's time to live. Its effect is an `HPERSIST`.
+    HgetexPersist,
+    /// `XADD` that detects duplicates.
+    XaddIdempotent,
+    /// `SCRIPT DEBUG SYNC`, which blocks the server while a user steps through a script.
+    ScriptDebugSync,
+    /// A script that contains `set_repl`. The script follows `subcommand`, if there is one.
+    Script { subcommand: Option<&'static str> },
+}
+
+struct Rule {
+    command: &'static str,
+    check: Check,
+    label: &'static str,
+    why: &'static str,
+}
+
+const fn rule(command: &'static str, check: Check, label: &'static str, why: &'static str) -> Rule {
+    Rule {
+        command,
+        check,
+        label,
+        why,
+    }
+}
+
+const ROLE: &str = "which server is master is decided by the journal's epochs";
+const LINK: &str =
+    "replicas are fed from the journal by redoubt-replay, and `redoubt export` writes an RDB file of it";
+const STOP: &str = "stop the server's cell through its supervisor";
+const SET_REPL: &str = "redis.set_repl keeps effects out of the replication stream, so they could be lost";
+/// The reason for H23: on some versions, a late replay changes an effect's meaning.
+const LATE: &str = "replayed later, as after a failover, its effect would not be the same";
+
+/// `DEBUG` subcommands that change neither data nor replication.
+const DEBUG_ALLOWED: &[&str] = &[
+    "digest",
+    "digest-value",
+    "error",
+    "help",
+    "htstats",
+    "htstats-key",
+    "listpack",
+    "log",
+    "object",
+    "protocol",
+    "quicklist-packed-threshold",
+    "sdslen",
+    "set-active-expire",
+    "sleep",
+    "stringmatch-len",
+    "structsize",
+    "ziplist",
+];
+
+/// The first rule that matches decides. There must be fewer than 100, because a code has two digits.
+static RULES: &[Rule] = &[
+    rule("replicaof", Check::Always, "REPLICAOF", ROLE),
+    rule("slaveof", Check::Always, "SLAVEOF", ROLE),
+    rule("failover", Check::Always, "FAILOVER", ROLE),
+    rule("psync", Check::Always, "PSYNC", LINK),
+    rule("sync", Check::Always, "SYNC", LINK),
+    rule("replconf", Check::Always, "REPLCONF", LINK),
+    rule("shutdown", Check::Always, "SHUTDOWN", STOP),
+    rule(
+        "config",
+        Check::Subcommands(&["rewrite"]),
+        "CONFIG REWRITE",
+        "the server's role is not to outlive its process, set parameters for good in the configuration file of every server",
+    ),
+    rule(
+        "config",
+        Check::ConfigSet,
+        "CONFIG SET of this parameter",
+        "Redoubt relies on its value, set it where the server is started",
+    ),
+    rule(
+        "debug",
+        Check::SubcommandsExcept(DEBUG_ALLOWED),
+        "DEBUG with this subcommand",
+        "it can change data or replication past the journal",
+    ),
+    rule(
+        "client",
+        Check::ClientPause,
+        "CLIENT PAUSE in a transaction, or with more than a timeout and a mode",
+        "the server would pause the proxy's own connections too",
+    ),
+    rule(
+        "client",
+        Check::ClientUnblock,
+        "CLIENT UNBLOCK of the proxy's own connection",
+        "clients depend on it",
+    ),
+    rule(
+        "client",
+        Check::ClientKill,
+        "CLIENT KILL of the proxy's own connections",
+        "clients depend on them, name a client by its ID or ADDR",
+    ),
+    rule(
+        "client",
+        Check::ClientTracking,
+        "CLIENT TRACKING with a REDIRECT to the proxy's own connection",
+        "clients depend on it",
+    ),
+    rule(
+        "module",
+        Check::Subcommands(&["load", "loadex", "unload"]),
+        "MODULE LOAD",
+        "every server of the cluster must have the same modules, load them where the servers are started",
+    ),
+    rule(
+        "acl",
+        Check::Acl,
+        "ACL of all users, or of one whose connections the proxy uses",
+        "it could lock the proxy's own connections out, set this where the server is started",
+    ),
+    rule(
+        "migrate",
+        Check::Always,
+        "MIGRATE",
+        "it would show another server what could still be lost",
+    ),
+    rule("hpersist", Check::Hpersist, "HPERSIST", LATE),
+    rule("hgetex", Check::HgetexPersist, "HGETEX with PERSIST", LATE),
+    rule("xadd", Check::XaddIdempotent, "XADD with IDMP or IDMPAUTO", LATE),
+    rule(
+        "eval",
+        Check::Script { subcommand: None },
+        "EVAL of this script",
+        SET_REPL,
+    ),
+    rule(
+        "script",
+        Check::Script {
+            subcommand: Some("load"),
+        },
+        "SCRIPT LOAD of this script",
+        SET_REPL,
+    ),
+    rule(
+        "function",
+        Check::Script {
+            subcommand: Some("load"),
+        },
+        "FUNCTION LOAD of this library",
+        SET_REPL,
+    ),
+    rule(
+        "script",
+        Check::ScriptDebugSync,
+        "SCRIPT DEBUG SYNC",
+        "the server would answer nobody else until the debugger ends, use SCRIPT DEBUG YES (redis-cli --ldb)",
+    ),
+];
+
+/// Decides what to do with a command, from its head. If the head is not enough, it inspects the `whole` command.
+pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peers: &Peers) -> CommandAction {
+    let name = head.name();
+    for (code, rule) in RULES.iter().enumerate() {
+        // This runs for every command, and most names already differ in length.
+        if name.len() == rule.command.len() && name.eq_ignore_ascii_case(rule.command.as_bytes()) {
+            let code = RefusalCode(code as u8);
+            if planted::on("h11_nothing_is_refused") {
+                continue;
+            }
+            let mut outcome = apply_check(&rule.check, head, REQUEST_HEAD_ARG_BYTES_MAX, peers);
+            if let CheckOutcome::Unseen = outcome
+                && let Some(whole) = whole()
+            {
+                outcome = apply_check(&rule.check, &whole, usize::MAX, peers);
+            }
+            match outcome {
+                CheckOutcome::Passes => {}
+                // The server rejects this command for its number of arguments, and sends its own error.
+                CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
+                CheckOutcome::Refused => return CommandAction::Refuse(code),
+                CheckOutcome::Unseen if matches!(rule.check, Check::Script { .. }) => {
+                    return CommandAction::ForwardUnlessSetRepl(code);
+                }
+                CheckOutcome::Unseen => return CommandAction::Refuse(RefusalCode::UNSEEN),
+                CheckOutcome::Pauses(request) => return CommandAction::Pause(request, code),
+            }
+        }
+    }
+    if let Some(wait) = wait::replacement_for(head)
+        && !planted::on("h12_wait_is_the_servers")
+    {
+        CommandAction::Answer(wait)
+    } else if head.is(0, "monitor") {
+        CommandAction::ForwardMonitor
+    } else {
+        CommandAction::Forward
+    }
+}
+
+/// Whether a command's bytes contain `set_repl`.
+pub fn names_set_repl(bytes: &[u8]) -> bool {
+    const NAME: &[u8] = b"set_repl";
+    bytes.windows(NAME.len()).any(|w| w == NAME)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CheckOutcome {
+    Passes,
+    Refused,
+    /// The outcome depends on arguments that the head does not fully show.
+    Unseen,
+    Pauses(PauseRequest),
+}
+
+impl From<bool> for CheckOutcome {
+    fn from(refused: bool) -> Self {
+        if refused {
+            CheckOutcome::Refused
+        } else {
+            CheckOutcome::Passes
+        }
+    }
+}
+
+/// Applies one check. `head` shows at most `shown_max` bytes of each argument.
+fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peers) -> CheckOutcome {
+    let has_subcommand_in = |words: &[&str]| words.iter().any(|word| head.is(1, word));
+    let is_whole = head.args.len() == head.arg_count;
+    let has_subcommands = !matches!(
+        check,
+        Check::Always | Check::Hpersist | Check::HgetexPersist | Check::XaddIdempotent
+    );
+    // A subcommand that is not shown could be anything.
+    if has_subcommands && head.args.len() < head.arg_count.min(2) {
+        return CheckOutcome::Unseen;
+    }
+    match check {
+        Check::Always => CheckOutcome::Refused,
+        Check::Subcommands(words) => has_subcommand_in(words).into(),
+        // The server itself refuses the command without a subcommand.
+        Check::SubcommandsExcept(words) => (head.arg_count > 1 && !has_subcommand_in(words)).into(),
+        Check::ConfigSet if !head.is(1, "set") => CheckOutcome::Passes,
+        Check::ConfigSet => check_parameters(head, peers),
+        Check::ClientPause => match pause::classify_pause_command(head) {
+            Some(pause::PauseAction::Asks(request)) => CheckOutcome::Pauses(request),
+            Some(pause::PauseAction::Odd) => CheckOutcome::Refused,
+            Some(pause::PauseAction::Wrong) | None => CheckOutcome::Passes,
+        },
+        Check::ClientUnblock if !head.is(1, "unblock") => CheckOutcome::Passes,
+        Check::ClientKill if !head.is(1, "kill") => CheckOutcome::Passes,
+        Check::ClientTracking if !head.is(1, "tracking") => CheckOutcome::Passes,
+        Check::ClientUnblock | Check::ClientKill | Check::ClientTracking if !is_whole => CheckOutcome::Unseen,
+        Check::ClientUnblock => (head.arg_count > 2 && kill::is_own_id(head.arg(2), peers)).into(),
+        Check::ClientKill => kill::may_kill_own_connection(&head.args[2..], peers).into(),
+        Check::ClientTracking => {
+            let mut pairs = head.args[2..].windows(2);
+            pairs
+                .any(|pair| pair[0].eq_ignore_ascii_case(b"redirect") && kill::is_own_id(&pair[1], peers))
+                .into()
+        }
+        Check::ScriptDebugSync => (head.is(1, "debug") && head.is(2, "sync")).into(),
+        Check::Acl => check_users(head, peers),
+        Check::Hpersist => peers.faults().late_hpersist.into(),
+        Check::HgetexPersist => match options::has_persist_option(head) {
+            Some(false) => CheckOutcome::Passes,
+            _ if !peers.faults().late_hpersist => CheckOutcome::Passes,
+            found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
+        },
+        Check::XaddIdempotent => match options::has_idmp_option(head) {
+            Some(false) => CheckOutcome::Passes,
+            _ if !peers.faults().late_idmp => CheckOutcome::Passes,
+            found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
+        },
+        Check::Script { subcommand } => match subcommand {
+            Some(word) if !head.is(1, word) => CheckOutcome::Passes,
+            // FUNCTION LOAD may have options before its code.
+            Some(_) => check_scripts(head, 2..head.arg_count, shown_max),
+            None => check_scripts(head, 1..head.arg_count.min(2), shown_max),
+        },
+    }
+}
+
+/// Judges the arguments in `positions` as scripts, as far as the head shows them.
+fn check_scripts(head: &RequestHead, positions: Range<usize>, shown_max: usize) -> CheckOutcome {
+    let shown = head
+        .args
+        .get(positions.start..positions.end.min(head.args.len()))
+        .unwrap_or_default();
+    if shown.iter().any(|arg| names_set_repl(arg)) {
+        CheckOutcome::Refused
+    } else if shown.len() < positions.len() || shown.iter().any(|arg| arg.len() >= shown_max) {
+        CheckOutcome::Unseen
+    } else {
+        CheckOutcome::Passes
+    }
+}
+
+/// Judges the parameters of a `CONFIG SET`, however many there are.
+fn check_parameters(head: &RequestHead, peers: &Peers) -> CheckOutcome {
+    let mut outcome = CheckOutcome::Passes;
+    for at in (2..head.arg_count).step_by(2) {
+        match head.args.get(at) {
+            Some(name) if is_relied_on(name, head.args.get(at + 1), peers) => return CheckOutcome::Refused,
+            Some(_) => {}
+            None => outcome = CheckOutcome::Unseen,
+        }
+    }
+    outcome
+}
+
+/// Whether Redoubt relies on this parameter's value.
+fn is_relied_on(name: &[u8], value: Option<&Bytes>, peers: &Peers) -> bool {
+    /// The prefixes of the replication settings, under their new and old names.
+    const PREFIXES: &[&str] = &["repl", "slave", "min-replicas", "min-slaves"];
+    /// Only the limits of replicas are protected. Those of other clients may be set.
+    const LIMITS: &[u8] = b"client-output-buffer-limit";
+    const REPLICA_CLASSES: &[&[u8]] = &[b"replica", b"slave"];
+    /// This parameter changes the default user.
+    const PASSWORD: &[u8] = b"requirepass";
+    let begins = |prefix: &&str| {
+        name.get(..prefix.len())
+            .is_some_and(|n| n.eq_ignore_ascii_case(prefix.as_bytes()))
+    };
+    if name.eq_ignore_ascii_case(LIMITS) {
+        let classes = value.map(|value| value.to_ascii_lowercase());
+        return classes.is_none_or(|text| {
+            REPLICA_CLASSES
+                .iter()
+                .any(|class| text.windows(class.len()).any(|word| word == *class))
+        });
+    }
+    PREFIXES.iter().any(begins)
+        || (name.eq_ignore_ascii_case(PASSWORD) && peers.guards(DEFAULT_USER.as_bytes()))
+}
+
+/// Judges an `ACL` command that changes all users, or named ones.
+fn check_users(head: &RequestHead, peers: &Peers) -> CheckOutcome {
+    let names = match () {
+        () if head.is(1, "load") => return CheckOutcome::Refused,
+        () if head.is(1, "setuser") => 2..head.arg_count.min(3),
+        () if head.is(1, "deluser") => 2..head.arg_count,
+        () => return CheckOutcome::Passes,
+    };
+    let shown = head.args.get(names.start..names.end.min(head.args.len()));
+    let shown = shown.unwrap_or_default();
+    if shown.iter().any(|name| peers.guards(name)) {
+        CheckOutcome::Refused
+    } else if shown.len() < names.len() {
+        CheckOutcome::Unseen
+    } else {
+        CheckOutcome::Passes
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,248 @@
+//! Tracks the proxy's own server connections and their users, which a client's command must not touch.
+//!
+//! Each connection is registered from when the server reports its id until it is closed. A connection that is still being opened is not
+//! registered: if a client kills it, the proxy just opens another. A connection that becomes a client's dedicated connection no longer
+//! counts as the proxy's own. Each session has its own registry, since ids are valid only in one server process.
+
+use super::server_bugs::Faults;
+use crate::upstream::DEFAULT_USER;
+use crate::upstream::command_table::CommandMap;
+use redoubt_resp::reply::Value;
+use redoubt_resp::request::RequestHead;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The name of a shared connection, for people who read `CLIENT LIST`. The proxy's other connections have no name.
+pub const SHARED_NAME: &str = "redoubt-shared";
+
+/// The purpose of one of the proxy's own connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// It carries the proxy's own commands, or is a spare for a client.
+    Asks,
+    /// Clients share it.
+    Shared,
+    /// It carries the master's stream. The server shows it as a replica that listens on this port.
+    Captures(u16),
+}
+
+/// One of the proxy's own connections, as the server sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OwnConnection {
+    /// The client id at the server.
+    pub id: u64,
+    /// The proxy's end of the connection.
+    pub addr: String,
+    /// The server's end of the connection.
+    pub laddr: String,
+    /// The connection's purpose.
+    pub purpose: Purpose,
+}
+
+/// The proxy's own connections to one server process; cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Peers {
+    shared: Arc<Mutex<Shared>>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    own: BTreeMap<u64, OwnConnection>,
+    protected_users: BTreeSet<Vec<u8>>,
+    faults: Option<Faults>,
+    arities: CommandMap<i64>,
+}
+
+/// A guard that marks a connection as the proxy's own until it is dropped.
+#[derive(Debug)]
+pub struct Registered {
+    peers: Peers,
+    id: u64,
+}
+
+impl OwnConnection {
+    /// Parses a connection's reply to `CLIENT INFO`: `id=7 addr=127.0.0.1:5000 laddr=… …`.
+    pub fn of(client_info: &Value, purpose: Purpose) -> Option<Self> {
+        let text = client_info.as_str()?;
+        let field = |name: &str| {
+            text.split([' ', '\n'])
+                .find_map(|f| f.strip_prefix(name)?.strip_prefix('='))
+        };
+        Some(OwnConnection {
+            id: field("id")?.parse().ok()?,
+            addr: field("addr")?.to_owned(),
+            laddr: field("laddr").unwrap_or_default().to_owned(),
+            purpose,
+        })
+    }
+
+    /// Whether `addr` is the address of this connection and of no other. The connections of a unix socket share one address.
+    pub fn is_all_from(&self, addr: &[u8]) -> bool {
+        let is_alone = self.addr.parse().is_ok_and(|addr: SocketAddr| addr.port() != 0);
+        is_alone && self.addr.as_bytes() == addr
+    }
+
+    /// Whether the server shows this connection as the replica at this address.
+    pub fn is_replica_at(&self, ip: &str, port: &str) -> bool {
+        let Purpose::Captures(own_port) = self.purpose else {
+            return false;
+        };
+        let own_ip = match self.addr.parse::<SocketAddr>() {
+            Ok(addr) => addr.ip().to_string() == ip,
+            // A unix socket has no IP address, and servers differ in what they show instead.
+            Err(_) => ip.parse::<std::net::IpAddr>().is_err(),
+        };
+        own_ip && port.parse() == Ok(own_port)
+    }
+}
+
+impl Peers {
+    /// Creates an empty registry for a server where the proxy logs in as `own_user`.
+    pub fn new(own_user: &str) -> Self {
+        let peers = Peers {
+            shared: Arc::default(),
+        };
+        peers.guard(own_user);
+        peers
+    }
+
+    /// Records that the proxy also relies on the connections of `user`.
+    pub fn guard(&self, user: &str) {
+        self.lock().protected_users.insert(user.as_bytes().to_vec());
+    }
+
+    /// Whether the proxy relies on connections of the user `name`. Clients may neither change that user nor kill its connections.
+    pub fn guards(&self, name: &[u8]) -> bool {
+        self.lock().protected_users.contains(name)
+    }
+
+    /// Records the faults of the server's version. Returns whether they were unknown before.
+    pub fn set_faults(&self, faults: Faults) -> bool {
+        self.lock().faults.replace(faults).is_none()
+    }
+
+    /// Returns the faults of the server's version, or all faults while the version is unknown.
+    pub fn faults(&self) -> Faults {
+        self.lock().faults.unwrap_or_default()
+    }
+
+    /// Records how many arguments each command takes, from the server's reply to `COMMAND`.
+    pub(crate) fn set_arities(&self, commands: &Value) {
+        self.lock().arities = CommandMap::from_reply(commands, |command| {
+            command.arity().filter(|_| !command.has_subcommands())
+        });
+    }
+
+    /// Whether the server's own table says that it rejects the command for its number of arguments.
+    pub(crate) fn has_wrong_arity(&self, head: &RequestHead) -> bool {
+        let subcommand = head.args.get(1).map(|word| &word[..]);
+        let (arity, count) = (
+            self.lock().arities.get(head.name(), subcommand),
+            head.arg_count as i64,
+        );
+        arity.is_some_and(|arity| if arity > 0 { count != arity } else { count < -arity })
+    }
+
+    /// Registers one of the proxy's own connections. The guard MUST be dropped before the connection is closed, because another connection
+    /// may then get its address.
+    pub fn register(&self, own: OwnConnection) -> Registered {
+        let id = own.id;
+        self.lock().own.insert(id, own);
+        Registered {
+            peers: self.clone(),
+            id,
+        }
+    }
+
+    /// Returns the proxy's current connections.
+    pub fn own(&self) -> Vec<OwnConnection> {
+        self.lock().own.values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Default for Peers {
+    fn default() -> Self {
+        Peers::new(DEFAULT_USER)
+    }
+}
+
+impl Registered {
+    /// Changes the connection's purpose.
+    pub fn set_purpose(&self, purpose: Purpose) {
+        if let Some(own) = self.peers.lock().own.get_mut(&self.id) {
+            own.purpose = purpose;
+        }
+    }
+}
+
+impl Drop for Registered {
+    fn drop(&mut self) {
+        self.peers.lock().own.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_client_info(text: &'static str, purpose: Purpose) -> Option<OwnConnection> {
+        OwnConnection::of(&Value::Bulk(text.into()), purpose)
+    }
+
+    #[test]
+    fn a_connection_is_the_proxys_own_until_it_is_dropped() {
+        let peers = Peers::default();
+        let text = "id=7 addr=127.0.0.1:5000 laddr=127.0.0.1:6379 fd=8 name= age=0\n";
+        let own = parse_client_info(text, Purpose::Asks).unwrap();
+        assert_eq!(
+            (own.id, &*own.addr, &*own.laddr),
+            (7, "127.0.0.1:5000", "127.0.0.1:6379")
+        );
+        let registered = peers.register(own);
+        registered.set_purpose(Purpose::Shared);
+        let own = peers.own();
+        assert_eq!((own.len(), own[0].id, own[0].purpose), (1, 7, Purpose::Shared));
+        drop(registered);
+        assert_eq!(peers.own(), []);
+        assert_eq!(parse_client_info("fd=8", Purpose::Asks), None);
+        assert_eq!(OwnConnection::of(&Value::Null, Purpose::Asks), None);
+    }
+
+    #[test]
+    fn unix_socket_address_identifies_no_single_connection() {
+        for (addr, is_alone) in [
+            ("127.0.0.1:5000", true),
+            ("[::1]:5000", true),
+            ("/run/redis.sock:0", false),
+            ("redis.sock:0", false),
+        ] {
+            let own = OwnConnection {
+                id: 1,
+                addr: addr.to_owned(),
+                laddr: String::new(),
+                purpose: Purpose::Asks,
+            };
+            assert_eq!(own.is_all_from(addr.as_bytes()), is_alone, "{addr}");
+            assert!(!own.is_all_from(b"127.0.0.1:5001"));
+        }
+    }
+
+    #[test]
+    fn only_the_capture_link_is_shown_as_a_replica() {
+        let at = |addr: &'static str, purpose| {
+            let own = parse_client_info(addr, purpose).unwrap();
+            own.is_replica_at("127.0.0.1", "7001")
+        };
+        assert!(at("id=1 addr=127.0.0.1:5000", Purpose::Captures(7001)));
+        assert!(!at("id=1 addr=127.0.0.1:5000", Purpose::Captures(7002)));
+        assert!(!at("id=1 addr=10.0.0.1:5000", Purpose::Captures(7001)));
+        assert!(!at("id=1 addr=127.0.0.1:7001", Purpose::Asks));
+        let own = parse_client_info("id=1 addr=/run/redis.sock:0", Purpose::Captures(7001)).unwrap();
+        assert!(own.is_replica_at("?", "7001") && !own.is_replica_at("127.0.0.1", "7001"));
+    }
+}

@@ -1,0 +1,134 @@
+//! Hides the proxy's own commands from MONITOR.
+//!
+//! The filter decides from a line's text alone, by the rules in [`super::proxy_commands`]. AUTH is special, because the server shows none of
+//! its arguments. The proxy's AUTH always comes right before one of its marked commands, so an AUTH line is held back until the next line
+//! arrives.
+//!
+//! A client's line is shown as the server sent it, except that the script that replaces a WAIT is shown as that WAIT. This module must not
+//! know a connection.
+
+use super::proxy_commands::{OwnCommands, is_marked};
+use bytes::BytesMut;
+use redoubt_resp::reply::FrameEnd;
+
+/// How MONITOR shows AUTH.
+const AUTH: &[u8] = b"\"AUTH\" \"(redacted)\" \"(redacted)\"";
+/// The longest line for one of the proxy's commands: time, address and three words.
+const OWN_LINE_BYTES_MAX: usize = 512;
+
+/// The state of the frame in progress.
+#[derive(Debug)]
+enum Frame {
+    /// The start of a frame that may show one of the proxy's commands. It is held back.
+    Undecided(BytesMut),
+    /// The frame is passed on as it arrives.
+    Passing,
+}
+
+/// A filter that removes lines from a server's replies.
+#[derive(Debug)]
+pub struct Monitor {
+    frame: Frame,
+    own: OwnCommands,
+    /// Whether the proxy's own connections authenticate.
+    authenticates: bool,
+    /// The previous line, if it was an AUTH that may be the proxy's.
+    auth: Option<BytesMut>,
+}
+
+impl Monitor {
+    /// Starts at a frame boundary or inside a frame. `authenticates` says whether the proxy's own connections log in.
+    pub fn new(at_boundary: bool, authenticates: bool) -> Self {
+        let frame = if at_boundary {
+            Frame::Undecided(BytesMut::new())
+        } else {
+            Frame::Passing
+        };
+        Monitor {
+            frame,
+            own: OwnCommands::default(),
+            authenticates,
+            auth: None,
+        }
+    }
+
+    /// Appends the visible part of `bytes` to `out`. `frames` lists the frames that end in `bytes`.
+    pub fn filter(&mut self, bytes: &[u8], frames: &[FrameEnd], out: &mut BytesMut) {
+        let mut start = 0;
+        for frame in frames {
+            self.append_part(&bytes[start..frame.end], out);
+            start = frame.end;
+            match std::mem::replace(&mut self.frame, Frame::Undecided(BytesMut::new())) {
+                Frame::Undecided(line) => self.filter_frame(&line, out),
+                Frame::Passing => {}
+            }
+        }
+        self.append_part(&bytes[start..], out);
+        if let Frame::Undecided(line) = &self.frame
+            && (line.len() > OWN_LINE_BYTES_MAX || line.first().is_some_and(|b| *b != b'+'))
+        {
+            out.extend_from_slice(&self.auth.take().unwrap_or_default());
+            out.extend_from_slice(line);
+            self.frame = Frame::Passing;
+        }
+    }
+
+    fn append_part(&mut self, bytes: &[u8], out: &mut BytesMut) {
+        match &mut self.frame {
+            Frame::Undecided(line) => line.extend_from_slice(bytes),
+            Frame::Passing => out.extend_from_slice(bytes),
+        }
+    }
+
+    /// Shows a whole frame, or leaves it out.
+    fn filter_frame(&mut self, frame: &[u8], out: &mut BytesMut) {
+        let line = parse_line(frame);
+        if let Some(auth) = self.auth.take() {
+            let is_followed = line.is_some_and(|(from, command)| {
+                parse_line(&auth).is_some_and(|l| l.0 == from) && is_marked(command)
+            });
+            if !is_followed {
+                out.extend_from_slice(&auth);
+            }
+        }
+        let Some((from, command)) = line else {
+            return out.extend_from_slice(frame);
+        };
+        if self.authenticates && command == AUTH {
+            self.auth = Some(frame.into());
+            return;
+        }
+        if self.own.is_own_command(from, command) {
+            // Hide the line.
+        } else if let Some(at) = matching_prefix_len(command, crate::inspect::wait::MONITOR_PREFIXES) {
+            // The script replaces a WAIT, and has the client's original command as its arguments. Show only that command.
+            let begin = frame.len() - 2 - command.len();
+            out.extend_from_slice(&frame[..begin]);
+            out.extend_from_slice(&command[at..]);
+            out.extend_from_slice(b"\r\n");
+        } else {
+            out.extend_from_slice(frame);
+        }
+    }
+}
+
+/// Returns the length of the first of `prefixes` that `text` starts with.
+fn matching_prefix_len(text: &[u8], prefixes: [&str; 2]) -> Option<usize> {
+    let found = prefixes.iter().find(|b| text.starts_with(b.as_bytes()));
+    found.map(|b| b.len())
+}
+
+/// Returns the origin and the command of a line such as `+1700000000.123456 [0 127.0.0.1:5000] "PING"`.
+fn parse_line(frame: &[u8]) -> Option<(&[u8], &[u8])> {
+    let text = frame.strip_prefix(b"+")?.strip_suffix(b"\r\n")?;
+    let time = text
+        .iter()
+        .take_while(|b| b.is_ascii_digit() || **b == b'.')
+        .count();
+    let rest = text.get(time..)?.strip_prefix(b" [")?;
+    let end = rest.windows(3).position(|w| w == b"] \"")?;
+    Some((&rest[..end], &rest[end + 2..]))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,87 @@
+//! Recognises the proxy's own commands in output that lists the commands of all clients.
+//!
+//! It uses a command's text, as the server shows it, and its origin. Every command of the proxy either ends with a marker word
+//! ([`OWN`](crate::upstream::OWN)), or follows such a command on the same connection. The server ignores the word but shows it. A client
+//! that uses the word hides only its own commands.
+
+use std::collections::VecDeque;
+
+/// The end of a marked command, as the server shows it. The command must also start with one of `MARKED_PREFIXES`.
+const MARKED_SUFFIX: &[u8] = b" \"redoubt\"";
+const MARKED_PREFIXES: [&[u8]; 2] = [b"\"INFO\" ", b"\"PING\" "];
+/// For each marked command, its *followers*: the commands that come after it and can't carry the marker word. Some outputs omit some of
+/// them.
+const FOLLOWERS: [(&[u8], Followers); 5] = [
+    // These commands check that a connection reaches the session's server process.
+    (b"\"INFO\" \"server\" \"redoubt\"", &[b"\"CLIENT\" \"INFO\""]),
+    // The capture link.
+    (
+        b"\"INFO\" \"default\" \"redoubt\"",
+        &[
+            b"\"CONFIG\" \"GET\" \"min-replicas-to-write\"",
+            b"\"CONFIG\" \"GET\" \"min-replicas-max-lag\"",
+            b"\"CLIENT\" \"INFO\"",
+            b"\"PING\"",
+        ],
+    ),
+    // A connection that is handed to clients.
+    (b"\"INFO\" \"reset\" \"redoubt\"", &[b"\"RESET\""]),
+    // A new shared connection.
+    (b"\"PING\" \"redoubt\"", &[b"\"COMMAND\""]),
+    (
+        b"\"ECHO\" \"shared redoubt\"",
+        &[
+            b"\"CLIENT\" \"NO-EVICT\" \"on\"",
+            b"\"CLIENT\" \"SETNAME\" \"redoubt-shared\"",
+            b"\"HELLO\" \"3\"",
+        ],
+    ),
+];
+/// The most connections on which followers are expected. The most recent ones are kept.
+const RECENT_MAX: usize = 16;
+
+type Followers = &'static [&'static [u8]];
+
+/// A filter over commands, in the order in which the server executed them.
+#[derive(Debug, Default)]
+pub(crate) struct OwnCommands {
+    /// The origin of each recent marked command and its possible followers, oldest first.
+    recent: VecDeque<(Vec<u8>, Followers)>,
+}
+
+impl OwnCommands {
+    /// Whether the next command, shown as `"GET" "key"`, is the proxy's own. It came from the address `from`.
+    pub(crate) fn is_own_command(&mut self, from: &[u8], command: &[u8]) -> bool {
+        let position = self.recent.iter().position(|(address, _)| address == from);
+        let followers = position.and_then(|at| self.recent.remove(at)).map(|(_, f)| f);
+        let followers = followers.unwrap_or_default();
+        if let Some(at) = followers.iter().position(|follower| *follower == command) {
+            self.expect(from, &followers[at + 1..]);
+            return true;
+        }
+        if is_marked(command) {
+            let found = FOLLOWERS.iter().find(|(first, _)| *first == command);
+            self.expect(from, found.map_or(&[], |(_, followers)| followers));
+            return true;
+        }
+        false
+    }
+
+    fn expect(&mut self, from: &[u8], followers: Followers) {
+        if followers.is_empty() {
+            return;
+        }
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back((from.to_vec(), followers));
+    }
+}
+
+/// Whether the command is one that the proxy sends, and ends with its marker word.
+pub(crate) fn is_marked(command: &[u8]) -> bool {
+    let has_marker =
+        command.ends_with(MARKED_SUFFIX) && MARKED_PREFIXES.iter().any(|begin| command.starts_with(begin));
+    // This `ECHO` carries the number of a pipeline batch.
+    has_marker || (command.starts_with(b"\"ECHO\" \"") && command.ends_with(b" redoubt\""))
+}

@@ -1,0 +1,37 @@
+//! Tracks which cell of a journal serves, and reports this cell's state.
+//!
+//! This knowledge decides only where clients are sent and which cell is asked first. The journal's epochs decide who may write.
+
+pub(crate) mod health;
+pub(crate) mod holder;
+pub mod peer_tls;
+mod port;
+pub(crate) mod reader_ports;
+pub(crate) mod relay;
+pub(crate) mod report;
+pub(crate) mod sentinel;
+pub mod serving_cell;
+pub(crate) mod stale_reads;
+pub(crate) mod warnings;
+
+use tokio::sync::watch;
+
+/// Why this cell does not serve, as reported by the takeover.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StandbyReason {
+    /// The reason, as a sentence.
+    pub(crate) why: String,
+    /// Whether an administrator must act.
+    pub(crate) refused: bool,
+}
+
+/// The state that the parts of a cell share.
+#[derive(Clone, Debug)]
+pub(crate) struct CellStatus {
+    /// The current writer.
+    pub(crate) writer_location: watch::Receiver<serving_cell::WriterLocation>,
+    /// Why this cell does not serve.
+    pub(crate) standby_reason: watch::Receiver<StandbyReason>,
+    /// The last observation of this cell's server.
+    pub(crate) server: watch::Receiver<report::ServerObservation>,
+}

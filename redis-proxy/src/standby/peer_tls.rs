@@ -1,0 +1,79 @@
+//! Runs TLS between cells, on the port where a cell accepts the clients that other cells forward.
+//!
+//! Both sides show their cluster certificate, and both demand the role `writer` in their journal. Inside TLS, a PROXY protocol header names
+//! the client. All cells use the same port number, so the journal need not know it. A cell that has this port never falls back to a plain
+//! one.
+
+use crate::accept::proxy_protocol::read_header;
+use redoubt_env::Env;
+use redoubt_env::net::tls::{TlsNet, TlsServer};
+use redoubt_env::net::{Conn, Net, Prepare};
+use redoubt_security::{Caller, ClusterTls, Role};
+use redoubt_types::JournalName;
+use std::sync::Arc;
+use std::{fmt, io};
+
+/// Both ends of TLS between cells. Cheap to clone.
+#[derive(Clone)]
+pub struct PeerPort {
+    /// Where this cell listens, `host:port`.
+    pub(crate) address: String,
+    pub(crate) server: TlsServer,
+    pub(crate) net: TlsNet,
+    journal: JournalName,
+}
+
+impl PeerPort {
+    /// Reads the certificates.
+    pub(crate) fn new(env: &Env, address: &str, tls: &ClusterTls, journal: JournalName) -> io::Result<Self> {
+        let Some((server, net)) = tls.of_node(env)?.zip(tls.net(env)?) else {
+            return Err(io::Error::other("it needs --cluster-ca"));
+        };
+        Ok(PeerPort {
+            address: address.to_owned(),
+            server,
+            journal: journal.clone(),
+            net: net.demanding(Arc::new(move |certificate| {
+                require_writer_role(certificate, &journal)
+            })),
+        })
+    }
+
+    /// Connects to the peer port of the cell whose client address is `advertised`. The caller sets the deadline.
+    pub(crate) async fn connect(&self, advertised: &str) -> io::Result<Box<dyn Conn>> {
+        let (host, _) = advertised.rsplit_once(':').unwrap_or_default();
+        let (_, port) = self.address.rsplit_once(':').unwrap_or_default();
+        let address = format!("{host}:{port}");
+        let connected = self.net.connect(&address).await;
+        connected.map_err(|e| io::Error::new(e.kind(), format!("its peer port {address}: {e}")))
+    }
+
+    /// Returns the steps that precede a connection's first command: the TLS handshake, the role check and the PROXY header.
+    pub(crate) fn prepare(&self) -> Prepare {
+        let (server, journal) = (self.server.clone(), self.journal.clone());
+        Box::new(move |conn, cell| {
+            let (accepting, journal) = (server.accept_known(conn), journal.clone());
+            Box::pin(async move {
+                let (mut conn, certificate) = accepting.await?;
+                require_writer_role(&certificate.unwrap_or_default(), &journal)?;
+                let client = read_header(&mut conn).await?;
+                Ok((conn, client.map_or(cell, |client| client.to_string())))
+            })
+        })
+    }
+}
+
+impl fmt::Debug for PeerPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PeerPort").field(&self.address).finish()
+    }
+}
+
+fn require_writer_role(certificate: &[u8], journal: &JournalName) -> io::Result<()> {
+    match Caller::of(certificate)? {
+        cell if cell.may_in(Role::Writer, journal.as_str()) => Ok(()),
+        other => Err(io::Error::other(format!(
+            "{other}; a cell needs the role writer in journal {journal}"
+        ))),
+    }
+}

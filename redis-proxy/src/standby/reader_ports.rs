@@ -1,0 +1,68 @@
+//! Opens the Sentinel ports and the stale-reads ports, plain and with TLS.
+
+use super::sentinel::PortKind;
+use crate::Error;
+use crate::accept::listeners::prepare;
+use crate::config::Config;
+use redoubt_env::Env;
+use redoubt_env::net::tls::TlsServer;
+use redoubt_env::net::{Listener, Listeners, Prepared};
+use redoubt_security::{PortRoles, Role};
+
+/// The listeners whose clients can't write.
+pub(crate) struct ReaderPorts {
+    /// Each Sentinel listener, with the kind of ports (plain or TLS) that it announces to its clients.
+    pub(crate) sentinel: Vec<(Box<dyn Listener>, PortKind)>,
+    pub(crate) stale_reads: Option<Box<dyn Listener>>,
+}
+
+impl ReaderPorts {
+    /// Listens wherever `config` says. `tls` has the certificates of the clients' TLS port.
+    pub(crate) async fn open(env: &Env, config: &Config, tls: Option<&TlsServer>) -> Result<Self, Error> {
+        let mut sentinel = Vec::new();
+        for (address, tls, ports) in [
+            (&config.sentinel, None, PortKind::Plain),
+            (&config.sentinel_tls_listen, tls, PortKind::Tls),
+        ] {
+            if let Some(address) = address {
+                let listener = listen(env, config, address, tls).await?;
+                let (address, tls) = (listener.local_addr(), tls.is_some());
+                tracing::info!(address, tls, "speaks Sentinel's protocol");
+                sentinel.push((listener, ports));
+            }
+        }
+        let mut stale_reads = Vec::new();
+        for (address, tls) in [(&config.stale_reads, None), (&config.stale_reads_tls_listen, tls)] {
+            if let Some(address) = address {
+                let listener = listen(env, config, address, tls).await?;
+                let (address, tls) = (listener.local_addr(), tls.is_some());
+                tracing::info!(address, tls, "answers reads while this cell does not serve");
+                stale_reads.push(listener);
+            }
+        }
+        let stale_reads = (!stale_reads.is_empty()).then(|| Box::new(Listeners::new(stale_reads)) as _);
+        Ok(ReaderPorts {
+            sentinel,
+            stale_reads,
+        })
+    }
+}
+
+async fn listen(
+    env: &Env,
+    config: &Config,
+    address: &str,
+    tls: Option<&TlsServer>,
+) -> Result<Box<dyn Listener>, Error> {
+    let failed = |source| Error::Listen {
+        address: address.to_owned(),
+        source,
+    };
+    let listener = env.net().listen(address).await.map_err(failed)?;
+    let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role).map_err(failed)?;
+    let tls = tls.map(|tls| (tls.clone(), roles, Role::Reader));
+    Ok(match prepare(env, false, tls, config.journal.clone()) {
+        Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
+        None => listener,
+    })
+}

@@ -1,0 +1,299 @@
+//! Forwards a standby's clients to the serving cell.
+//!
+//! ```text
+//! client ─ first bytes ─▶ this cell ─ ECHO of a marker that only cells send ─▶ the serving cell
+//!                                   ◀─ its reply ─ from here on, bytes are copied both ways
+//! ```
+//!
+//! No client is forwarded twice: a standby that receives the marker refuses it and closes the connection. So a standby must read a client's
+//! first bytes before it forwards. That costs nothing, since a client always speaks first.
+//!
+//! A stock server or another journal's cell may have taken a dead writer's address (H26). So the standby first sends an *introduction* that
+//! names the writer's holder id, and forwards a client only if the other proxy confirms that id. A writer of an earlier release can confirm
+//! only the name of a named journal. Such a writer gets clients only while it renews its lease.
+
+use crate::accept::incoming::{IncomingClient, TOO_MANY_CLIENTS, reject_client};
+use crate::accept::thread_state::{ThreadContext, drain_requested};
+use crate::standby::holder;
+use crate::standby::serving_cell::{ServingCell, WriterLocation};
+use bytes::{Buf, BytesMut};
+use redoubt_env::net::Conn;
+use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MIN, CONNECT_DEADLINE};
+use redoubt_types::{HolderId, JournalName};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+
+/// The command that a cell sends before the client's first byte. Every server replies to it, even without a login.
+const FORWARD_MARKER: &[u8] = b"*2\r\n$4\r\nECHO\r\n$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n";
+/// A standby's reply to `FORWARD_MARKER`.
+const STANDBY: &[u8] = b"-STANDBY this cell does not serve\r\n";
+/// The start of an introduction. The name of a holder or of a journal follows. A server replies to it with an error.
+const INTRODUCTION: &[u8] = b"*3\r\n$4\r\nECHO\r\n$15\r\nREDOUBT-JOURNAL\r\n";
+/// A proxy's reply to an introduction that names it or its journal. No server sends this reply.
+const CONFIRMED: &[u8] = b"+SAME-JOURNAL\r\n";
+/// How long a cell of `default` waits for an introduction before it serves a silent client. A standby that is too late tries again.
+const INTRODUCTION_WAIT: Duration = Duration::from_millis(50);
+/// The longest reply to `FORWARD_MARKER`.
+const REPLY_BYTES_MAX: usize = 1024;
+/// How long to keep a connection to a cell that no longer serves. Replies may still arrive on it.
+const LAST_REPLIES_WAIT: Duration = Duration::from_secs(1);
+/// The pause before an unreachable cell is tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The outcome of forwarding a client.
+pub(crate) enum RelayOutcome {
+    /// The client's connection has ended.
+    Ended,
+    /// No serving cell was reached. The caller gets the client back, with the bytes that were read from it.
+    NotRelayed(IncomingClient),
+}
+
+/// The introductions that this cell confirms.
+pub(crate) struct Introductions {
+    holder_introduction: Vec<u8>,
+    /// `None` for the journal `default`. Its cells of earlier releases neither send nor confirm an introduction.
+    journal_introduction: Option<Vec<u8>>,
+}
+
+impl Introductions {
+    pub(crate) fn new(own_holder: HolderId, journal: &JournalName) -> Self {
+        Introductions {
+            holder_introduction: introduction_of_holder(own_holder),
+            journal_introduction: (!journal.is_default()).then(|| introduction(journal.as_str())),
+        }
+    }
+
+    /// Returns the strongest introduction that `writer` can confirm.
+    fn for_writer(&self, writer: HolderId) -> Option<Vec<u8>> {
+        match holder::confirms_itself(writer) {
+            true => Some(introduction_of_holder(writer)),
+            false => self.journal_introduction.clone(),
+        }
+    }
+}
+
+/// Returns the introduction that names `holder`. It can't match a journal's name, which has no space.
+fn introduction_of_holder(holder: HolderId) -> Vec<u8> {
+    introduction(&format!("holder {}", holder.get()))
+}
+
+fn introduction(name: &str) -> Vec<u8> {
+    [INTRODUCTION, format!("${}\r\n{name}\r\n", name.len()).as_bytes()].concat()
+}
+
+/// Reads until it is clear whether `input` begins with `expected`. Returns `None` when the other side is gone.
+async fn begins_with(conn: &mut Box<dyn Conn>, input: &mut BytesMut, expected: &[u8]) -> Option<bool> {
+    while input.len() < expected.len() && expected.starts_with(input) {
+        input.reserve(CLIENT_READ_BYTES_MIN);
+        conn.read_buf(input).await.ok().filter(|read| *read > 0)?;
+    }
+    Some(input.starts_with(expected))
+}
+
+/// Confirms an introduction that names this process or its journal. Returns `None` when the client is gone, or is a cell that looks for
+/// another writer.
+pub(crate) async fn confirm_introduction(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+    let Introductions {
+        holder_introduction,
+        journal_introduction,
+    } = &common.introductions;
+    if journal_introduction.is_none() {
+        let begun = begins_with(&mut arrival.conn, &mut arrival.input, INTRODUCTION);
+        // A client that sends part of a command and closes is served too. The server decides what to do with those bytes.
+        if !matches!(common.env.timeout(INTRODUCTION_WAIT, begun).await, Ok(Some(true))) {
+            return Some(());
+        }
+    }
+    for introduction in std::iter::once(holder_introduction).chain(journal_introduction) {
+        if begins_with(&mut arrival.conn, &mut arrival.input, introduction).await? {
+            arrival.input.advance(introduction.len());
+            return arrival.conn.write_all(CONFIRMED).await.ok();
+        }
+    }
+    read_first_bytes(common, arrival).await
+}
+
+/// Reads a client's first bytes. Returns `None` when the client is gone, or is another cell, which is refused.
+pub(crate) async fn read_first_bytes(common: &ThreadContext, arrival: &mut IncomingClient) -> Option<()> {
+    let IncomingClient { conn, input, .. } = arrival;
+    if begins_with(conn, input, FORWARD_MARKER).await? || begins_with(conn, input, INTRODUCTION).await? {
+        let refusal = arrival.conn.write_all(STANDBY);
+        // Ignore the result: the other side closes too.
+        let _ = common.env.timeout(CLIENT_LINGER, refusal).await;
+        return None;
+    }
+    Some(())
+}
+
+/// Forwards a client to the cell `to`, for as long as that cell serves.
+pub(crate) async fn relay_client(
+    common: &ThreadContext,
+    mut arrival: IncomingClient,
+    to: &ServingCell,
+) -> RelayOutcome {
+    if common.whereabouts.borrow().may_be_gone(common.env.now()) {
+        common.env.sleep(RETRY_PAUSE).await;
+        return RelayOutcome::NotRelayed(arrival);
+    }
+    // A forwarded client needs a second file descriptor, as a client with a dedicated connection does.
+    let Ok(_permit) = Arc::clone(&common.dedicated_permits).try_acquire_owned() else {
+        reject_client(&common.env, arrival.conn, TOO_MANY_CLIENTS).await;
+        return RelayOutcome::Ended;
+    };
+    let mut location = common.whereabouts.clone();
+    let reached = tokio::select! {
+        biased;
+        reached = connect_to_cell(common, &arrival.peer, to) => reached.inspect_err(|error| {
+            common.log.warn(format!("clients can't be passed on to {} at {}: {error}", to.cell, to.address));
+        }),
+        () = wait_until_replaced(&mut location, to) => Err(io::Error::other("another cell serves by now")),
+        () = drain_requested(common) => return RelayOutcome::Ended,
+    };
+    let (mut remote, early) = match reached {
+        Ok(reached) => reached,
+        Err(error) => {
+            tracing::debug!(%error, cell = to.cell, address = to.address, "a client can't be passed on yet");
+            common.env.sleep(RETRY_PAUSE).await;
+            return RelayOutcome::NotRelayed(arrival);
+        }
+    };
+    let begun = async {
+        remote.write_all(&arrival.input).await?;
+        arrival.conn.write_all(&early).await
+    };
+    if begun.await.is_err() {
+        return RelayOutcome::Ended;
+    }
+    let relay_end = async {
+        tokio::select! {
+            biased;
+            () = wait_until_replaced(&mut location, to) => {}
+            () = drain_requested(common) => {}
+        }
+        common.env.sleep(LAST_REPLIES_WAIT).await;
+    };
+    tokio::select! {
+        biased;
+        _ = tokio::io::copy_bidirectional(&mut arrival.conn, &mut remote) => {}
+        () = relay_end => {}
+    }
+    RelayOutcome::Ended
+}
+
+/// Waits until the process `to` no longer serves. If the same process begins a new epoch, it closes its old connections itself.
+async fn wait_until_replaced(location: &mut watch::Receiver<WriterLocation>, to: &ServingCell) {
+    let replaced = location.wait_for(|location| {
+        location
+            .other_serving_cell()
+            .is_none_or(|now| (now.holder, &now.address) != (to.holder, &to.address))
+    });
+    if replaced.await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Connects to the cell `to` and waits for its reply to `FORWARD_MARKER`. Returns the connection and the bytes that the client must get first.
+async fn connect_to_cell(
+    common: &ThreadContext,
+    peer: &str,
+    to: &ServingCell,
+) -> io::Result<(Box<dyn Conn>, BytesMut)> {
+    let peer_port = common.options.peer_port.as_ref();
+    let connecting = async {
+        match peer_port {
+            Some(port) => port.connect(&to.address).await,
+            None => common.env.net().connect(&to.address).await,
+        }
+    };
+    let connected = common.env.timeout(CONNECT_DEADLINE, connecting).await;
+    let mut conn = connected.map_err(io::Error::other)??;
+    if common.options.proxy_protocol || peer_port.is_some() {
+        conn.write_all(proxy_header(peer).as_bytes()).await?;
+    }
+    let introduction = common.introductions.for_writer(to.holder);
+    conn.write_all(&[introduction.as_deref().unwrap_or_default(), FORWARD_MARKER].concat())
+        .await?;
+    let mut reply = BytesMut::with_capacity(REPLY_BYTES_MAX);
+    if introduction.is_some() {
+        match begins_with(&mut conn, &mut reply, CONFIRMED).await {
+            Some(true) => reply.advance(CONFIRMED.len()),
+            Some(false) if is_full(&reply) => {}
+            Some(false) => return Err(io::Error::other("another program answers there")),
+            None => return Err(io::Error::other("it closed the connection")),
+        }
+    }
+    // There is no deadline: a cell that is about to serve makes this connection wait like any client.
+    loop {
+        if is_full(&reply) {
+            // The client gets this error.
+            return Ok((conn, reply));
+        }
+        if let Some(end) = end_of_reply(&reply)? {
+            return Ok((conn, reply.split_off(end)));
+        }
+        if reply.len() >= REPLY_BYTES_MAX || conn.read_buf(&mut reply).await? == 0 {
+            return Err(io::Error::other("it closed the connection"));
+        }
+    }
+}
+
+/// Whether the other cell refused the connection because it has too many clients.
+fn is_full(reply: &[u8]) -> bool {
+    reply
+        .strip_prefix(b"-")
+        .is_some_and(|error| error.starts_with(TOO_MANY_CLIENTS.as_bytes()))
+}
+
+/// Returns the PROXY header that a load balancer would send for the client at `peer`.
+fn proxy_header(peer: &str) -> String {
+    match peer.parse() {
+        Ok(SocketAddr::V4(at)) => format!("PROXY TCP4 {} 0.0.0.0 {} 0\r\n", at.ip(), at.port()),
+        Ok(SocketAddr::V6(at)) => format!("PROXY TCP6 {} :: {} 0\r\n", at.ip(), at.port()),
+        Err(_) => "PROXY UNKNOWN\r\n".to_owned(),
+    }
+}
+
+/// Returns the end of the reply to `FORWARD_MARKER`, if all of it has arrived.
+///
+/// # Errors
+/// When the reply says that the cell does not serve.
+fn end_of_reply(reply: &[u8]) -> io::Result<Option<usize>> {
+    if reply.starts_with(b"-STANDBY") {
+        return Err(io::Error::other("it does not serve"));
+    }
+    let line = |from: usize| {
+        let at = reply[from..].windows(2).position(|w| w == b"\r\n")?;
+        Some(from + at + 2)
+    };
+    Ok(match reply.first() {
+        // The echoed marker has no line break, so its length need not be parsed.
+        Some(b'$') => line(0).and_then(line),
+        // An error, for example because a login is required.
+        _ => line(0),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn end_of_the_marker_reply_is_found() {
+        let echoed = b"$27\r\nREDOUBT-PASSED-ON-BY-A-CELL\r\n+PONG\r\n";
+        let end = echoed.len() - 7;
+        for cut in 0..end {
+            assert_eq!(end_of_reply(&echoed[..cut]).unwrap(), None, "{cut}");
+        }
+        assert_eq!(end_of_reply(echoed).unwrap(), Some(end));
+        let refused = b"-NOAUTH Authentication required.\r\n";
+        assert_eq!(end_of_reply(refused).unwrap(), Some(refused.len()));
+        assert!(end_of_reply(STANDBY).is_err());
+        assert!(
+            FORWARD_MARKER.starts_with(b"*2\r\n$4\r\nECHO\r\n$27\r\n") && FORWARD_MARKER.len() == 19 + 27 + 2
+        );
+    }
+}

@@ -1,0 +1,171 @@
+//! The ports that speak Sentinel's protocol, so that a Sentinel client finds the serving cell and the standbys.
+//!
+//! `poll` asks the journal's leader in the background, and `topology` keeps the result. No request waits for a node. A connection reads
+//! a `view` of the topology with the ports for its kind of client. Its `session` answers commands from that view, and `events` are the
+//! differences between two views. Only this file, `poll` and `links` do I/O.
+
+mod events;
+mod glob;
+mod links;
+mod poll;
+mod replies;
+mod session;
+mod subscriptions;
+mod topology;
+mod view;
+mod wire;
+
+pub(crate) use view::PortKind;
+
+use super::port;
+use super::serving_cell::WriterLocation;
+use bytes::BytesMut;
+use futures_util::future::join_all;
+use redoubt_client::{Client, ClientConfig};
+use redoubt_env::Env;
+use redoubt_env::net::{Conn, Listener};
+use redoubt_security::limits::{PortOptions, close_with};
+use redoubt_types::BootTime;
+use replies::Context;
+use session::Session;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{Notify, watch};
+use topology::Topology;
+use wire::Reply;
+
+/// Maximum connections to each port. A client of an application keeps one or two.
+const CONNECTIONS_MAX: usize = 4096;
+
+/// A cell's Sentinel.
+pub(crate) struct Sentinel {
+    pub(crate) env: Env,
+    pub(crate) client: Client,
+    /// The settings of `client`.
+    pub(crate) journal: ClientConfig,
+    /// Each listener, with the kind of ports (plain or TLS) that it announces to its clients.
+    pub(crate) listeners: Vec<(Box<dyn Listener>, PortKind)>,
+    pub(crate) options: PortOptions,
+    /// The master's name.
+    pub(crate) name: String,
+    /// This Sentinel's address in the cell's reports.
+    pub(crate) own_address: String,
+    pub(crate) writer_location: watch::Receiver<WriterLocation>,
+}
+
+/// The state that all connections share.
+struct SharedState {
+    env: Env,
+    name: String,
+    /// This Sentinel's run id.
+    id: String,
+    started: BootTime,
+    /// Each client holds one receiver.
+    topology: watch::Sender<Topology>,
+    /// Wakes the polling task when a client connects.
+    connected: Notify,
+    last_client_id: AtomicI64,
+}
+
+impl SharedState {
+    /// Changes the topology. Wakes the connections only if the change may produce an event.
+    fn update(&self, change: impl FnOnce(&mut Topology, BootTime)) {
+        self.topology.send_if_modified(|topology| {
+            let before = PortKind::ALL.map(|ports| (ports, topology.view(ports)));
+            change(topology, self.env.now());
+            before
+                .iter()
+                .any(|(ports, view)| !view.has_same_states(&topology.view(*ports)))
+        });
+    }
+}
+
+impl Sentinel {
+    /// Serves the Sentinel ports for ever.
+    pub(crate) async fn run(self) {
+        let env = &self.env;
+        let common = Arc::new(SharedState {
+            env: env.clone(),
+            name: self.name,
+            id: view::run_id_of(&self.own_address),
+            started: env.now(),
+            topology: watch::Sender::new(Topology::new(self.own_address)),
+            connected: Notify::new(),
+            last_client_id: AtomicI64::new(0),
+        });
+        let _tasks = [
+            env.spawn(follow_writer(Arc::clone(&common), self.writer_location)),
+            env.spawn(poll::run(Arc::clone(&common), self.client, self.journal)),
+        ];
+        let limits = self.options.limits(CONNECTIONS_MAX, CONNECTIONS_MAX / 4);
+        let serving = self.listeners.into_iter().map(|(listener, ports)| {
+            let common = Arc::clone(&common);
+            let serve_connection = move |conn| serve(Arc::clone(&common), ports, conn);
+            port::serve(env, listener, limits, "sentinel", serve_connection)
+        });
+        join_all(serving).await;
+    }
+}
+
+/// Passes each new writer to the topology. The nodes push these changes, so a switch of masters does not wait for the next poll.
+async fn follow_writer(common: Arc<SharedState>, mut writer_location: watch::Receiver<WriterLocation>) {
+    loop {
+        let writer = writer_location.borrow_and_update().writer().cloned();
+        common.update(|topology, now| topology.set_writer(writer.as_ref(), now));
+        if writer_location.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn serve(common: Arc<SharedState>, ports: PortKind, mut conn: Box<dyn Conn>) -> io::Result<()> {
+    let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+    // Another cell keeps an idle connection here to watch this process. It sends nothing, and does not count as a client.
+    if conn.read_buf(&mut input).await? == 0 {
+        return Ok(());
+    }
+    let mut session = Session::new(common.last_client_id.fetch_add(1, Ordering::Relaxed) + 1);
+    let mut topology = common.topology.subscribe();
+    let mut published = topology.borrow_and_update().view(ports);
+    common.connected.notify_one();
+    loop {
+        while let Some(command) = wire::take_command(&mut input).transpose() {
+            let context = Context {
+                name: &common.name,
+                id: &common.id,
+                view: &topology.borrow().view(ports),
+                now: common.env.now(),
+                started: common.started,
+                clients: common.topology.receiver_count(),
+            };
+            if let Err(error) = command.and_then(|command| session.execute(&command, &context, &mut output)) {
+                session.write(&Reply::Error(format!("ERR Protocol error: {error}")), &mut output);
+                close_with(&common.env, &mut conn, &output).await;
+                return Err(error);
+            }
+            if session.has_quit() {
+                close_with(&common.env, &mut conn, &output).await;
+                return Ok(());
+            }
+        }
+        conn.write_all(&output).await?;
+        output.clear();
+        tokio::select! {
+            biased;
+            Ok(()) = topology.changed() => {
+                let view = topology.borrow_and_update().view(ports);
+                for event in events::between(&common.name, &published, &view) {
+                    session.publish(&event, &mut output);
+                }
+                // A new master's TLS address may arrive after the switch. Keep the old view until then, because `+switch-master` names the
+                // former master.
+                if view.master.is_some() {
+                    published = view;
+                }
+            }
+            read = conn.read_buf(&mut input) => if read? == 0 { return Ok(()) },
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Decides which instances exist, and which are down. This module is pure: the caller passes in the journal's responses and the time.
+//!
+//! The Sentinels don't vote. The master is the journal's writer. It is `s_down` (subjectively down) once this cell has not seen it serve
+//! for [`DOWN_AFTER`]. It is also `o_down` (objectively down) if the journal's leader confirms that no cell serves.
+//!
+//! A replica's address is a standby's stale-reads port, never the server's own address. Once the server is promoted, a client at that
+//! address would get replies before they are committed (H27). A replica is up only while its standby has caught up and could take over
+//! (H29).
+
+mod peers;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use super::view::{Address, Instance, PortKind, View};
+use crate::standby::report::REPORT_AGE_MAX;
+use peers::{Peer, Peers};
+use redoubt_client::{Cell, Writer};
+use redoubt_types::{BootTime, HolderId, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long no cell may serve before the master counts as down. A handover or an election is shorter.
+pub(super) const DOWN_AFTER: Duration = Duration::from_secs(3);
+/// How long a lost link marks its cell as down. After that time, the journal shows whether the cell is dead.
+const LOST_LINK_AGE_MAX: Duration = DOWN_AFTER.saturating_mul(2);
+
+/// One response of the journal's leader, confirmed by a quorum.
+#[derive(Clone, Debug)]
+pub(super) struct LeaderReport {
+    pub(super) leader: NodeId,
+    pub(super) writer: Writer,
+    /// Each cell's last report, and its age.
+    pub(super) cells: Vec<(Cell, Duration)>,
+}
+
+#[derive(Debug)]
+struct Master {
+    instance: Instance,
+    /// The cell's address, as the cell reports it.
+    cell: String,
+    holder: Option<HolderId>,
+    /// The cell's TLS port, once a poll has shown it.
+    tls: Option<Address>,
+    epoch: u64,
+    /// Since when no poll has shown a cell that serves.
+    not_serving_since: Option<BootTime>,
+    odown_since: Option<BootTime>,
+}
+
+impl Master {
+    /// Takes the TLS port from the report of the master's own process. An earlier process may have had another port.
+    fn find_tls(&mut self, cells: &[(Cell, Duration)]) {
+        if let Some((cell, _)) = cells.iter().find(|(cell, _)| Some(cell.holder) == self.holder)
+            && let Some(address) = Address::parse(&cell.tls_address)
+        {
+            self.tls = Some(address);
+        }
+    }
+
+    fn instance_for(&self, ports: PortKind) -> Option<Instance> {
+        let mut instance = self.instance.clone();
+        if ports == PortKind::Tls {
+            instance.address = self.tls.clone()?;
+        }
+        Some(instance)
+    }
+}
+
+/// The address that identifies a cell's Sentinel: the plain one, or else the TLS one.
+fn sentinel_address(cell: &Cell) -> &str {
+    match cell.sentinel.is_empty() {
+        true => &cell.tls_sentinel,
+        false => &cell.sentinel,
+    }
+}
+
+/// This cell's knowledge of all cells.
+#[derive(Debug)]
+pub(super) struct Topology {
+    /// This Sentinel's address in the reports.
+    own_address: String,
+    master: Option<Master>,
+    /// The reports of the last poll.
+    cells: Vec<(Cell, Duration)>,
+    /// The plain ports and the TLS ports, indexed by [`PortKind`]. `sentinels` has the same layout.
+    replicas: [Peers; 2],
+    sentinels: [Peers; 2],
+    /// The cells whose link was lost, and when.
+    lost_links: BTreeMap<String, BootTime>,
+    /// The node that leads, and the time since which it has answered every poll.
+    leader: Option<(NodeId, BootTime)>,
+    /// Since when every poll has failed.
+    failing_since: Option<BootTime>,
+    no_quorum: Option<String>,
+}
+
+impl Topology {
+    pub(super) fn new(own_address: String) -> Self {
+        Topology {
+            own_address,
+            master: None,
+            cells: Vec::new(),
+            replicas: Default::default(),
+            sentinels: Default::default(),
+            lost_links: BTreeMap::new(),
+            leader: None,
+            failing_since: None,
+            no_quorum: Some("no journal node has answered yet".to_owned()),
+        }
+    }
+
+    /// Records the newest writer. `None` means that the journal was deleted. All addresses are then forgotten, since another journal's
+    /// cells may reuse them.
+    pub(super) fn set_writer(&mut self, writer: Option<&Writer>, now: BootTime) {
+        let Some(writer) = writer else {
+            if self.master.take().is_some() {
+                (self.replicas, self.sentinels) = Default::default();
+            }
+            return;
+        };
+        if writer.serves()
+            && let (Some(cell), Some(session)) = (&writer.holder_address, &writer.session)
+            && let Some(address) = Address::parse(cell)
+            && self
+                .master
+                .as_ref()
+                .is_none_or(|old| old.epoch < session.epoch.get())
+        {
+            self.master = Some(Master {
+                instance: Instance {
+                    address,
+                    run_id: session.run_id.to_string(),
+                    offset: 0,
+                    last_up: now,
+                    down_since: None,
+                },
+                cell: cell.clone(),
+                holder: writer.holder,
+                tls: None,
+                epoch: session.epoch.get(),
+                not_serving_since: None,
+                odown_since: None,
+            });
+            // The view hides the new master's stale-reads port. After the next switch the port reappears, and must be down until its cell
+            // has caught up.
+            let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
+            replicas
+                .filter(|peer| peer.cell == *cell)
+                .for_each(|peer| peer.mark_down(now));
+        }
+        if let Some(master) = &mut self.master {
+            master.find_tls(&self.cells);
+        }
+    }
+
+    /// Applies the result of a successful poll.
+    pub(super) fn apply_report(&mut self, report: &LeaderReport, now: BootTime) {
+        (self.failing_since, self.no_quorum) = (None, None);
+        self.cells.clone_from(&report.cells);
+        self.set_writer(Some(&report.writer), now);
+        self.update_master(&report.writer, now);
+        self.lost_links
+            .retain(|_, lost| now.since(*lost) < LOST_LINK_AGE_MAX);
+
+        let same_leader = self.leader.filter(|(leader, _)| *leader == report.leader);
+        let (_, since) = *self.leader.insert(same_leader.unwrap_or((report.leader, now)));
+        // A new leader needs some time to receive a report from every cell.
+        let is_complete = now.since(since) >= REPORT_AGE_MAX;
+        let fresh = report.cells.iter().filter(|(_, age)| *age < REPORT_AGE_MAX);
+        let fresh: Vec<&Cell> = fresh.map(|(cell, _)| cell).collect();
+        for ports in PortKind::ALL {
+            let kind = ports as usize;
+            for cell in &fresh {
+                self.update_replica(ports, cell, &report.writer, now);
+                let id = sentinel_address(cell);
+                if id != self.own_address
+                    && let Some(peer) = self.sentinels[kind].record(ports.sentinel(cell), id, cell, now)
+                {
+                    (peer.instance.last_up, peer.instance.down_since) = (now, None);
+                }
+            }
+            self.replicas[kind].expire(&fresh, |cell| ports.stale_reads(cell), is_complete, now);
+            self.sentinels[kind].expire(&fresh, |cell| ports.sentinel(cell), is_complete, now);
+        }
+    }
+
+    fn update_master(&mut self, writer: &Writer, now: BootTime) {
+        let epoch = writer.epoch.map_or(0, |epoch| epoch.get());
+        // Ignore a poll that is older than the last writer that the nodes pushed.
+        let Some(master) = self.master.as_mut().filter(|master| master.epoch <= epoch) else {
+            return;
+        };
+        if master.epoch == epoch && writer.serves() && writer.lease_remaining != Some(Duration::ZERO) {
+            (master.instance.last_up, master.instance.down_since) = (now, None);
+            (master.not_serving_since, master.odown_since) = (None, None);
+        } else if now.since(*master.not_serving_since.get_or_insert(now)) >= DOWN_AFTER {
+            master.instance.down_since.get_or_insert(now);
+            master.odown_since.get_or_insert(now);
+        }
+    }
+
+    fn update_replica(&mut self, ports: PortKind, cell: &Cell, writer: &Writer, now: BootTime) {
+        let is_master = self
+            .master
+            .as_ref()
+            .is_some_and(|master| master.cell == cell.address);
+        // A former master's last report still says that it could take over, so that report must not mark it as up.
+        let was_master = cell.upstream.as_ref().is_some_and(|server| server.is_master);
+        let takes_over = writer.holder == Some(cell.holder) && !writer.released && !is_master;
+        let is_up = cell.unfit.is_empty() && !is_master && !was_master;
+        // A standby is first listed when it is up. A standby that takes over keeps its state until the switch.
+        let may_be_new = is_master || (is_up && !takes_over);
+        let (replicas, port) = (&mut self.replicas[ports as usize], ports.stale_reads(cell));
+        if (may_be_new || replicas.knows(port))
+            && let Some(peer) = replicas.record(port, port, cell, now)
+            && !takes_over
+        {
+            peer.instance.offset = cell.offset.get();
+            match is_up {
+                true => (peer.instance.last_up, peer.instance.down_since) = (now, None),
+                false => peer.mark_down(now),
+            }
+        }
+    }
+
+    /// Records that the poll that began at `started_at` has failed, or is overdue.
+    pub(super) fn record_failed_poll(&mut self, why: String, started_at: BootTime, now: BootTime) {
+        self.leader = None;
+        let has_lasted = now.since(*self.failing_since.get_or_insert(started_at)) >= DOWN_AFTER;
+        if has_lasted || self.no_quorum.is_some() {
+            self.no_quorum = Some(why);
+        }
+        if has_lasted {
+            // Without a quorum the master holds its replies, and the standbys refuse reads. The other Sentinels stay up, because they may
+            // still reach a quorum.
+            if let Some(master) = &mut self.master {
+                master.instance.down_since.get_or_insert(now);
+            }
+            let replicas = self.replicas.iter_mut().flat_map(|peers| peers.0.values_mut());
+            replicas.for_each(|peer| peer.mark_down(now));
+        }
+    }
+
+    /// Returns the other cells' Sentinel ports, each with whether it is down. A cell's TLS port is included only if it has no working plain
+    /// port.
+    pub(super) fn sentinel_ports(&self) -> Vec<(Address, bool)> {
+        let [plain, tls] = &self.sentinels;
+        let has_plain = |cell: &str| {
+            plain
+                .0
+                .values()
+                .any(|peer| peer.cell == cell && !peer.instance.is_down())
+        };
+        let only_tls = tls.0.iter().filter(|(_, peer)| !has_plain(&peer.cell));
+        let ports = plain.0.iter().chain(only_tls);
+        ports
+            .map(|(address, peer)| (address.clone(), peer.instance.is_down()))
+            .collect()
+    }
+
+    /// Records that the proxy with this Sentinel port has closed its link, and accepts no new connection.
+    pub(super) fn lose_link(&mut self, sentinel: &Address, now: BootTime) {
+        if let Some(peer) = self.sentinels.iter().find_map(|peers| peers.0.get(sentinel)) {
+            self.lost_links.insert(peer.cell.clone(), now);
+        }
+    }
+
+    pub(super) fn regain_link(&mut self, sentinel: &Address) {
+        if let Some(peer) = self.sentinels.iter().find_map(|peers| peers.0.get(sentinel)) {
+            self.lost_links.remove(&peer.cell);
+        }
+    }
+
+    /// Returns the topology as it is shown to a client that uses this kind of ports.
+    pub(super) fn view(&self, ports: PortKind) -> View {
+        let master = self.master.as_ref();
+        let show = |peer: &Peer| {
+            let mut instance = peer.instance.clone();
+            instance.down_since = instance.down_since.or(self.lost_links.get(&peer.cell).copied());
+            instance
+        };
+        let is_standby = |peer: &&Peer| master.is_none_or(|master| master.cell != peer.cell);
+        let replicas = self.replicas[ports as usize].0.values().filter(is_standby);
+        let sentinels = self.sentinels[ports as usize].0.values();
+        View {
+            master: master.and_then(|master| master.instance_for(ports)),
+            epoch: master.map_or(0, |master| master.epoch),
+            odown_since: master.and_then(|master| master.odown_since),
+            is_master_disconnected: master.is_some_and(|master| self.lost_links.contains_key(&master.cell)),
+            replicas: replicas.map(show).collect(),
+            sentinels: sentinels.map(show).collect(),
+            no_quorum: self.no_quorum.clone(),
+        }
+    }
+}

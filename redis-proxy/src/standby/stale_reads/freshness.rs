@@ -1,0 +1,167 @@
+//! Decides whether the server is recent enough to be read.
+//!
+//! The age of its data follows from two values: the journal's tail, which a quorum confirms, and the server's offset. A server that has
+//! reached a tail has every write that was acknowledged before the proxy asked for that tail.
+//!
+//! The proxy sends `INFO replication` together with each read, and checks that reply. A published message has no request, so the proxy
+//! polls the server while there are subscribers. A server that is catching up delivers old messages again, so no client may subscribe until
+//! it has finished.
+
+use super::SharedState;
+use super::connection::connect_as_proxy;
+use crate::standby::report::ServerObservation;
+use crate::upstream::barrier::BARRIER;
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_resp::info::{Role, parse_replication};
+use redoubt_resp::reply::Value;
+use redoubt_types::limits::RPC_DEADLINE;
+use redoubt_types::{BootTime, Lineage, Offset, RunId};
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How many times the tail is sampled within the age limit.
+const TAIL_SAMPLES: u32 = 16;
+/// The longest pause between two requests to the journal. After a takeover, reads are refused until the new replid is known.
+const LINEAGE_EVERY: Duration = Duration::from_millis(100);
+/// The pause between two checks of the server on behalf of subscribers.
+const STATUS_EVERY: Duration = Duration::from_millis(50);
+/// How long the server may be stale before its subscribers are closed. An election or a takeover is shorter.
+const SUBSCRIBER_GRACE: Duration = Duration::from_secs(5);
+pub(super) const IS_MASTER: &str = "STALE this cell's server is the master: connect to the proxy's own port";
+
+/// The journal's recent responses.
+#[derive(Default)]
+pub(super) struct RecentTails {
+    /// When the journal was asked, and where its tail was.
+    recent: VecDeque<(BootTime, Offset)>,
+    /// The newest lineage. If the server's replid is not in it, the server's offset refers to another journal (H26).
+    lineage: Option<Lineage>,
+}
+
+/// The facts that a server's reply is compared with.
+pub(super) struct Freshness {
+    pub(super) env: Env,
+    pub(super) replay: String,
+    pub(super) age_max: Duration,
+    pub(super) server: watch::Receiver<ServerObservation>,
+    pub(super) tails: watch::Receiver<RecentTails>,
+}
+
+/// The result of the latest check on behalf of subscribers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SubscriberStatus {
+    /// The error for a client that wants to subscribe.
+    pub(super) refusal: Option<String>,
+    /// How many times all subscribers had to be closed.
+    pub(super) closings: u64,
+}
+
+impl Freshness {
+    /// Returns the error for a client if the process `run_id` may not be read. `reply` is its reply to `INFO replication`.
+    pub(super) fn refusal_reason(&self, run_id: RunId, reply: &Value) -> Option<String> {
+        if let Some(error) = reply.as_error() {
+            return Some(error.to_owned());
+        }
+        let Some(replication) = reply.as_bytes().and_then(|text| parse_replication(text).ok()) else {
+            return Some("STALE the server does not say what it holds".to_owned());
+        };
+        if replication.role == Role::Master {
+            return Some(IS_MASTER.to_owned());
+        }
+        let master = replication
+            .master_host
+            .zip(replication.master_port)
+            .map(|(host, port)| format!("{host}:{port}"));
+        if !replication.link_up || master.as_ref() != Some(&self.replay) {
+            return Some("STALE the server is not fed by this cell's replay now".to_owned());
+        }
+        let server = self.server.borrow();
+        if server.run_id != Some(run_id) || !server.unfit.is_empty() {
+            let why = Some(&*server.unfit)
+                .filter(|why| !why.is_empty())
+                .unwrap_or("it was just started");
+            return Some(format!("STALE the server's data may not be the journal's: {why}"));
+        }
+        let tails = self.tails.borrow();
+        let is_foreign = |lineage: &Lineage| lineage.steps().all(|step| step.replid != replication.replid);
+        if tails.lineage.as_ref().is_some_and(is_foreign) {
+            return Some("STALE the journal does not know the server's replid".to_owned());
+        }
+        let reached = tails
+            .recent
+            .iter()
+            .rev()
+            .find(|(_, tail)| *tail <= replication.offset);
+        let is_recent = reached.is_some_and(|(asked_at, _)| self.env.now().since(*asked_at) <= self.age_max);
+        (!is_recent).then(|| {
+            format!(
+                "STALE this replica may lack what was written more than {:?} ago",
+                self.age_max
+            )
+        })
+    }
+}
+
+/// Polls the journal for ever, and keeps the tails that are at most `age_max` old.
+pub(super) async fn follow_tails(
+    env: Env,
+    client: Client,
+    age_max: Duration,
+    sender: watch::Sender<RecentTails>,
+) {
+    loop {
+        let asked_at = env.now();
+        if let Ok(journal) = client.describe(RPC_DEADLINE).await {
+            sender.send_modify(|tails| {
+                tails.recent.push_back((asked_at, journal.position.tail));
+                tails.recent.retain(|(at, _)| env.now().since(*at) <= age_max);
+                tails.lineage = Some(journal.lineage);
+            });
+        }
+        env.sleep((age_max / TAIL_SAMPLES).min(LINEAGE_EVERY)).await;
+    }
+}
+
+/// Checks the server and publishes the result, while a client is subscribed or waits to subscribe.
+pub(super) async fn check_for_subscribers(common: Arc<SharedState>) {
+    loop {
+        common.env.sleep(STATUS_EVERY).await;
+        if !common.subscriber_status.is_closed()
+            && let Err(error) = check_while_subscribed(&common).await
+        {
+            common.subscriber_status.send_modify(|status| {
+                status.refusal = Some(format!("STALE the server can't be asked: {error}"));
+                status.closings += 1;
+            });
+        }
+    }
+}
+
+async fn check_while_subscribed(common: &SharedState) -> io::Result<()> {
+    let (mut control, run_id) = connect_as_proxy(common).await?;
+    let (mut fresh_at, mut offset) = (common.env.now(), Offset::ZERO);
+    while !common.subscriber_status.is_closed() {
+        let reply = control.call(BARRIER, SUBSCRIBER_GRACE).await?;
+        let refusal = common.freshness.refusal_reason(run_id, &reply);
+        if refusal.is_none() {
+            fresh_at = common.env.now();
+        }
+        let replication = reply.as_bytes().and_then(|text| parse_replication(text).ok());
+        // A full sync begins at a base, and repeats the messages after it.
+        let reloads = replication.is_some_and(|replication| {
+            replication.offset < std::mem::replace(&mut offset, replication.offset)
+                || replication.sync_in_progress
+        });
+        let closes = reloads || common.env.now().since(fresh_at) > SUBSCRIBER_GRACE;
+        common.subscriber_status.send_modify(|status| {
+            status.refusal = refusal;
+            status.closings += u64::from(closes);
+        });
+        common.env.sleep(STATUS_EVERY).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,512 @@
+//! Runs the takeover, the one way in which a server becomes the master that serves clients.
+//!
+//! [`core`] decides the next action. [`Cell`] performs the action and returns its result as an event. While the takeover holds an epoch,
+//! the epoch's lease is renewed. The renewals stop if the epoch can't serve. Clients see a session only while the core says to serve. This
+//! module knows nothing of clients.
+
+mod actions;
+pub mod compatibility;
+pub mod core;
+mod epoch_file;
+mod perform;
+mod save_diverged;
+pub(crate) mod server;
+pub mod server_state;
+
+pub use crate::compat::in_takeover::*;
+pub use actions::{Action, CaptureStart, Event, Moment, SessionStart};
+
+use self::core::Takeover;
+use crate::append::lapse::LapseWatch;
+use crate::append::lease::LeaseTerms;
+use crate::append::renewal::LeaseKeeper;
+use crate::append::{Append, quorum_reads};
+use crate::capture::buffer::{Bounds, DoubleBuffer};
+use crate::capture::link::Link;
+use crate::capture::{Capture, CaptureTerms};
+use crate::config::{Config, Reads};
+use crate::hold::{Hold, ReleasePoint};
+use crate::session::{EndReason, Session};
+use crate::standby::report::{Reporter, ServerObservation};
+use crate::standby::serving_cell::{self, WriterLocation};
+use crate::standby::warnings::Audit;
+use crate::standby::{CellStatus, StandbyReason, holder};
+use crate::upstream::stopped::StoppedServerWatch;
+use crate::upstream::{DEFAULT_USER, Upstream, barrier, kill_scripts, pause_writes};
+use epoch_file::{EpochFile, PreviousEpoch};
+use perform::Performer;
+use redoubt_client::{AppendStart, Client, Grant};
+use redoubt_env::net::host_of;
+use redoubt_env::{Env, Task};
+use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLINE};
+use redoubt_types::{Epoch, HolderId};
+use server::Server;
+use std::future::{Future, pending};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// How long clients may take to get their replies in a handover. It allows for a commit and an ordinary command.
+const HAND_OVER_CLIENTS_MAX: Duration = Duration::from_millis(100);
+/// How long to try to release a lease before the server is inspected again.
+const RELEASE_LEASE_DEADLINE: Duration = Duration::from_secs(1);
+
+/// One cell: a server, its proxy, and the journal.
+pub struct Cell {
+    env: Env,
+    config: Config,
+    client: Client,
+    upstream: Upstream,
+    /// The id under which this process holds the lease. It is random per process, so that a lease belongs to exactly one process (H14).
+    holder: HolderId,
+    /// The port that clients connect to. `reached_at` is the address at which other cells reach this cell.
+    port: u16,
+    reached_at: Option<String>,
+    /// The current writer, according to the journal.
+    writer_location: watch::Sender<WriterLocation>,
+    /// Why this cell does not serve.
+    standby_reason: watch::Sender<StandbyReason>,
+    /// The last observation of the server.
+    server_observation: watch::Sender<ServerObservation>,
+    /// The epoch that must end for a handover.
+    hand_over: watch::Sender<Option<Epoch>>,
+    serving: watch::Sender<Option<Arc<Session>>>,
+    /// How many sessions have begun.
+    sessions: Arc<AtomicU64>,
+    performer: Performer,
+    /// Renews the lease of an epoch that does not serve yet.
+    keeper: Option<LeaseKeeper>,
+    /// The file that records the epoch for the next process.
+    epoch_file: Option<EpochFile>,
+    /// Whether clients were served under the last epoch.
+    served: bool,
+    /// The last epoch that was granted.
+    epoch: Option<Epoch>,
+    /// The last reason for waiting, so that it is logged once.
+    logged_reason: String,
+}
+
+impl Cell {
+    /// Creates a cell whose server is `upstream`. It publishes its session in `serving` and counts it in `sessions`. Clients connect to
+    /// `port`.
+    pub fn new(
+        env: Env,
+        config: Config,
+        client: Client,
+        upstream: Upstream,
+        (port, reached_at): (u16, Option<String>),
+        serving: watch::Sender<Option<Arc<Session>>>,
+        sessions: Arc<AtomicU64>,
+    ) -> Self {
+        let holder = holder::new(&env);
+        let performer = Performer::new(
+            env.clone(),
+            &config,
+            upstream.clone(),
+            client.clone(),
+            holder,
+            (port, reached_at.clone()),
+        );
+        let waiting = String::new();
+        Cell {
+            env,
+            config,
+            client,
+            upstream,
+            holder,
+            port,
+            writer_location: watch::Sender::new(WriterLocation::new(holder, reached_at.clone())),
+            reached_at,
+            standby_reason: watch::Sender::default(),
+            server_observation: watch::Sender::default(),
+            hand_over: watch::Sender::default(),
+            serving,
+            sessions,
+            performer,
+            keeper: None,
+            epoch_file: None,
+            served: false,
+            epoch: None,
+            logged_reason: waiting,
+        }
+    }
+
+    /// Starts the tasks that follow the writer and report this cell to the leader. They run until they are dropped.
+    pub(crate) fn start_reporting(&self) -> ([Task<()>; 3], CellStatus) {
+        let (writer_location, standby_reason) =
+            (self.writer_location.subscribe(), self.standby_reason.subscribe());
+        let (seen, server) = (
+            self.server_observation.clone(),
+            self.server_observation.subscribe(),
+        );
+        let follows = serving_cell::follow_writer(self.client.clone(), self.writer_location.clone());
+        let renewals = serving_cell::follow_renewals(
+            self.env.clone(),
+            self.client.clone(),
+            self.writer_location.clone(),
+        );
+        let reporter = Reporter {
+            env: self.env.clone(),
+            client: self.client.clone(),
+            server: Server::new(self.env.clone(), self.upstream.clone(), &self.config.replay),
+            audit: Audit::new(self.env.clone(), self.upstream.clone(), &self.config),
+            holder: self.holder,
+            name: self.config.name.clone(),
+            address: self.reached_at.clone().unwrap_or_default(),
+            sentinel: self.config.sentinel_at(),
+            stale_reads: self.config.stale_reads_at(),
+            tls: self.config.tls_addresses(),
+            upstream: redoubt_client::Upstream {
+                address: self.config.upstream.clone(),
+                is_tls: self.config.upstream_tls,
+                network: redoubt_client::own_network(&self.env),
+                cell_host: host_of(self.reached_at.as_deref().unwrap_or_default()).to_owned(),
+                is_master: false,
+            },
+            writer_location: self.writer_location.clone(),
+            standby_reason: standby_reason.clone(),
+        };
+        let reports = reporter.run(seen, self.hand_over.clone());
+        let status = CellStatus {
+            writer_location,
+            standby_reason,
+            server,
+        };
+        (
+            [
+                self.env.spawn(follows),
+                self.env.spawn(renewals),
+                self.env.spawn(reports),
+            ],
+            status,
+        )
+    }
+
+    /// Takes over, serves, and starts again when a session ends, until `stop` is ready. It then commits the captured bytes and releases the
+    /// lease, so that the next writer need not wait.
+    pub async fn run(mut self, stop: impl Future<Output = ()>) {
+        let (stopping, stopped) = watch::channel(false);
+        let forward_stop = async {
+            stop.await;
+            stopping.send_replace(true);
+            pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = forward_stop => {}
+            () = self.run_takeover(stopped) => {}
+        }
+        self.release_lease(RPC_DEADLINE).await;
+    }
+
+    /// Releases the lease, if this cell holds it. The caller must have stopped serving under it.
+    async fn release_lease(&mut self, deadline: Duration) {
+        let Some(epoch) = self.epoch else { return };
+        let ended = self.served.then(|| self.env.wall());
+        match self
+            .client
+            .release_ended(epoch, self.holder, ended, deadline)
+            .await
+        {
+            Ok(()) => {
+                tracing::info!(%epoch, "the lease was given back");
+                self.epoch = None;
+            }
+            Err(error) => tracing::info!(%epoch, %error, "the lease was not given back; it will lapse"),
+        }
+    }
+
+    /// Releases the lease that the previous process on this machine held when it died.
+    async fn release_predecessors_lease(&mut self) {
+        let Some((epoch_file, previous)) =
+            EpochFile::open(&self.env, &self.config.aside_dir, &self.config.journal)
+        else {
+            return;
+        };
+        self.epoch_file = Some(epoch_file);
+        let Some(PreviousEpoch {
+            epoch,
+            holder,
+            served,
+        }) = previous
+        else {
+            return;
+        };
+        let ended = served.then(|| self.env.wall());
+        let released = self
+            .client
+            .release_ended(epoch, holder, ended, RELEASE_LEASE_DEADLINE);
+        match released.await {
+            Ok(()) => tracing::info!(%epoch, "the lease of the process that was here before was given back"),
+            Err(error) => {
+                tracing::debug!(%epoch, %error, "the process that was here before has no lease to give back")
+            }
+        }
+    }
+
+    async fn run_takeover(&mut self, mut stopped: watch::Receiver<bool>) {
+        self.release_predecessors_lease().await;
+        let mut core = Takeover::new(self.config.replay.clone());
+        let mut event = Event::Started;
+        let mut writer_changes = self.writer_location.subscribe();
+        while !*stopped.borrow() {
+            let waits_for_lease = matches!(event, Event::LeaseHeld(..));
+            let action = core.step(
+                event,
+                Moment {
+                    now: self.env.now(),
+                    wall: self.env.wall(),
+                },
+            );
+            self.report_action(&action);
+            if !core.holds_epoch() {
+                // Renewing the lease would keep others waiting for a cell that has started over.
+                self.keeper = None;
+            }
+            let mut stops = stopped.clone();
+            if !waits_for_lease {
+                writer_changes.mark_unchanged();
+            }
+            event = match action {
+                Action::Serve(serving) => {
+                    let stop = async move {
+                        // An error means that the sender is gone, and the program with it.
+                        let _ = stops.wait_for(|stops| *stops).await;
+                    };
+                    self.serve(*serving, stop).await
+                }
+                action => tokio::select! {
+                    biased;
+                    _ = stopped.wait_for(|stops| *stops) => return,
+                    // The lease may be released before it expires, so stop waiting when the writer changes.
+                    Ok(()) = writer_changes.changed(), if waits_for_lease => Event::Done,
+                    why = wait_until_fenced(self.keeper.as_ref()) => Event::Fenced(why),
+                    event = self.performer.perform(action) => event,
+                },
+            };
+            if let Event::Granted(grant) = &event {
+                self.start_renewing(grant);
+            }
+        }
+    }
+
+    fn start_renewing(&mut self, grant: &Grant) {
+        let terms = LeaseTerms {
+            duration: self.config.lease(),
+            margin: self.config.lease_margin(),
+            renew_every: self.config.lease_renew_every(),
+        };
+        let client = self.client.clone();
+        self.epoch = Some(grant.epoch);
+        self.write_epoch_file(false);
+        self.keeper = Some(LeaseKeeper::start(
+            &self.env,
+            client,
+            grant.epoch,
+            self.holder,
+            terms,
+            grant.sent_at,
+        ));
+    }
+
+    /// Records the epoch, and whether it `served`, for the next process on this machine.
+    fn write_epoch_file(&mut self, served: bool) {
+        self.served = served;
+        if let (Some(epoch_file), Some(epoch)) = (&self.epoch_file, self.epoch) {
+            let holder = self.holder;
+            epoch_file.write(PreviousEpoch {
+                epoch,
+                holder,
+                served,
+            });
+        }
+    }
+
+    /// Serves one session, from its beginning to its end.
+    async fn serve(&mut self, serving: SessionStart, stop: impl Future<Output = ()>) -> Event {
+        let began = self.env.now();
+        let reason = match (self.keeper.take(), self.performer.take_link()) {
+            (Some(keeper), Some(link)) => self.run_session(serving, keeper, link, stop).await,
+            // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
+            _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
+        };
+        if matches!(reason, EndReason::Shutdown | EndReason::ServerChanged(_)) {
+            // Release the lease, so that a cell with a working server need not wait until it expires.
+            self.release_lease(RELEASE_LEASE_DEADLINE).await;
+        }
+        Event::Ended {
+            reason,
+            served: self.env.now().since(began),
+        }
+    }
+
+    async fn run_session(
+        &mut self,
+        serving: SessionStart,
+        keeper: LeaseKeeper,
+        link: Link,
+        stop: impl Future<Output = ()>,
+    ) -> EndReason {
+        let SessionStart {
+            grant,
+            run_id,
+            replid,
+        } = serving;
+        let position = grant.position;
+        let release_point = match self.config.reads {
+            Reads::Lease => ReleasePoint::new(position.tail, keeper.until()),
+            Reads::Quorum => ReleasePoint::by_rounds(position.tail),
+        };
+        let hold = Hold::before(release_point, self.env.clone());
+        let upstream = self.upstream.clone();
+        let uncommitted_max = self.config.uncommitted_bytes_max;
+        let session = Session::new(grant.epoch, replid, run_id, upstream, hold, uncommitted_max);
+        let session = Arc::new(session);
+        if self.config.shared_upstream {
+            // All shared clients have this user's permissions.
+            session.peers.guard(DEFAULT_USER);
+        }
+        keeper.bind(&session);
+        let _watches = self.start_watchers(&session, &keeper);
+        let start = AppendStart {
+            epoch: grant.epoch,
+            replid,
+            start: position.tail,
+            chain: position.tail_chain,
+        };
+        let append = Append::new(self.client.appender(start), Arc::clone(&session), keeper);
+        let bounds = Bounds {
+            entry_max: ENTRY_PAYLOAD_BYTES_MAX,
+            uncommitted_max,
+        };
+        let terms = CaptureTerms {
+            listening_port: self.port,
+            unreachable_max: self.config.release_deadline(),
+        };
+        let buffer = DoubleBuffer::new(position.tail, position.db, bounds);
+        let capture = Capture::new(self.env.clone(), Arc::clone(&session), terms, link, buffer);
+        let _barrier = self.env.spawn(barrier::run(
+            Arc::clone(&session),
+            self.env.clone(),
+            self.config.release_deadline(),
+        ));
+        let (client, holder) = (self.client.clone(), self.holder);
+        let rounds = quorum_reads::run(Arc::clone(&session), self.env.clone(), client, holder);
+        let _rounds = (self.config.reads == Reads::Quorum).then(|| self.env.spawn(rounds));
+        let scripts = self.config.end_scripts_after_ms.map(Duration::from_millis);
+        let _scripts = scripts.map(|after| {
+            let ends = kill_scripts::kill_long_scripts(Arc::clone(&session), self.env.clone(), after);
+            self.env.spawn(ends)
+        });
+        self.write_epoch_file(true);
+        self.sessions.fetch_add(1, Ordering::Relaxed);
+        self.serving.send_replace(Some(Arc::clone(&session)));
+        tracing::info!(epoch = %grant.epoch, %replid, %run_id, tail = %position.tail, "serving");
+        if self.hand_over.send_replace(None).is_some() {
+            // A handover was requested, but no other cell took over. The server's writes may still be paused for it, so resume them.
+            let resumed = pause_writes::resume_writes(&session, &self.env);
+            drop(self.env.timeout(PROVE_DEADLINE, resumed).await);
+        }
+        let mut hand_over = self.hand_over.subscribe();
+        let (env, leaving) = (self.env.clone(), Arc::clone(&session));
+        let handed_over = async {
+            if hand_over
+                .wait_for(|requested| *requested == Some(grant.epoch))
+                .await
+                .is_err()
+            {
+                pending::<()>().await;
+            }
+            tracing::info!(epoch = %grant.epoch, "another cell is to take over");
+            leaving.drain_clients();
+            // Limit the wait. A client that has no reply by then is blocked on something that may never happen.
+            let left = env
+                .timeout(HAND_OVER_CLIENTS_MAX, leaving.presence.wait_until_empty())
+                .await;
+            tracing::debug!(all = left.is_ok(), "clients have left");
+            if let Err(error) = pause_writes::pause_writes(&leaving, &env).await {
+                tracing::info!(%error, "the server may need a full sync after the handover, should it write by itself meanwhile");
+            }
+        };
+        let stop = async {
+            tokio::select! {
+                biased;
+                () = stop => {}
+                () = handed_over => {}
+            }
+        };
+        let reason = capture.run(append, pin!(stop)).await;
+        self.serving.send_replace(None);
+        tracing::info!(epoch = %grant.epoch, %reason, "the session ended");
+        reason
+    }
+
+    /// Starts the tasks that watch the session's lease and its server. They run until they are dropped.
+    fn start_watchers(&self, session: &Arc<Session>, keeper: &LeaseKeeper) -> [Task<()>; 2] {
+        let lapse = LapseWatch {
+            env: self.env.clone(),
+            client: self.client.clone(),
+            endpoints: self.config.endpoints.clone(),
+            lease: keeper.lease(),
+            period: self.config.lease_renew_every(),
+        };
+        let stop = StoppedServerWatch {
+            env: self.env.clone(),
+            client: self.client.clone(),
+            holder: self.holder,
+            seen: self.server_observation.subscribe(),
+        };
+        [
+            self.env.spawn(lapse.run(Arc::clone(session))),
+            self.env.spawn(stop.run(Arc::clone(session))),
+        ]
+    }
+
+    /// Publishes why the cell waits, and logs the next action. A repeated reason for waiting is logged once.
+    fn report_action(&mut self, action: &Action) {
+        match action {
+            Action::Wait { why, refused, .. } => {
+                let standby_reason = StandbyReason {
+                    why: why.clone(),
+                    refused: *refused,
+                };
+                self.standby_reason.send_if_modified(|published| {
+                    std::mem::replace(published, standby_reason.clone()) != standby_reason
+                });
+            }
+            Action::Look | Action::Describe | Action::Acquire => {}
+            // The takeover is making progress, so there is no reason for waiting.
+            _ => drop(self.standby_reason.send_replace(StandbyReason::default())),
+        }
+        match action {
+            Action::Look | Action::Describe => {}
+            // A standby repeats this request constantly.
+            Action::Acquire if self.logged_reason.starts_with(core::STANDBY_REASON) => {}
+            Action::Wait { why, .. } if *why == self.logged_reason => {}
+            Action::Wait {
+                why, refused: true, ..
+            } => {
+                tracing::error!("refused: {why}");
+                self.logged_reason = why.clone();
+            }
+            Action::Wait { why, .. } => {
+                tracing::info!("waiting: {why}");
+                self.logged_reason = why.clone();
+            }
+            action => {
+                tracing::info!("next: {action}");
+                self.logged_reason.clear();
+            }
+        }
+    }
+}
+
+/// Waits until the epoch that is held, if any, is fenced.
+async fn wait_until_fenced(keeper: Option<&LeaseKeeper>) -> String {
+    match keeper {
+        Some(keeper) => keeper.fenced().await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,148 @@
+//! The actions and events that pass between the takeover's core and its driver.
+
+use super::server_state::{LastWriter, Promotion, ServerState};
+use crate::session::EndReason;
+use redoubt_client::{Grant, Session as SessionRecord};
+use redoubt_types::{BootTime, Epoch, LineageStep, Offset, ReplId, RunId, WallTime};
+use std::fmt;
+use std::time::Duration;
+
+/// The next thing for the driver to do.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Inspect the server.
+    Look,
+    /// Ask the journal for its state, confirmed by a quorum.
+    Describe,
+    /// Set the server's backlog (H13), on this process and only while it is a replica.
+    Prepare(RunId),
+    /// Acquire the next epoch, and renew its lease from the grant on.
+    Acquire,
+    /// Commit the session record.
+    RecordSession(SessionRecord),
+    /// Inspect the server again and, if [`Look::promotable`] still holds, send REPLICAOF NO ONE on the same connection.
+    Promote(Promotion),
+    /// Attach to the master as its replica.
+    Capture(CaptureStart),
+    /// Commit the lineage record.
+    RecordLineage(LineageStep),
+    /// Serve clients until the session ends.
+    Serve(Box<SessionStart>),
+    /// Make the server a replica of the replay, if it still has this run_id and is not yet such a replica.
+    Demote(RunId),
+    /// Release the epoch's lease.
+    Release(Epoch),
+    /// Do nothing for a while.
+    Wait {
+        /// How long.
+        pause: Duration,
+        /// The reason, for people to read.
+        why: String,
+        /// Whether an administrator must act.
+        refused: bool,
+    },
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Action::Look => f.write_str("look at the server"),
+            Action::Describe => f.write_str("ask the journal where it stands"),
+            Action::Prepare(_) => f.write_str("set the replica's backlog"),
+            Action::Acquire => f.write_str("acquire the next epoch"),
+            Action::RecordSession(s) => {
+                write!(
+                    f,
+                    "record the session: epoch {}, {} ({}) at {}",
+                    s.epoch, s.run_id, s.server, s.at
+                )
+            }
+            Action::Promote(p) => write!(f, "promote the server at {} under {}", p.at, p.replid),
+            Action::Capture(a) => write!(
+                f,
+                "capture from {} under {} ({} bytes of overlap)",
+                a.at, a.under, a.overlap
+            ),
+            Action::RecordLineage(l) => write!(f, "record the lineage: {} from {}", l.replid, l.from),
+            Action::Serve(s) => write!(f, "serve epoch {} under {}", s.grant.epoch, s.replid),
+            Action::Demote(run_id) => write!(f, "make the server {run_id} a replica of the replay"),
+            Action::Release(epoch) => write!(f, "give epoch {epoch} back"),
+            Action::Wait { pause, why, .. } => write!(f, "wait {pause:?}: {why}"),
+        }
+    }
+}
+
+/// Where and how capture attaches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CaptureStart {
+    /// The process that must answer.
+    pub run_id: RunId,
+    /// The replid to send in PSYNC: the lineage's last.
+    pub under: ReplId,
+    /// The journal's tail, from which capture continues.
+    pub at: Offset,
+    /// How many bytes before the tail are requested too, and compared with the journal's.
+    pub overlap: u64,
+}
+
+/// The values that a session begins with.
+#[derive(Clone, Debug, PartialEq)]
+pub struct SessionStart {
+    /// The grant of the epoch.
+    pub grant: Grant,
+    /// The server's process.
+    pub run_id: RunId,
+    /// The replid that the server writes under.
+    pub replid: ReplId,
+}
+
+/// The result of an action.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// The program has begun.
+    Started,
+    /// [`Action::Look`] was answered.
+    Looked(Box<ServerState>),
+    /// [`Action::Describe`] was answered.
+    Described(Box<LastWriter>),
+    /// [`Action::Acquire`] was granted.
+    Granted(Box<Grant>),
+    /// [`Action::Acquire`] was refused: another holder's lease has not ended.
+    LeaseHeld(Duration, String),
+    /// Prepare, RecordSession, RecordLineage, Demote, Release or Wait is done.
+    Done,
+    /// [`Action::Promote`] is done, and this is the server's new state.
+    Promoted(Box<ServerState>),
+    /// The check before REPLICAOF NO ONE failed, and nothing was done.
+    NotPromoted(String),
+    /// The server replied +CONTINUE under this replid, and the overlap is equal.
+    Captured(ReplId),
+    /// The server did not reply +CONTINUE.
+    CaptureRefused(String),
+    /// The overlap differs from the journal's bytes.
+    CaptureDiffers(String),
+    /// The action failed, and a retry may succeed. It may or may not have taken effect.
+    Failed(String),
+    /// The journal refused the action, and would refuse it again.
+    Refused(String),
+    /// The named journal does not exist, or is not the one that this process knew.
+    JournalGone(String),
+    /// The session ended.
+    Ended {
+        /// Why it ended.
+        reason: EndReason,
+        /// How long it had served.
+        served: Duration,
+    },
+    /// A newer epoch than the held one exists.
+    Fenced(String),
+}
+
+/// The current time, as the state machine receives it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    /// The boot-time clock.
+    pub now: BootTime,
+    /// The wall clock.
+    pub wall: WallTime,
+}

@@ -1,0 +1,91 @@
+//! Decides whether a server may be fed or promoted, by comparing it with the last master (H17). It does no I/O.
+
+use super::server_state::ServerState;
+use redoubt_client::Session;
+use redoubt_env::planted;
+use redoubt_rdb::reads_files_of;
+use redoubt_resp::compatibility::ServerCapabilities;
+
+/// The settings that decide, together with INFO, whether a replica's data equals its master's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    /// `databases`.
+    pub databases: u64,
+    /// `replica-read-only`. If it is on, only the master has written to the replica.
+    pub read_only: bool,
+    /// `replica-ignore-maxmemory`. If it is on, the replica has evicted no keys by itself.
+    pub ignores_maxmemory: bool,
+    /// Modules, with their versions.
+    pub modules: Vec<(String, u64)>,
+}
+
+/// Returns the version, databases and modules of the server in `state`.
+pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
+    ServerCapabilities::new(
+        &state.server,
+        state.settings.databases,
+        state.settings.modules.clone(),
+    )
+}
+
+/// Returns why no base can be made of a server's data. `dump` is the server's reply to `FUNCTION DUMP`, which contains its RDB version.
+/// Such a server can still serve. The only cost is disk space, because the journal is never trimmed.
+pub fn why_not_compactable(dump: &[u8]) -> Option<String> {
+    let why = reads_files_of(dump).err()?;
+    Some(format!(
+        "the server's RDBs can't be read, so no base is made and the journal keeps all that is written from here on: {why}"
+    ))
+}
+
+impl ServerState {
+    /// Returns why this server must not be fed from a journal whose last session is `last`.
+    pub fn not_to_be_fed(&self, last: Option<&Session>) -> Option<String> {
+        let last = ServerCapabilities::parse(&last?.server)?;
+        fitness_of(self)
+            .passes_over(&last)
+            .filter(|_| !planted::on("h17_any_server"))
+    }
+
+    /// Returns why this replica must not be promoted, even if it has the whole journal. A cell's server starts as a replica, so every
+    /// command that has failed on it came from the journal. A single failure forbids the promotion, even if it happened long before this
+    /// takeover.
+    pub fn not_to_be_promoted(&self, last: Option<&Session>) -> Option<String> {
+        if let Some(why) = self.not_to_be_fed(last) {
+            return Some(why);
+        }
+        if !self.settings.read_only {
+            return Some(
+                "the server's replica-read-only is off, so others than its master may have written to it; start it empty \
+                 with `--replica-read-only yes`"
+                    .to_owned(),
+            );
+        }
+        if !self.settings.ignores_maxmemory {
+            return Some(
+                "the server's replica-ignore-maxmemory is off, so it may have evicted what its master holds; start it \
+                 empty with `--replica-ignore-maxmemory yes`"
+                    .to_owned(),
+            );
+        }
+        let skipped = self.server.unexpected_error_replies.filter(|n| *n > 0)?;
+        Some(format!(
+            "{skipped} commands of the journal failed on the server (unexpected_error_replies), so its data differs; \
+             compare `databases` and modules with the last master's, then start it empty"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn h24_a_server_with_an_unknown_rdb_version_is_detected() {
+        // FUNCTION DUMP of Redis 8.6 and Valkey 9.1 without functions.
+        assert_eq!(why_not_compactable(b"\r\0\xff2\xd5\xf3\x08\xca\xd5\x1a"), None);
+        assert_eq!(why_not_compactable(b"P\0\x92\xb1\x95\xd1\x91-\xc5."), None);
+        let newer = why_not_compactable(b"\x63\0\0\0\0\0\0\0\0\0").unwrap();
+        assert!(newer.contains("version 99"), "{newer}");
+        assert!(why_not_compactable(b"").is_some());
+    }
+}

@@ -1,0 +1,126 @@
+//! Saves a former master's dataset to a file if it holds writes that the journal lacks. This happens before the server becomes a replica.
+//!
+//! Usually these writes were never acknowledged, but an administrator may still want them. After most of the journal's nodes were lost
+//! (docs/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is not
+//! saved if the extra bytes are only commands that every master writes by itself, such as PING. That is the case after each handover.
+
+use super::server_state::{LastWriter, ServerState};
+use crate::adopt::snapshot::Snapshot;
+use crate::capture::link::{Link, Target};
+use crate::upstream::Upstream;
+use bytes::BytesMut;
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_env::files::Mode;
+use redoubt_resp::stream::commands;
+use redoubt_types::Offset;
+use redoubt_types::limits::RPC_DEADLINE;
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// The most bytes beyond the journal that are inspected. A master rarely writes more by itself, so with more the dataset is simply saved.
+const INSPECTED_BYTES_MAX: u64 = 64 * 1024;
+/// How long the server may take to send the inspected bytes.
+const READ_DEADLINE: Duration = Duration::from_secs(5);
+/// The commands that a master writes to its stream by itself.
+const HOUSEKEEPING_COMMANDS: [&str; 3] = ["ping", "select", "replconf"];
+
+/// A master that is about to become a replica.
+pub(super) struct FormerMaster<'a> {
+    pub(super) env: &'a Env,
+    pub(super) client: &'a Client,
+    pub(super) upstream: &'a Upstream,
+    /// The server's reported state.
+    pub(super) state: &'a ServerState,
+}
+
+impl FormerMaster<'_> {
+    /// Saves the dataset in `dir` if it holds a write that the journal lacks. Returns the file's path, and how many bytes of the stream the
+    /// journal lacks.
+    ///
+    /// # Errors
+    /// When the dataset can't be saved. The error is a sentence.
+    pub(super) async fn save_if_diverged(&self, dir: &Path) -> Result<Option<(PathBuf, u64)>, String> {
+        let (run_id, offset) = (self.state.server.run_id, self.state.replication.offset);
+        let extra_bytes = match self.client.describe(RPC_DEADLINE).await {
+            Ok(journal) => self.state.beyond(&LastWriter {
+                session: journal.writer.session,
+                lineage: journal.lineage,
+                tail: journal.position.tail,
+            }),
+            // The journal does not respond, so assume that it has none of the server's bytes.
+            Err(_) => offset.get(),
+        };
+        if extra_bytes == 0
+            || (extra_bytes <= INSPECTED_BYTES_MAX && self.wrote_only_housekeeping(extra_bytes).await)
+        {
+            return Ok(None);
+        }
+        let name = format!("aside-{offset}-{}.rdb", &run_id.to_string()[..8]);
+        let path = dir.join(name);
+        if self.env.files().open(&path, Mode::Read).is_ok() {
+            // An earlier attempt has saved the file. It may have stopped right after the rename, so sync the directory.
+            self.env.files().sync_dir(dir).map_err(|e| e.to_string())?;
+            return Ok(Some((path, extra_bytes)));
+        }
+        let part = path.with_extension("part");
+        let _absent = self.env.files().remove(&part);
+        if let Err(error) = self.save(&part, &path, dir).await {
+            let _absent = self.env.files().remove(&part);
+            return Err(error.to_string());
+        }
+        Ok(Some((path, extra_bytes)))
+    }
+
+    /// Writes the dataset to `part`, and makes it durable as `path`. Both lie in `dir`.
+    async fn save(&self, part: &Path, path: &Path, dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
+        // Test first that the directory is writable, so that the server does not fork for nothing.
+        self.env.files().open(part, Mode::CreateNew)?;
+        self.env.files().remove(part)?;
+        let snapshot = Snapshot::request(self.env, self.upstream, self.state.server.run_id).await?;
+        snapshot.write_to(part, |_| {}).await?;
+        let files = Arc::clone(self.env.files());
+        let [part, path, dir] = [part, path, dir].map(Path::to_owned);
+        let sync = move || {
+            files.open(&part, Mode::Write)?.sync_data()?;
+            files.rename(&part, &path)?;
+            files.sync_dir(&dir)
+        };
+        // Sync on another thread, because this cell forwards clients meanwhile.
+        let (done, synced) = oneshot::channel();
+        self.env.spawn_thread("aside", move || drop(done.send(sync())))?;
+        Ok(synced.await??)
+    }
+
+    /// Whether the last `extra_bytes` bytes of the stream have only commands that a master writes by itself. `false` if they can't be read.
+    async fn wrote_only_housekeeping(&self, extra_bytes: u64) -> bool {
+        let target = Target {
+            upstream: self.upstream.clone(),
+            run_id: self.state.server.run_id,
+            under: self.state.replication.replid,
+            from: Offset::new(self.state.replication.offset.get() - extra_bytes),
+            listening_port: 0,
+        };
+        let read = async {
+            let (mut link, _) = Link::attach(self.env, &target).await.ok()?;
+            let mut bytes = BytesMut::with_capacity(extra_bytes as usize);
+            while (bytes.len() as u64) < extra_bytes {
+                bytes.reserve(extra_bytes as usize);
+                if link.read(&mut bytes).await.ok()? == 0 {
+                    return None;
+                }
+            }
+            Some(bytes)
+        };
+        let Ok(Some(bytes)) = self.env.timeout(READ_DEADLINE, read).await else {
+            return false;
+        };
+        let mut parsed = commands(&bytes);
+        let extra_bytes =
+            parsed.all(|c| c.is_ok_and(|c| HOUSEKEEPING_COMMANDS.iter().any(|name| c.is(name))));
+        extra_bytes && parsed.rest().is_empty()
+    }
+}

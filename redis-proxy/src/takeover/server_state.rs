@@ -1,0 +1,292 @@
+//! Decides from one inspection of the server whether it may be promoted, resumed or demoted, and why not.
+//!
+//! It does no I/O: it takes an INFO reply and the journal's state, and returns a decision. A server is *fed* while it replicates the
+//! journal from the cell's replay.
+
+use super::compatibility::{Settings, fitness_of};
+use redoubt_client::{Description, Session as SessionRecord};
+use redoubt_env::planted;
+use redoubt_resp::info::{ReplicationInfo, Role, ServerInfo};
+use redoubt_types::limits::{OVERLAP_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use redoubt_types::{Lineage, Offset, ReplId, RunId};
+use std::fmt;
+
+/// The oldest major version that is served (H23). Older versions replicate relative TTLs, which a late replay would lengthen. Valkey's
+/// version numbers continue from 7.2.
+const MAJOR_MIN: u32 = 7;
+
+/// The state that a server reported in one inspection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServerState {
+    /// Sections `server`, `persistence` and `stats`.
+    pub server: ServerInfo,
+    /// Section `replication`.
+    pub replication: ReplicationInfo,
+    /// The settings that matter beside those sections.
+    pub settings: Settings,
+}
+
+/// The part of the journal's state that decides what a master may do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LastWriter {
+    /// The newest session record.
+    pub session: Option<SessionRecord>,
+    /// The replids so far.
+    pub lineage: Lineage,
+    /// The journal's tail.
+    pub tail: Offset,
+}
+
+impl From<Description> for LastWriter {
+    fn from(journal: Description) -> Self {
+        LastWriter {
+            session: journal.writer.session,
+            lineage: journal.lineage,
+            tail: journal.position.tail,
+        }
+    }
+}
+
+impl LastWriter {
+    /// Whether the journal comes from an adoption, and no proxy has served the adopted server yet. That server then has writes that exist
+    /// nowhere else, and no client was promised that the journal's data is durable (H22).
+    ///
+    /// A proxy records a session before it appends a byte, and an adoption never records a session. So bytes without a session mean an
+    /// adoption.
+    pub fn is_unserved(&self) -> bool {
+        self.session.is_none() && self.tail > Offset::ZERO
+    }
+}
+
+/// The process to promote, and the position that it must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Promotion {
+    /// The process.
+    pub run_id: RunId,
+    /// The replid that it must have been fed under: the lineage's last.
+    pub replid: ReplId,
+    /// The exact offset that it must have been fed to: the journal's final tail.
+    pub at: Offset,
+}
+
+/// Why a replica may not be promoted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotPromotable {
+    /// It is still being fed. Inspect it again.
+    Feeding(String),
+    /// It has changed since the takeover began. Start over.
+    Changed(String),
+}
+
+impl fmt::Display for NotPromotable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            NotPromotable::Feeding(why) | NotPromotable::Changed(why) => f.write_str(why),
+        }
+    }
+}
+
+impl ServerState {
+    /// Returns the server's name and version.
+    pub fn name(&self) -> String {
+        fitness_of(self).name()
+    }
+
+    /// Whether the server reports that it is a master.
+    pub fn is_master(&self) -> bool {
+        self.replication.role == Role::Master
+    }
+
+    /// Returns the `host:port` of a replica's master.
+    pub fn master_address(&self) -> Option<String> {
+        let replication = &self.replication;
+        Some(format!(
+            "{}:{}",
+            replication.master_host.as_ref()?,
+            replication.master_port?
+        ))
+    }
+
+    /// Returns why this server can't be served at all, whatever data it holds.
+    pub fn unsupported(&self) -> Option<String> {
+        (self.server.version.0 < MAJOR_MIN && !planted::on("h23_any_version")).then(|| {
+            format!(
+                "the server is {}: before 7.0 a server replicates relative TTLs, which last longer at every \
+                 replay, so nothing older than 7.0 is served; upgrade it",
+                self.name()
+            )
+        })
+    }
+
+    /// Whether this *master* is the server of the journal's last session, with no other history in between. Capture may then continue from
+    /// the journal's tail.
+    ///
+    /// Both the run_id and the replid are checked, for safety. The replid alone already identifies the process. The run_id alone would be
+    /// enough if only the proxy ever changed a server.
+    pub fn resumable(&self, last_writer: &LastWriter) -> bool {
+        let last = last_writer.lineage.last().replid;
+        let replication = &self.replication;
+        let has_last_replid = replication.replid == last;
+        let Some(record) = &last_writer.session else {
+            // Once the adopted server is served, a failover can lose the writes that the journal lacks. So allow no more of them than any
+            // master may have uncommitted. If there are more, the adoption must be resumed to copy them.
+            let gap = replication.offset.since(last_writer.tail);
+            return has_last_replid
+                && last_writer.is_unserved()
+                && gap.is_some_and(|gap| gap <= UNCOMMITTED_BYTES_MAX);
+        };
+        // The server was promoted, but the lineage was never recorded. Its writes since then all follow the tail.
+        let promoted_at_tail =
+            replication.replid2 == Some(last) && replication.second_offset == Some(last_writer.tail);
+        let replid_matches =
+            has_last_replid || (promoted_at_tail && !planted::on("resume_only_what_is_named"));
+        record.run_id == self.server.run_id && replid_matches && !planted::on("resume_nothing")
+    }
+
+    /// Whether the server's data belongs to the journal's history. The server may have added writes of its own at the end. Such a server
+    /// can be fed again without losing an acknowledged write.
+    pub fn is_known(&self, last_writer: &LastWriter) -> bool {
+        let known = |id: &ReplId| last_writer.lineage.end_of(id, last_writer.tail).is_some();
+        if planted::on("foreign_is_fed") {
+            return true;
+        }
+        let previous_replid = self.replication.replid2.as_ref();
+        known(&self.replication.replid)
+            || (previous_replid.is_some_and(known) && !planted::on("stale_is_foreign"))
+    }
+
+    /// Returns why this replica's stream is not the journal's (H26). `last_writer` must be newer than the server's state, or have a final tail.
+    pub(crate) fn why_stream_is_foreign(&self, last_writer: &LastWriter) -> Option<String> {
+        let replication = &self.replication;
+        let end = last_writer.lineage.end_of(&replication.replid, last_writer.tail);
+        (replication.link_up && end.is_none_or(|end| replication.offset > end)).then(|| {
+            format!(
+                "its replay feeds the server from another journal, under replid {}: give the proxy and the replay the same \
+                 --endpoints, --journal and --cluster",
+                replication.replid
+            )
+        })
+    }
+
+    /// Returns how many bytes at the end of this *master's* history the journal lacks.
+    ///
+    /// The journal may not know the master's replid. Suppose that the server was promoted at offset 300 of replid X, and then wrote up to
+    /// 350 under replid Y. The nodes that knew Y are lost, and the surviving journal ends at 200, under X. The server's history equals X's
+    /// up to 300, so it holds 150 bytes that exist nowhere else. If the point where the histories diverge is unknown, all bytes count.
+    pub fn beyond(&self, last_writer: &LastWriter) -> u64 {
+        let replication = &self.replication;
+        let end_of = |id: &ReplId| last_writer.lineage.end_of(id, last_writer.tail);
+        let end_under_previous_replid =
+            || Some(end_of(replication.replid2.as_ref()?)?.min(replication.second_offset?));
+        let shared = end_of(&replication.replid).or_else(end_under_previous_replid);
+        replication
+            .offset
+            .since(shared.unwrap_or(Offset::ZERO))
+            .unwrap_or(0)
+    }
+
+    /// Returns how many bytes before `at` the server can send again, to be compared with the journal's (H16).
+    pub fn overlap(&self, at: Offset) -> u64 {
+        let bytes_after = self.replication.offset.since(at).unwrap_or(0);
+        self.replication
+            .backlog_histlen
+            .saturating_sub(bytes_after)
+            .min(OVERLAP_BYTES_MAX)
+            .min(at.get())
+    }
+
+    /// Checks that this server may get REPLICAOF NO ONE (H16).
+    ///
+    /// # Errors
+    /// When it may not. The error says whether waiting can help.
+    pub fn promotable(&self, promotion: &Promotion) -> Result<(), NotPromotable> {
+        let replication = &self.replication;
+        if self.server.run_id != promotion.run_id {
+            return Err(NotPromotable::Changed(format!(
+                "its run_id is {}, not {}",
+                self.server.run_id, promotion.run_id
+            )));
+        }
+        if self.is_master() {
+            return Err(NotPromotable::Changed(
+                "somebody else made it a master".to_owned(),
+            ));
+        }
+        // A full sync whose loading fails leaves an empty server that still reports `master_repl_offset` N. Only a link that is up proves
+        // that the data is there.
+        let linked = replication.link_up
+            && !replication.sync_in_progress
+            && !self.server.loading
+            && replication.slave_repl_offset == Some(replication.offset);
+        if !linked && !planted::on("h16_promote_without_link") {
+            return Err(NotPromotable::Feeding(
+                "its link to the replay is not up".to_owned(),
+            ));
+        }
+        if replication.replid != promotion.replid {
+            return Err(NotPromotable::Feeding(format!(
+                "it is not fed under {} yet",
+                promotion.replid
+            )));
+        }
+        if replication.offset > promotion.at {
+            return Err(NotPromotable::Changed(format!(
+                "it stands at {}, past the tail {}",
+                replication.offset, promotion.at
+            )));
+        }
+        if replication.offset < promotion.at {
+            return Err(NotPromotable::Feeding(format!(
+                "it is not fed to the tail {} yet",
+                promotion.at
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that this is the server of `promotion` after its promotion.
+    ///
+    /// # Errors
+    /// When it is not. The error describes the server.
+    pub fn was_promoted(&self, promotion: &Promotion) -> Result<(), String> {
+        let replication = &self.replication;
+        let is_same_process = self.server.run_id == promotion.run_id;
+        if is_same_process
+            && self.is_master()
+            && replication.replid2 == Some(promotion.replid)
+            && replication.second_offset == Some(promotion.at)
+        {
+            return Ok(());
+        }
+        Err(format!(
+            "after REPLICAOF NO ONE at {} under {} the server is {self}",
+            promotion.at, promotion.replid
+        ))
+    }
+}
+
+impl fmt::Display for ServerState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let replication = &self.replication;
+        let role = if self.is_master() { "master" } else { "replica" };
+        write!(
+            f,
+            "{} {} (replid {}, offset {}",
+            self.name(),
+            role,
+            replication.replid,
+            replication.offset
+        )?;
+        if let (Some(id), Some(end)) = (&replication.replid2, replication.second_offset) {
+            write!(f, ", before {end} also {id}")?;
+        }
+        if let (false, Some(address)) = (self.is_master(), self.master_address()) {
+            write!(
+                f,
+                ", of {address}, link {}",
+                if replication.link_up { "up" } else { "down" }
+            )?;
+        }
+        f.write_str(")")
+    }
+}

@@ -1,0 +1,144 @@
+//! Proves that a connection leads to the session's server process (H9).
+//!
+//! Two connections to the same name or address may reach different servers. A server that was killed and restarted answers at the same
+//! port, with older data and plausible offsets. So no client's bytes pass over a connection until the server has reported the session's
+//! `run_id` on that same connection. An open connection always stays with the same process.
+
+use super::{Control, OWN};
+use crate::inspect::protected_connections::{OwnConnection, Purpose};
+use crate::inspect::server_bugs::Faults;
+use crate::session::{EndReason, Session};
+use bytes::BytesMut;
+use redoubt_env::net::Conn;
+use redoubt_env::{Env, planted};
+use redoubt_resp::info::parse_server;
+use redoubt_resp::reply::Value;
+use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
+use std::io;
+
+/// A connection to the session's server process.
+pub struct Proven {
+    /// The connection. It has carried only the commands that check the process.
+    pub control: Control,
+}
+
+impl Proven {
+    /// Returns the bare connection, and the bytes that the server sent after the proof.
+    ///
+    /// # Errors
+    /// When the connection has failed.
+    pub fn into_conn(self) -> io::Result<(Box<dyn Conn>, BytesMut)> {
+        self.control.into_conn()
+    }
+}
+
+/// Why a connection is not proven.
+#[derive(Debug, thiserror::Error)]
+pub enum ProveError {
+    /// Another process answers. The session has been ended.
+    #[error("{0}")]
+    Changed(String),
+    /// The server refuses the connection with this error.
+    #[error("the server refuses: {0}")]
+    Refused(String),
+    /// The connection failed, or no reply came. A retry may succeed.
+    #[error("the server can't be asked: {0}")]
+    Unavailable(#[from] io::Error),
+}
+
+/// Connects to the session's server as the proxy's user, and checks its run_id. It waits while a script keeps the server busy (H11). The
+/// caller sets the deadline, if any.
+///
+/// # Errors
+/// When the server refuses or can't be reached, or when another process answers, which ends the session.
+pub async fn prove(session: &Session, env: &Env) -> Result<Proven, ProveError> {
+    let mut control = Control::connect(env, &session.upstream, PROVE_DEADLINE).await?;
+    loop {
+        let sent_at = session.mark(env.now());
+        let commands: &[&[&[u8]]] = &[&[b"INFO", b"server", OWN], &[b"CLIENT", b"INFO"]];
+        let replies = control.call_all(commands, PROVE_DEADLINE).await?;
+        if let Some(error) = replies.iter().find_map(Value::as_error) {
+            if is_temporary_error(error) {
+                session.refused_as_busy(error, sent_at, env.now());
+                env.sleep(UPSTREAM_RETRY_PAUSE).await;
+                continue;
+            }
+            return Err(ProveError::Refused(error.to_owned()));
+        }
+        let [server, client] = replies.as_slice() else {
+            return Err(io::Error::other("two commands had not two answers").into());
+        };
+        check_process(session, server)?;
+        session.hold.server_is_free();
+        let own_connection = OwnConnection::of(client, Purpose::Asks)
+            .ok_or_else(|| io::Error::other("CLIENT INFO does not tell the connection's id and address"))?;
+        control.register(session.peers.register(own_connection));
+        return Ok(Proven { control });
+    }
+}
+
+/// Proves a connection for a client, and then logs the proxy's user out. The server alone then decides what the client may do.
+///
+/// # Errors
+/// As [`prove`].
+pub async fn prove_for_client(session: &Session, env: &Env) -> Result<Proven, ProveError> {
+    let mut proven = prove(session, env).await?;
+    if session.upstream.login().is_some() && !planted::on("client_has_the_proxys_login") {
+        proven.control.reset(PROVE_DEADLINE).await?;
+    }
+    Ok(proven)
+}
+
+/// Connects to the session's server address without logging in. The process at the other end is unknown, so no command that reads or writes
+/// data may pass over the connection.
+///
+/// # Errors
+/// When connecting fails or times out.
+pub(crate) async fn connect_unproven(session: &Session, env: &Env) -> io::Result<Control> {
+    let conn = env
+        .timeout(PROVE_DEADLINE, session.upstream.connect(env))
+        .await
+        .map_err(io::Error::other)??;
+    Ok(Control::over(env, conn))
+}
+
+/// Rejects the replies of a busy or loading server. The proxy keeps the server's description for a whole session, so it must not mistake a
+/// temporary error for that description.
+///
+/// # Errors
+/// When one of the replies is `BUSY` or `LOADING`. A retry may succeed.
+pub(crate) fn reject_busy_replies(replies: &[Value]) -> io::Result<()> {
+    let busy = replies
+        .iter()
+        .filter_map(Value::as_error)
+        .find(|e| is_temporary_error(e));
+    busy.map_or(Ok(()), |error| Err(io::Error::other(error.to_owned())))
+}
+
+fn is_temporary_error(error: &str) -> bool {
+    error.starts_with("BUSY ") || error.starts_with("LOADING ")
+}
+
+fn check_process(session: &Session, server: &Value) -> Result<(), ProveError> {
+    let text = server
+        .as_bytes()
+        .ok_or_else(|| io::Error::other("INFO's answer is no text"))?;
+    let info = parse_server(text).map_err(io::Error::other)?;
+    if info.run_id != session.run_id && !planted::on("h09_no_run_id") {
+        let why = format!(
+            "at {} the process {} answers, not the session's {}",
+            session.upstream, info.run_id, session.run_id
+        );
+        session.end(EndReason::ServerChanged(why.clone()));
+        return Err(ProveError::Changed(why));
+    }
+    let faults = Faults::of(&info);
+    if session.peers.set_faults(faults) && faults.hincrbyfloat {
+        let (major, minor, patch) = info.version;
+        tracing::warn!(
+            "the server's version, {major}.{minor}.{patch}, has a fault: after an HINCRBYFLOAT a replica forgets the field's time \
+             to live. Upgrade to Redis 7.4.6, Redis 8.0.4 or Valkey 9.0.2, or later"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,46 @@
+//! Pauses a master's writes during a handover, so that no key expires or is evicted.
+//!
+//! When another cell takes over, the old master has then written nothing after its last captured byte, and can replicate from there.
+//! Otherwise it would need a full sync. It still needs a full sync if it happens to send its replicas a PING at that moment.
+
+use super::check_identity::prove;
+use crate::session::Session;
+use redoubt_env::Env;
+use redoubt_types::limits::PROVE_DEADLINE;
+use std::io;
+
+/// The length of the pause. It must last until the other cell has the lease and this cell has learned of that.
+const PAUSE_MS: &[u8] = b"1000";
+
+/// Pauses the writes of the session's server. On return, the server has sent its earlier writes to its replicas.
+///
+/// # Errors
+/// When the server can't be reached, or refuses.
+pub(crate) async fn pause_writes(session: &Session, env: &Env) -> io::Result<()> {
+    let pause = async {
+        let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
+        let paused: &[&[u8]] = &[b"CLIENT", b"PAUSE", PAUSE_MS, b"WRITE"];
+        let paused = control.call(paused, PROVE_DEADLINE).await?;
+        // The server answers PING in the next iteration of its event loop, and writes to its replicas before that iteration.
+        control.call(&[b"PING"], PROVE_DEADLINE).await?;
+        match paused.as_error() {
+            None => Ok(()),
+            Some(error) => Err(io::Error::other(error.to_owned())),
+        }
+    };
+    env.timeout(PROVE_DEADLINE, pause)
+        .await
+        .map_err(io::Error::other)?
+}
+
+/// Ends the pause early.
+///
+/// # Errors
+/// When the server can't be reached.
+pub(crate) async fn resume_writes(session: &Session, env: &Env) -> io::Result<()> {
+    let mut control = prove(session, env).await.map_err(io::Error::other)?.control;
+    control
+        .call(&[b"CLIENT", b"UNPAUSE"], PROVE_DEADLINE)
+        .await
+        .map(drop)
+}

@@ -1,0 +1,431 @@
+//! A real redis-server on loopback, a proxy session whose commits the test controls, and clients that send raw bytes.
+#![expect(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "helpers of tests: a failure is the test's"
+)]
+
+mod server;
+
+pub(crate) use server::Server;
+
+use bytes::BytesMut;
+use redoubt_env::net::Conn;
+use redoubt_env::{Env, Task};
+use redoubt_proxy::accept::client_limit::ClientLimit;
+use redoubt_proxy::accept::{self, Options};
+use redoubt_proxy::capture::buffer::{Bounds, DoubleBuffer};
+use redoubt_proxy::hold::Hold;
+use redoubt_proxy::session::Session;
+use redoubt_proxy::standby::serving_cell::WriterLocation;
+use redoubt_proxy::upstream::barrier;
+use redoubt_resp::info::{parse_replication, parse_server};
+use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use redoubt_types::{Db, Epoch, HolderId, Offset, ReplId, RunId};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
+
+/// The timeout for an event that must happen.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a test waits to check that an event does not happen. It is much longer than a barrier (under 1 ms), but keeps tests fast.
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(150);
+const LEASE: Duration = Duration::from_secs(3600);
+
+/// A server, a session, its barrier task and the proxy's client path.
+pub(crate) struct Lab {
+    pub(crate) env: Env,
+    pub(crate) server: Server,
+    pub(crate) session: Arc<Session>,
+    pub(crate) serving: watch::Sender<Option<Arc<Session>>>,
+    pub(crate) addr: String,
+    /// Set to make the proxy drain its clients and stop.
+    pub(crate) drain: watch::Sender<bool>,
+    tasks: Vec<Task<()>>,
+    barrier_failing_max: Duration,
+    capture_paused: Arc<AtomicBool>,
+}
+
+/// The settings of a lab.
+pub(crate) struct LabOptions {
+    pub(crate) release_deadline: Duration,
+    pub(crate) clients_max: usize,
+    pub(crate) lease: Duration,
+    pub(crate) serving: bool,
+    pub(crate) sends_barriers: bool,
+    pub(crate) barrier_failing_max: Duration,
+    pub(crate) clean_reads: bool,
+    pub(crate) dedicated_max: usize,
+    pub(crate) threads: usize,
+    pub(crate) reply_bytes_max: usize,
+}
+
+impl Default for LabOptions {
+    fn default() -> Self {
+        LabOptions {
+            release_deadline: Duration::from_secs(60),
+            clients_max: 100,
+            lease: LEASE,
+            serving: true,
+            sends_barriers: true,
+            barrier_failing_max: Duration::from_secs(60),
+            clean_reads: true,
+            dedicated_max: 1000,
+            reply_bytes_max: REPLY_BYTES_MAX,
+            // Clients share a connection only within a thread.
+            threads: if crate::SHARED { 1 } else { 3 },
+        }
+    }
+}
+
+impl Lab {
+    pub(crate) async fn new() -> Self {
+        Self::with_options(LabOptions::default()).await
+    }
+
+    /// Starts a lab that commits all writes at once.
+    pub(crate) async fn committing() -> Self {
+        let lab = Self::new().await;
+        lab.commit_forever();
+        lab
+    }
+
+    /// Starts a lab that spreads its clients over three threads, in turn.
+    pub(crate) async fn with_threads() -> Self {
+        Self::with_options(LabOptions {
+            threads: 3,
+            ..LabOptions::default()
+        })
+        .await
+    }
+
+    pub(crate) async fn with_options(lab_options: LabOptions) -> Self {
+        let env = Env::real()
+            .with_threads("clients", lab_options.threads)
+            .await
+            .unwrap();
+        let server = Server::start(&env).await;
+        let session = session_on(&env, &server, lab_options.lease).await;
+        let (serving, current_session) = watch::channel(lab_options.serving.then(|| Arc::clone(&session)));
+        let (drain, draining) = watch::channel(false);
+        let listener = env.net().listen("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr();
+        let options = Options {
+            release_deadline: lab_options.release_deadline,
+            shared: crate::SHARED,
+            own_max: lab_options.dedicated_max,
+            clients_per_thread: 1,
+            fence_failing_max: lab_options.barrier_failing_max,
+            clean_reads: lab_options.clean_reads,
+            proxy_protocol: false,
+            peer_port: None,
+            journal: Default::default(),
+        };
+        // There is no other cell.
+        let (_, writer_location) = watch::channel(WriterLocation::new(HolderId::new(1).unwrap(), None));
+        let places =
+            ClientLimit::new(lab_options.clients_max).with_reply_bytes_max(lab_options.reply_bytes_max);
+        let tasks = vec![env.spawn(accept::serve(
+            listener,
+            (current_session, writer_location),
+            options,
+            places,
+            env.clone(),
+            draining,
+        ))];
+        let mut lab = Lab {
+            drain,
+            env,
+            server,
+            session,
+            serving,
+            addr,
+            tasks,
+            barrier_failing_max: lab_options.barrier_failing_max,
+            capture_paused: Arc::default(),
+        };
+        if lab_options.sends_barriers {
+            lab.start_barriers();
+        }
+        lab
+    }
+
+    /// Sends `commands`, and waits until the server has executed a write. A commit of the server's offset then covers that write.
+    pub(crate) async fn write(&self, client: &mut Client, commands: &str) {
+        let before = self.offset().await;
+        client.send(commands).await;
+        let written = async {
+            while self.offset().await == before {
+                self.env.sleep(Duration::from_millis(1)).await;
+            }
+        };
+        let written = self.env.timeout(TIMEOUT, written).await;
+        written.expect("the server executed no write");
+    }
+
+    /// Waits until a drain has closed all clients.
+    pub(crate) async fn drained(&self, within: Duration) {
+        let gone = async {
+            while !self.tasks.first().is_some_and(Task::is_finished) {
+                self.env.sleep(Duration::from_millis(5)).await;
+            }
+        };
+        self.env
+            .timeout(within, gone)
+            .await
+            .expect("clients are still served");
+    }
+
+    pub(crate) fn start_barriers(&mut self) {
+        let barrier = barrier::run(
+            Arc::clone(&self.session),
+            self.env.clone(),
+            self.barrier_failing_max,
+        );
+        self.tasks.push(self.env.spawn(barrier));
+    }
+
+    /// Starts a stand-in for capture. It indexes the server's writes from now on, and commits nothing.
+    pub(crate) async fn begin_capture(&mut self) {
+        let from = self.session.hold.committed();
+        let mut stream = self.stream(from).await;
+        let bounds = Bounds {
+            entry_max: ENTRY_PAYLOAD_BYTES_MAX,
+            uncommitted_max: UNCOMMITTED_BYTES_MAX,
+        };
+        let mut buffer = DoubleBuffer::new(from, Db::default(), bounds);
+        let (env, session) = (self.env.clone(), Arc::clone(&self.session));
+        let paused = Arc::clone(&self.capture_paused);
+        self.tasks.push(self.env.spawn(async move {
+            while stream.read_buf(buffer.space()).await.unwrap() > 0 {
+                while paused.load(Ordering::Relaxed) {
+                    env.sleep(Duration::from_millis(1)).await;
+                }
+                let wall = env.wall();
+                session
+                    .clean
+                    .index(|on_transaction| buffer.filled(wall, on_transaction))
+                    .unwrap();
+            }
+        }));
+    }
+
+    /// Stops indexing the stream.
+    pub(crate) fn pause_capture(&self) {
+        self.capture_paused.store(true, Ordering::Relaxed);
+    }
+
+    /// Resumes indexing, including the bytes that arrived meanwhile.
+    pub(crate) fn resume_capture(&self) {
+        self.capture_paused.store(false, Ordering::Relaxed);
+    }
+
+    /// Opens a replication link that carries the server's stream from `from` on.
+    pub(crate) async fn stream(&self, from: Offset) -> Box<dyn Conn> {
+        let mut replica = self.env.net().connect(&self.server.addr).await.unwrap();
+        let psync = format!("PSYNC {} {}\r\n", self.session.replid, from.psync());
+        replica.write_all(psync.as_bytes()).await.unwrap();
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            line.push(
+                self.env
+                    .timeout(TIMEOUT, replica.read_u8())
+                    .await
+                    .unwrap()
+                    .unwrap(),
+            );
+        }
+        assert!(line.starts_with(b"+CONTINUE"), "{line:?}");
+        replica
+    }
+
+    pub(crate) async fn client(&self) -> Client {
+        Client {
+            env: self.env.clone(),
+            conn: self.env.net().connect(&self.addr).await.unwrap(),
+        }
+    }
+
+    /// Connects a client directly to the server.
+    pub(crate) async fn direct_client(&self) -> Client {
+        Client {
+            env: self.env.clone(),
+            conn: self.env.net().connect(&self.server.addr).await.unwrap(),
+        }
+    }
+
+    /// Returns the server's offset.
+    pub(crate) async fn offset(&self) -> Offset {
+        self.server.offset(&self.env).await
+    }
+
+    /// Commits everything before `end`.
+    pub(crate) fn commit(&self, end: Offset) {
+        self.session
+            .hold
+            .on_appended(end, self.env.now(), true, LEASE, Duration::ZERO);
+    }
+
+    /// Commits everything that the server has written so far.
+    pub(crate) async fn commit_all(&self) {
+        self.commit(self.offset().await);
+    }
+
+    /// Commits all present and future writes.
+    pub(crate) fn commit_forever(&self) {
+        self.commit(Offset::new(u64::MAX / 2));
+    }
+
+    pub(crate) fn renew(&self, lease: Duration) {
+        self.session
+            .hold
+            .on_renewed(self.env.now(), lease, Duration::ZERO);
+    }
+}
+
+pub(crate) async fn session_on(env: &Env, server: &Server, lease: Duration) -> Arc<Session> {
+    let (replid, run_id, offset) = identity_of(env, server).await;
+    let hold = Hold::new(offset, env.now().plus(lease), env.clone());
+    Arc::new(Session::new(
+        Epoch::FIRST,
+        replid,
+        run_id,
+        server.upstream(),
+        hold,
+        UNCOMMITTED_BYTES_MAX,
+    ))
+}
+
+async fn identity_of(env: &Env, server: &Server) -> (ReplId, RunId, Offset) {
+    let mut control = server.control(env).await;
+    let replication = control.call(&[b"INFO", b"replication"], TIMEOUT).await.unwrap();
+    let replication = parse_replication(replication.as_bytes().unwrap()).unwrap();
+    let info = control.call(&[b"INFO", b"server"], TIMEOUT).await.unwrap();
+    let info = parse_server(info.as_bytes().unwrap()).unwrap();
+    (replication.replid, info.run_id, replication.offset)
+}
+
+/// A client that sends and expects raw bytes.
+pub(crate) struct Client {
+    env: Env,
+    pub(crate) conn: Box<dyn Conn>,
+}
+
+impl Client {
+    /// Sends bytes. With shared connections it first converts inline commands to arrays, because an inline command needs a dedicated
+    /// connection.
+    pub(crate) async fn send(&mut self, bytes: impl AsRef<[u8]>) {
+        let mut bytes = bytes.as_ref().to_vec();
+        let inline = bytes.first().is_some_and(u8::is_ascii_alphabetic) && bytes.ends_with(b"\r\n");
+        if crate::SHARED && inline && !bytes.contains(&b'$') {
+            bytes = as_arrays(&bytes);
+        }
+        self.send_raw(bytes).await;
+    }
+
+    pub(crate) async fn send_raw(&mut self, bytes: impl AsRef<[u8]>) {
+        self.env
+            .timeout(TIMEOUT, self.conn.write_all(bytes.as_ref()))
+            .await
+            .unwrap()
+            .unwrap();
+    }
+
+    /// Sends bytes to a peer that may close before it has read them all.
+    pub(crate) async fn send_ignoring_close(&mut self, bytes: &[u8]) {
+        let sent = self.env.timeout(TIMEOUT, self.conn.write_all(bytes)).await;
+        sent.expect("it takes them or closes").ok();
+    }
+
+    /// Asserts that the next bytes are `want`.
+    pub(crate) async fn expect(&mut self, want: impl AsRef<[u8]>) {
+        let want = want.as_ref();
+        let mut got = vec![0; want.len()];
+        let read = self.env.timeout(TIMEOUT, self.conn.read_exact(&mut got)).await;
+        match read {
+            Ok(Ok(_)) => assert_eq!(String::from_utf8_lossy(&got), String::from_utf8_lossy(want)),
+            other => panic!("{other:?} instead of {:?}", String::from_utf8_lossy(want)),
+        }
+    }
+
+    /// Sends `commands`, and asserts that the next bytes are `replies`.
+    pub(crate) async fn exchange(&mut self, commands: &str, replies: &str) {
+        self.send(commands).await;
+        self.expect(replies).await;
+    }
+
+    /// Sends `commands`, and asserts that no reply arrives for a while.
+    pub(crate) async fn send_unanswered(&mut self, commands: &str) {
+        self.send(commands).await;
+        self.expect_silence().await;
+    }
+
+    /// Reads the next line, without its CR LF.
+    pub(crate) async fn read_line(&mut self) -> String {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\r\n") {
+            line.push(
+                self.env
+                    .timeout(TIMEOUT, self.conn.read_u8())
+                    .await
+                    .unwrap()
+                    .unwrap(),
+            );
+        }
+        line.truncate(line.len() - 2);
+        String::from_utf8(line).unwrap()
+    }
+
+    /// Reads the next reply, which must be a bulk string.
+    pub(crate) async fn read_bulk(&mut self) -> String {
+        let len = self.read_line().await;
+        let len: usize = len[1..].parse().unwrap_or_else(|_| panic!("{len}"));
+        let mut text = vec![0; len + 2];
+        let read = self.env.timeout(TIMEOUT, self.conn.read_exact(&mut text)).await;
+        read.unwrap().unwrap();
+        text.truncate(len);
+        String::from_utf8(text).unwrap()
+    }
+
+    /// Asserts that the next reply is the server's `BUSY` error.
+    pub(crate) async fn expect_busy(&mut self) {
+        let line = self.read_line().await;
+        assert!(line.starts_with("-BUSY Redis is busy"), "{line}");
+    }
+
+    /// Asserts that nothing arrives for a while, and that the connection stays open.
+    pub(crate) async fn expect_silence(&mut self) {
+        let mut byte = [0];
+        let read = self.env.timeout(QUIET_PERIOD, self.conn.read(&mut byte)).await;
+        assert!(read.is_err(), "{read:?} {byte:?} instead of silence");
+    }
+
+    /// Asserts that the connection closes without another byte.
+    pub(crate) async fn expect_end(&mut self) {
+        assert_eq!(String::from_utf8_lossy(&self.read_to_end().await), "");
+    }
+
+    /// Reads until the connection closes.
+    pub(crate) async fn read_to_end(&mut self) -> Vec<u8> {
+        let mut all = Vec::new();
+        // A reset also counts as the end.
+        let _ = self
+            .env
+            .timeout(TIMEOUT, self.conn.read_to_end(&mut all))
+            .await
+            .expect("the connection must end");
+        all
+    }
+}
+
+/// Converts inline commands to the arrays that client libraries send.
+fn as_arrays(lines: &[u8]) -> Vec<u8> {
+    let mut out = BytesMut::new();
+    for line in std::str::from_utf8(lines).unwrap().lines() {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        redoubt_resp::stream::encode_command(&args, &mut out);
+    }
+    out.to_vec()
+}

@@ -1,0 +1,198 @@
+//! Detaches a target from the journal. While a target follows the journal, its expiry times are deferred far into the future. Detaching
+//! sets them to their real values.
+//!
+//! This is safe only when no more effects follow (H20, see the `expiry` module). So the first step records in the position that detaching
+//! has begun. That stops a running replay at its next write, and keeps any other replay from starting. Every deferred time is then set to
+//! its real value, key by key and field by field. A key or field whose time has passed expires at once, as on a promoted replica. An
+//! interrupted run can be repeated, because a real time is not mistaken for a deferred time.
+
+use super::batch::{Batch, Outcome};
+use super::endpoint::Endpoint;
+use super::expiry::restored;
+use super::position::{Position, Stage, Unfollowable};
+use super::target::{Target, TargetError};
+use super::{SinkError, refused};
+use redoubt_env::Env;
+use redoubt_env::net::Net;
+use redoubt_resp::reply::Value;
+use redoubt_types::{Db, Offset};
+use std::sync::Arc;
+
+/// The number of keys, or fields of one hash, that one scan step requests.
+const SCAN_COUNT: &[u8] = b"500";
+
+/// The result of detaching a target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DetachReport {
+    /// The target has applied the stream up to this offset.
+    pub at: Offset,
+    /// The number of keys whose real expiry time was set.
+    pub keys: u64,
+    /// The number of hash fields whose real expiry time was set.
+    pub fields: u64,
+}
+
+/// Detaches the target at `endpoint`, whose position is stored under `key`. It does not contact the journal, which may be gone.
+///
+/// # Errors
+/// When the target has no valid position, is broken or still loading a base, or a command fails. The call is safe to repeat.
+pub async fn detach(
+    env: &Env,
+    net: Arc<dyn Net>,
+    endpoint: &Endpoint,
+    key: &str,
+) -> Result<DetachReport, SinkError> {
+    let failed = |e: TargetError| refused(endpoint, &e);
+    let unfit = |why| SinkError::Unfit {
+        target: endpoint.address().to_owned(),
+        why,
+    };
+    let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
+    let stored = target.watch(key).await.map_err(failed)?;
+    let stored = stored.ok_or_else(|| unfit(Unfollowable::NoPosition))?;
+    let mut position =
+        Position::parse(&stored).ok_or_else(|| unfit(Unfollowable::NotAPosition(key.to_owned())))?;
+    let mut report = DetachReport {
+        at: position.place.offset,
+        keys: 0,
+        fields: 0,
+    };
+    match position.stage {
+        Stage::Detached => return Ok(report),
+        Stage::Broken => return Err(unfit(Unfollowable::Broken(report.at))),
+        Stage::Loading(loading) => return Err(unfit(Unfollowable::Loading(loading.base.at))),
+        Stage::Following | Stage::Detaching => {}
+    }
+    position.writer = env.random_nonzero();
+    position.stage = Stage::Detaching;
+    target.multi().await.map_err(failed)?;
+    write_position(&mut target, endpoint, key, &position).await?;
+    // The old connection has already begun its next transaction, and the following commands must run outside one.
+    let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
+    let dbs = target.state().await.map_err(failed)?.keys;
+    for (db, _) in dbs {
+        restore_db_expiries(&mut target, db, &mut report)
+            .await
+            .map_err(failed)?;
+    }
+    let mut target = Target::open(env, &net, endpoint).await.map_err(failed)?;
+    target.watch(key).await.map_err(failed)?;
+    target.multi().await.map_err(failed)?;
+    position.stage = Stage::Detached;
+    write_position(&mut target, endpoint, key, &position).await?;
+    Ok(report)
+}
+
+/// Writes only the position. The connection must already have sent WATCH and MULTI.
+pub(crate) async fn write_position(
+    target: &mut Target,
+    endpoint: &Endpoint,
+    key: &str,
+    position: &Position,
+) -> Result<(), SinkError> {
+    let mut batch = Batch::new(position.place.clone());
+    let value = position.to_string();
+    batch.finish(key, &value);
+    match target.apply(&batch, key, &value).await {
+        Ok(Outcome::Applied) => Ok(()),
+        Ok(Outcome::Failed(failure)) => Err(SinkError::Failed(failure)),
+        Ok(Outcome::RetryLater(why)) => Err(refused(endpoint, &TargetError::Temporary(why))),
+        Ok(Outcome::PositionChanged) => Err(SinkError::Unfit {
+            target: endpoint.address().to_owned(),
+            why: Unfollowable::Taken(position.place.offset),
+        }),
+        Err(e) => Err(refused(endpoint, &e)),
+    }
+}
+
+/// Returns the next cursor and the elements of a reply to SCAN or HSCAN.
+fn parse_scan_reply(reply: &Value) -> Option<(Vec<u8>, Vec<&[u8]>)> {
+    let [cursor, items] = reply.as_array()? else {
+        return None;
+    };
+    let items = items.as_array()?.iter().filter_map(Value::as_bytes);
+    Some((cursor.as_bytes()?.to_vec(), items.collect()))
+}
+
+fn unreadable_reply(command: &str) -> TargetError {
+    TargetError::Refused {
+        command: command.to_owned(),
+        error: "what can't be read".to_owned(),
+    }
+}
+
+async fn restore_db_expiries(
+    target: &mut Target,
+    db: Db,
+    report: &mut DetachReport,
+) -> Result<(), TargetError> {
+    target.call(&[b"SELECT", db.to_string().as_bytes()]).await?;
+    let mut cursor = b"0".to_vec();
+    loop {
+        let reply = target.call(&[b"SCAN", &cursor, b"COUNT", SCAN_COUNT]).await?;
+        let (next, keys) = parse_scan_reply(&reply).ok_or_else(|| unreadable_reply("SCAN"))?;
+        let request: Vec<Vec<&[u8]>> = keys
+            .iter()
+            .flat_map(|key| {
+                [
+                    vec![b"PEXPIRETIME".as_slice(), *key],
+                    vec![b"TYPE".as_slice(), *key],
+                ]
+            })
+            .collect();
+        let replies = target.call_many(&request).await?;
+        for (key, key_replies) in keys.iter().zip(replies.chunks_exact(2)) {
+            if key_replies[1].as_str() == Some("hash") {
+                fields(target, key, report).await?;
+            }
+            let time = key_replies[0]
+                .as_int()
+                .ok_or_else(|| unreadable_reply("PEXPIRETIME"))?;
+            if let Some(time) = restored(time) {
+                target
+                    .call(&[b"PEXPIREAT", key, time.to_string().as_bytes()])
+                    .await?;
+                report.keys += 1;
+            }
+        }
+        cursor = next;
+        if cursor == b"0" {
+            return Ok(());
+        }
+    }
+}
+
+/// Sets the real expiry times of one hash's fields.
+async fn fields(target: &mut Target, key: &[u8], report: &mut DetachReport) -> Result<(), TargetError> {
+    let mut cursor = b"0".to_vec();
+    loop {
+        let reply = target
+            .call(&[b"HSCAN", key, &cursor, b"COUNT", SCAN_COUNT])
+            .await?;
+        let (next, pairs) = parse_scan_reply(&reply).ok_or_else(|| unreadable_reply("HSCAN"))?;
+        let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
+        if !names.is_empty() {
+            let count = names.len().to_string();
+            let mut request: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+            request.extend(&names);
+            let replies = target.call_many(&[request]).await?;
+            // Stop if there are no times: either the server lacks the command and has no field expiry, or the hash has expired meanwhile.
+            let Some(times) = replies.first().and_then(Value::as_array) else {
+                return Ok(());
+            };
+            for (name, time) in names.iter().zip(times) {
+                if let Some(time) = time.as_int().and_then(restored) {
+                    let time = time.to_string();
+                    target
+                        .call(&[b"HPEXPIREAT", key, time.as_bytes(), b"FIELDS", b"1", name])
+                        .await?;
+                    report.fields += 1;
+                }
+            }
+        }
+        cursor = next;
+        if cursor == b"0" {
+            return Ok(());
+        }
+    }
+}

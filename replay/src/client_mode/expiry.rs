@@ -1,0 +1,286 @@
+//! Defers expiry times, so that the target never expires a key or field by its own clock (H20).
+//!
+//! A plain server drops a key at its expiry time, and a later effect then finds no key. Take `SET cnt 5 PXAT T`, `INCR cnt`, `PERSIST cnt`.
+//! A master that runs all three before T has 6. A server that gets the last two after T has 1. A millisecond of lag is enough, so the
+//! problem remains after the replay has reached the tail. While more effects can follow, the target must not expire anything by itself.
+//!
+//! So every absolute time T in an effect is written as T + [`DEFER_MS`]. Apart from this shift, the target then holds the same data as a
+//! replica after each transaction:
+//!
+//! - Nothing expires by itself, because T + `DEFER_MS` is a thousand years away. A stock replica does not expire anything either; it waits
+//!   for its master.
+//! - A key or field that expires on the master is deleted here by the stream. The master sends DEL or UNLINK for every expired key, before
+//!   any other command touches that name, and HDEL for every expired field. The deletion is at the point in the stream where the master
+//!   dropped the key or field.
+//! - Commands only compare times with each other (GT, LT), test whether one exists (NX, XX, KEEPTTL, PERSIST), or carry them along (RENAME,
+//!   COPY, MOVE, SWAPDB). An equal shift of all times changes none of these results.
+//! - No effect has a relative time, because servers from 7.0 on make times absolute before they replicate them. An effect with a relative
+//!   time is refused.
+//!
+//! [`restored`] undoes the shift once no more effects follow. This module is pure.
+
+use redoubt_env::planted;
+use std::borrow::Cow;
+
+/// The milliseconds added to every expiry time: about 1,100 years, in whole seconds. Redis accepts no hash field time past 2^46 ms (the
+/// year 4199), so the shift must be less than half of that. The shift must also exceed any real expiry time, so that a shifted time can be
+/// recognized.
+pub(crate) const DEFER_MS: i64 = 35_000_000_000_000;
+/// The latest expiry time of a hash field, in milliseconds (tested on Redis 7.4 and 8.2).
+const FIELD_MS_MAX: i64 = (1 << 46) - 1;
+
+/// Why an effect's time can't be deferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExpiryError {
+    /// The time is relative, so it depends on when the effect is applied.
+    #[error("it tells a time relative to now, which no server from 7.0 on replicates")]
+    Relative,
+    /// The arguments are malformed.
+    #[error("its time can't be read")]
+    Unreadable,
+    /// The fields' times are inside a serialized value that `restored_hash` could not split up.
+    #[error("it restores a hash whose fields expire, and that can't be read")]
+    InsideDump,
+}
+
+/// Whether an expiry time belongs to a key or to a hash field.
+#[derive(Clone, Copy)]
+enum ExpiryTarget {
+    Key,
+    Field,
+}
+
+/// The options with an absolute time: each name, with its unit in milliseconds.
+const ABSOLUTE: [(&str, i64); 2] = [("PXAT", 1), ("EXAT", 1000)];
+const RELATIVE: [&str; 2] = ["PX", "EX"];
+/// The options that take a user's value, which must not be mistaken for an option.
+const WITH_VALUE: [&str; 4] = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+/// The type bytes that begin the dump of a hash with expiring fields. Redis 7.4 and later use them, and Valkey 9 uses only the first.
+pub(crate) const HASHES_WITH_TIMES: std::ops::RangeInclusive<u8> = 22..=25;
+
+/// Returns the command `args` with its expiry times deferred, or `None` if it has none.
+///
+/// # Errors
+/// When a time is relative, unreadable or inside a dump. The command's effect would then depend on the target's clock.
+pub(crate) fn deferred<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+    if planted::on("h20_expiries_are_not_deferred") {
+        return Ok(None);
+    }
+    let name = args.first().copied().unwrap_or_default();
+    // The longest of these command names has 14 bytes.
+    let mut upper = [0; 14];
+    let Some(upper) = upper.get_mut(..name.len()) else {
+        return Ok(None);
+    };
+    upper.copy_from_slice(name);
+    upper.make_ascii_uppercase();
+    match &*upper {
+        b"PEXPIREAT" => defer_argument(args, 2, 1, ExpiryTarget::Key).map(Some),
+        b"EXPIREAT" => defer_argument(args, 2, 1000, ExpiryTarget::Key).map(Some),
+        b"HPEXPIREAT" => defer_argument(args, 2, 1, ExpiryTarget::Field).map(Some),
+        b"HEXPIREAT" => defer_argument(args, 2, 1000, ExpiryTarget::Field).map(Some),
+        b"SET" => defer_option(args, 3, ExpiryTarget::Key, 0),
+        b"GETEX" => defer_option(args, 2, ExpiryTarget::Key, 0),
+        b"MSETEX" => defer_option(args, msetex_options_start(args)?, ExpiryTarget::Key, 0),
+        b"HSETEX" => defer_option(args, 2, ExpiryTarget::Field, 2),
+        b"HGETEX" => defer_option(args, 2, ExpiryTarget::Field, 1),
+        b"RESTORE" | b"RESTORE-ASKING" => defer_restore(args),
+        b"EXPIRE" | b"PEXPIRE" | b"SETEX" | b"PSETEX" | b"HEXPIRE" | b"HPEXPIRE" => {
+            Err(ExpiryError::Relative)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Returns the real expiry time for a time on the target, or `None` if that time was not deferred.
+pub(crate) fn restored(ms: i64) -> Option<i64> {
+    ms.checked_sub(DEFER_MS).filter(|ms| *ms >= 0)
+}
+
+fn defer_argument<'a>(
+    args: &[&'a [u8]],
+    at: usize,
+    unit: i64,
+    target: ExpiryTarget,
+) -> Result<Vec<Cow<'a, [u8]>>, ExpiryError> {
+    let time = args.get(at).and_then(|text| std::str::from_utf8(text).ok());
+    let time: i64 = time.and_then(|t| t.parse().ok()).ok_or(ExpiryError::Unreadable)?;
+    let max = match target {
+        ExpiryTarget::Key => i64::MAX,
+        ExpiryTarget::Field => FIELD_MS_MAX,
+    };
+    // Cap the time. A time near the maximum means "never", with or without the shift.
+    let later = time.saturating_add(DEFER_MS / unit).min(max / unit);
+    let mut changed: Vec<Cow<'a, [u8]>> = args.iter().map(|a| Cow::Borrowed(*a)).collect();
+    changed[at] = Cow::Owned(later.to_string().into_bytes());
+    Ok(changed)
+}
+
+/// Defers the time option among `args` from index `at` on. The option may come before `FIELDS` or, on newer servers, after the fields. Each
+/// field has `args_per_field` arguments.
+fn defer_option<'a>(
+    args: &[&'a [u8]],
+    mut at: usize,
+    target: ExpiryTarget,
+    args_per_field: usize,
+) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+    while let Some(arg) = args.get(at) {
+        let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
+        if let Some((_, unit)) = ABSOLUTE.iter().find(|(name, _)| is(name)) {
+            return defer_argument(args, at + 1, *unit, target).map(Some);
+        }
+        if RELATIVE.iter().any(|name| is(name)) {
+            return Err(ExpiryError::Relative);
+        }
+        if args_per_field > 0 && is("FIELDS") {
+            let count = args
+                .get(at + 1)
+                .and_then(|n| std::str::from_utf8(n).ok()?.parse::<u32>().ok());
+            at += 2 + args_per_field * count.ok_or(ExpiryError::Unreadable)? as usize;
+            continue;
+        }
+        at += if WITH_VALUE.iter().any(|name| is(name)) {
+            2
+        } else {
+            1
+        };
+    }
+    Ok(None)
+}
+
+/// Returns the index at which the options of `MSETEX numkeys key value …` begin.
+fn msetex_options_start(args: &[&[u8]]) -> Result<usize, ExpiryError> {
+    let keys = args
+        .get(1)
+        .and_then(|n| std::str::from_utf8(n).ok()?.parse::<u32>().ok());
+    keys.map(|n| 2 + 2 * n as usize).ok_or(ExpiryError::Unreadable)
+}
+
+/// Defers the time of `RESTORE key ttl dump [options]`. A ttl of 0 means no expiry.
+fn defer_restore<'a>(args: &[&'a [u8]]) -> Result<Option<Vec<Cow<'a, [u8]>>>, ExpiryError> {
+    let dump = args.get(3).ok_or(ExpiryError::Unreadable)?;
+    let absolute = args[4..].iter().any(|a| a.eq_ignore_ascii_case(b"ABSTTL"));
+    if args[2] != b"0" && !absolute {
+        return Err(ExpiryError::Relative);
+    }
+    if dump.first().is_some_and(|kind| HASHES_WITH_TIMES.contains(kind)) {
+        return Err(ExpiryError::InsideDump);
+    }
+    if args[2] == b"0" {
+        return Ok(None);
+    }
+    defer_argument(args, 2, 1, ExpiryTarget::Key).map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn deferred_text(command: &str) -> Result<Option<String>, ExpiryError> {
+        let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+        let joined = |args: Vec<Cow<'_, [u8]>>| {
+            let words: Vec<_> = args.iter().map(|a| String::from_utf8_lossy(a)).collect();
+            words.join(" ")
+        };
+        deferred(&args).map(|changed| changed.map(joined))
+    }
+
+    #[test]
+    fn h20_every_absolute_time_is_deferred_and_nothing_else_is_changed() {
+        for (effect, deferred) in [
+            ("SET k v PXAT 1", "SET k v PXAT 35000000000001"),
+            (
+                "set k PXAT xx get pxat 1",
+                "set k PXAT xx get pxat 35000000000001",
+            ),
+            ("SET k v IFEQ EX EXAT 1", "SET k v IFEQ EX EXAT 35000000001"),
+            ("PEXPIREAT k 7 GT", "PEXPIREAT k 35000000000007 GT"),
+            ("EXPIREAT k 7", "EXPIREAT k 35000000007"),
+            ("GETEX k PXAT 7", "GETEX k PXAT 35000000000007"),
+            (
+                "HPEXPIREAT h 7 NX FIELDS 1 f",
+                "HPEXPIREAT h 35000000000007 NX FIELDS 1 f",
+            ),
+            (
+                "HSETEX h FNX PXAT 7 FIELDS 1 EX 9",
+                "HSETEX h FNX PXAT 35000000000007 FIELDS 1 EX 9",
+            ),
+            (
+                "HSETEX h FIELDS 2 EX 1 PXAT 2 FXX PXAT 7",
+                "HSETEX h FIELDS 2 EX 1 PXAT 2 FXX PXAT 35000000000007",
+            ),
+            (
+                "MSETEX 1 EX EX PXAT 7 NX",
+                "MSETEX 1 EX EX PXAT 35000000000007 NX",
+            ),
+            ("RESTORE k 7 x ABSTTL", "RESTORE k 35000000000007 x ABSTTL"),
+            (
+                "PEXPIREAT k 9223372036854775807",
+                "PEXPIREAT k 9223372036854775807",
+            ),
+            (
+                "HPEXPIREAT h 70368744177663 FIELDS 1 f",
+                "HPEXPIREAT h 70368744177663 FIELDS 1 f",
+            ),
+        ] {
+            assert_eq!(deferred_text(effect), Ok(Some(deferred.to_owned())), "{effect}");
+        }
+        for effect in [
+            "SET k v KEEPTTL",
+            "SET EX PX",
+            "PERSIST k",
+            "HSETEX h KEEPTTL FIELDS 1 PXAT 9",
+            "RESTORE k 0 x REPLACE",
+            "HSET h PX 7",
+            "NOTHING.TO-SEE-HERE k",
+        ] {
+            assert_eq!(deferred_text(effect), Ok(None), "{effect}");
+        }
+    }
+
+    #[test]
+    fn h23_a_time_relative_to_now_is_refused() {
+        for effect in [
+            "SET k v EX 7",
+            "SETEX k 7 v",
+            "EXPIRE k 7",
+            "RESTORE k 7 x",
+            "HSETEX h PX 7 FIELDS 1 f v",
+            "MSETEX 1 k v EX 7",
+            "hpexpire h 7 FIELDS 1 f",
+        ] {
+            assert_eq!(deferred_text(effect), Err(ExpiryError::Relative), "{effect}");
+        }
+        for effect in [
+            "PEXPIREAT k",
+            "PEXPIREAT k soon",
+            "SET k v PXAT",
+            "MSETEX x",
+            "RESTORE k 7",
+        ] {
+            assert_eq!(deferred_text(effect), Err(ExpiryError::Unreadable), "{effect}");
+        }
+        assert_eq!(deferred_text("RESTORE h 0 \u{18}x"), Err(ExpiryError::InsideDump));
+    }
+
+    proptest! {
+        #[test]
+        fn a_deferred_time_is_restored_exactly_once(time in 0..DEFER_MS, field in any::<bool>()) {
+            let command = if field { format!("HPEXPIREAT k {time}") } else { format!("PEXPIREAT k {time}") };
+            let changed = deferred_text(&command).unwrap().unwrap();
+            let deferred_time: i64 = changed.rsplit(' ').next().unwrap().parse().unwrap();
+            prop_assert_eq!(restored(deferred_time), Some(time));
+            prop_assert_eq!(restored(time), None);
+        }
+
+        #[test]
+        fn deferring_keeps_the_order_of_times(a in 0..i64::MAX, b in 0..i64::MAX) {
+            let deferred_time = |t: i64| {
+                let text = deferred_text(&format!("PEXPIREAT k {t}")).unwrap().unwrap();
+                text.rsplit(' ').next().unwrap().parse::<i64>().unwrap()
+            };
+            if a <= b { prop_assert!(deferred_time(a) <= deferred_time(b)) } else { prop_assert!(deferred_time(a) >= deferred_time(b)) }
+        }
+    }
+}

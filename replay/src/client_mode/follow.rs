@@ -1,0 +1,364 @@
+//! Applies the journal to a target continuously, and reconnects when a connection breaks.
+
+use super::batch::{BATCH_COMMANDS_MAX, Batch};
+use super::keys::KeySpecs;
+use super::position::{Place, Position, Stage, TargetState, Unfollowable, resume};
+use super::progress::{Progress, page, report_periodically};
+use super::rate_limit::CommandRate;
+use super::target::{Target, TargetError};
+use super::transactions::TransactionSplitter;
+use super::translate::{POSITION_DB, Translator};
+use super::{SinkConfig, SinkError, refused};
+use crate::metrics;
+use crate::source::confirmed;
+use futures_util::FutureExt;
+use redoubt_client::{Client, ClientConfig, TailError, TailEvent, Tailer};
+use redoubt_env::net::{BoxFuture, Net};
+use redoubt_env::{Env, ServiceState};
+use redoubt_types::{Db, Offset};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between two attempts to reach the target.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How many times the connection may break at the same batch. Some servers close the connection on a request that they reject
+/// (`client-query-buffer-limit`), and would do so for ever.
+const BATCH_ATTEMPTS_MAX: u32 = 20;
+
+/// Why a connection to the target ended.
+pub(crate) enum DisconnectReason {
+    /// A temporary failure, with a human-readable reason.
+    Retry(String),
+    /// A permanent failure.
+    Fatal(SinkError),
+    /// The target has reached the tail, and no more was requested.
+    Done(Offset),
+}
+
+impl From<SinkError> for DisconnectReason {
+    fn from(error: SinkError) -> Self {
+        DisconnectReason::Fatal(error)
+    }
+}
+
+/// The journal's tail, and the transactions read from it that are not applied yet.
+struct Source {
+    tail: Tailer,
+    transactions: TransactionSplitter,
+    /// Whether the stream has ended: the confirmed tail was reached with `--until-tail`.
+    ended: bool,
+}
+
+pub(crate) struct Follower {
+    pub(crate) env: Env,
+    pub(crate) net: Arc<dyn Net>,
+    pub(crate) client: Client,
+    pub(crate) config: SinkConfig,
+    /// The position that this process writes. Each batch updates its place and stage.
+    pub(crate) own_position: Position,
+    pub(crate) translator: Translator,
+    pub(crate) rate_limit: CommandRate,
+    pub(crate) progress: Progress,
+    /// Whether this process may have written the position.
+    pub(crate) may_have_written: bool,
+    /// The position last read from the target.
+    pub(crate) last_read_position: Option<Position>,
+    /// Databases that the target is known to have.
+    pub(crate) known_dbs: BTreeSet<Db>,
+    /// The start of a batch whose outcome is unknown, and the number of consecutive attempts at it.
+    pub(crate) uncertain_batch: Option<(TargetState, u32)>,
+}
+
+/// Applies the journal to the target for ever. If configured to stop at the tail, it returns the offset reached. The future may be dropped
+/// at any moment. It is boxed so that only this crate compiles it.
+///
+/// # Errors
+/// When a failure is permanent. Temporary failures are retried.
+pub fn follow(
+    config: SinkConfig,
+    net: Arc<dyn Net>,
+    env: Env,
+) -> BoxFuture<'static, Result<Offset, SinkError>> {
+    Box::pin(follow_for_ever(config, net, env))
+}
+
+async fn follow_for_ever(config: SinkConfig, net: Arc<dyn Net>, env: Env) -> Result<Offset, SinkError> {
+    if config.endpoints.is_empty() {
+        return Err(SinkError::NoEndpoints);
+    }
+    let client = ClientConfig {
+        endpoints: config.endpoints.clone(),
+        journal: config.journal.clone(),
+        cluster: config.cluster,
+    };
+    let client = Client::new(env.clone(), client);
+    let progress = Progress::default();
+    let _metrics = match &config.metrics {
+        None => None,
+        Some(place) => {
+            let (client, progress) = (client.clone(), progress.clone());
+            let target = config.into.address().to_owned();
+            let page = move || page(client.clone(), progress.clone(), target.clone());
+            let serving = metrics::serve(&env, place, page).await;
+            Some(serving.map_err(|e| SinkError::Metrics(e.to_string()))?)
+        }
+    };
+    // Report readiness now, because the replay waits without a limit for both the journal and the target.
+    env.notify_service_manager(ServiceState::Ready);
+    let journal = confirmed(&env, &client, &config.endpoints).await;
+    let own_position = Position {
+        cluster: journal.cluster,
+        journal: config.journal.clone(),
+        place: Place::beginning(),
+        stage: Stage::Following,
+        filter: config.filter.to_string(),
+        writer: env.random_nonzero(),
+    };
+    let (name, target) = (config.name.clone(), config.into.address().to_owned());
+    let _reporting = env.spawn(report_periodically(
+        env.clone(),
+        client.clone(),
+        progress.clone(),
+        name,
+        target,
+    ));
+    let translator = Translator {
+        position_key: config.position_key.clone(),
+        filter: config.filter.clone(),
+        keys: Arc::default(),
+    };
+    let follower = Follower {
+        rate_limit: CommandRate::new(config.commands_per_second_max, env.now()),
+        env,
+        net,
+        client,
+        config,
+        own_position,
+        translator,
+        progress,
+        may_have_written: false,
+        last_read_position: None,
+        known_dbs: BTreeSet::from([POSITION_DB]),
+        uncertain_batch: None,
+    };
+    follower.run().await
+}
+
+impl Follower {
+    async fn run(mut self) -> Result<Offset, SinkError> {
+        let mut last_logged = String::new();
+        loop {
+            let Err(reason) = self.run_connection(&mut last_logged).await;
+            match reason {
+                DisconnectReason::Done(at) => return Ok(at),
+                DisconnectReason::Fatal(error) => return Err(error),
+                DisconnectReason::Retry(why) => {
+                    if let Some((at, times)) = self
+                        .uncertain_batch
+                        .as_ref()
+                        .filter(|(_, times)| *times > BATCH_ATTEMPTS_MAX)
+                    {
+                        return Err(SinkError::Stuck {
+                            target: self.config.into.address().to_owned(),
+                            times: *times,
+                            at: at.offset(),
+                            why,
+                        });
+                    }
+                    // Log once per reason, not once per attempt.
+                    if why != last_logged {
+                        tracing::warn!(target = self.config.into.address(), "trying again: {why}");
+                        last_logged = why;
+                    }
+                    self.env.sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    pub(crate) fn disconnect_reason(&self, error: TargetError) -> DisconnectReason {
+        match error {
+            TargetError::Lost(why) | TargetError::Temporary(why) => DisconnectReason::Retry(why),
+            refusal @ TargetError::Refused { .. } => {
+                DisconnectReason::Fatal(refused(&self.config.into, &refusal))
+            }
+        }
+    }
+
+    fn unfit_error(&self, why: Unfollowable) -> DisconnectReason {
+        DisconnectReason::Fatal(SinkError::Unfit {
+            target: self.config.into.address().to_owned(),
+            why,
+        })
+    }
+
+    /// Applies batches over one connection until it ends.
+    async fn run_connection(
+        &mut self,
+        last_logged: &mut String,
+    ) -> Result<std::convert::Infallible, DisconnectReason> {
+        let opened = Target::open(&self.env, &self.net, &self.config.into).await;
+        let mut target = opened.map_err(|e| self.disconnect_reason(e))?;
+        if !self.config.filter.prefixes.is_empty() {
+            // Ask for the key specifications on each connection, because another server may have the address now.
+            let commands = target
+                .call(&[b"COMMAND"])
+                .await
+                .map_err(|e| self.disconnect_reason(e))?;
+            self.translator.keys = Arc::new(KeySpecs::from_command_reply(&commands));
+        }
+        let target_state = self.read_target_state(&mut target).await?;
+        if self
+            .uncertain_batch
+            .as_ref()
+            .is_some_and(|(at, _)| *at != target_state)
+        {
+            self.uncertain_batch = None;
+        }
+        let mut place = match target_state {
+            TargetState::At(place) => {
+                target.multi().await.map_err(|e| self.disconnect_reason(e))?;
+                place
+            }
+            unloaded => self.load(&mut target, unloaded).await?,
+        };
+        tracing::info!(
+            target = self.config.into.address(),
+            offset = place.offset.get(),
+            "following into it"
+        );
+        last_logged.clear();
+        self.progress.record_start(&place);
+        let mut source = Source {
+            tail: self.client.tail(place.offset, !self.config.until_tail),
+            transactions: TransactionSplitter::new(place.clone()),
+            ended: false,
+        };
+        loop {
+            let batch = self.next_batch(&mut source, &place).await?;
+            if batch.is_empty() {
+                return Err(DisconnectReason::Done(place.offset));
+            }
+            let after = TargetState::At(batch.end().clone());
+            self.commit(&mut target, batch, &TargetState::At(place), &after)
+                .await?;
+            place = self.own_position.place.clone();
+        }
+    }
+
+    /// Watches the position key, and returns how much of the journal the target holds.
+    async fn read_target_state(&mut self, target: &mut Target) -> Result<TargetState, DisconnectReason> {
+        let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
+        if state.evicts && self.last_read_position.is_none() {
+            tracing::warn!(
+                target = self.config.into.address(),
+                "it evicts keys when its memory is full, and would not be equal to the master then: maxmemory-policy \
+                 noeviction has it refuse instead"
+            );
+        }
+        if state.is_cluster {
+            return Err(self.unfit_error(Unfollowable::IsCluster));
+        }
+        if state.is_replica {
+            // The server was a master before. It, or another server at its address, may become a master again.
+            return Err(if self.may_have_written {
+                DisconnectReason::Retry("it is a replica now".to_owned())
+            } else {
+                self.unfit_error(Unfollowable::IsReplica)
+            });
+        }
+        let stored = target
+            .watch(&self.config.position_key)
+            .await
+            .map_err(|e| self.disconnect_reason(e))?;
+        let Some(stored) = stored else {
+            // Count the keys again after the WATCH. From here on, any write of the position is noticed.
+            let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
+            let keys: u64 = state.keys.iter().map(|(_, keys)| keys).sum();
+            if keys > 0 {
+                return Err(self.unfit_error(Unfollowable::HasKeys(keys)));
+            }
+            let functions = target.functions().await.map_err(|e| self.disconnect_reason(e))?;
+            if functions > 0 {
+                return Err(self.unfit_error(Unfollowable::HasFunctions(functions)));
+            }
+            return Ok(TargetState::Empty);
+        };
+        let position = Position::parse(&stored)
+            .ok_or_else(|| self.unfit_error(Unfollowable::NotAPosition(self.config.position_key.clone())))?;
+        let target_state = resume(&position, &self.own_position).map_err(|why| self.unfit_error(why))?;
+        // This process's last write may never have been executed. The target then still has the position that was read earlier.
+        let is_own_position = position.writer == self.own_position.writer
+            || self.last_read_position.as_ref() == Some(&position);
+        if self.may_have_written && !is_own_position {
+            return Err(self.unfit_error(Unfollowable::Taken(target_state.offset())));
+        }
+        self.last_read_position = Some(position);
+        Ok(target_state)
+    }
+
+    /// Returns the next batch, with as many available transactions as fit. It is empty only when the tail has ended.
+    async fn next_batch(&self, source: &mut Source, place: &Place) -> Result<Batch, DisconnectReason> {
+        let commands_max = self.rate_limit.batch_max(BATCH_COMMANDS_MAX);
+        let mut batch = Batch::new(place.clone());
+        loop {
+            while let Some(transaction) = source.transactions.next() {
+                let effects = match self.translator.translate_transaction(transaction) {
+                    Ok(effects) => effects,
+                    // Apply the earlier transactions first. The next call hits this error again.
+                    Err(_) if !batch.is_empty() => return Ok(batch),
+                    Err(error) => return Err(SinkError::from(error).into()),
+                };
+                if !batch.has_space_for(&effects, commands_max) {
+                    return Ok(batch);
+                }
+                batch.push(&effects, &transaction.end, transaction.captured);
+                source.transactions.pop();
+            }
+            if source.ended {
+                return Ok(batch);
+            }
+            let event = if batch.is_empty() {
+                source.tail.next().await
+            } else {
+                match source.tail.next().now_or_never() {
+                    Some(event) => event,
+                    None => return Ok(batch),
+                }
+            };
+            match event {
+                Ok(TailEvent::Entry(e)) => {
+                    let pushed = source
+                        .transactions
+                        .push(e.start, &e.bytes, e.chain_end, e.captured);
+                    pushed.map_err(SinkError::from)?;
+                }
+                Ok(TailEvent::Mark { tail, chain }) => source
+                    .transactions
+                    .check_mark(tail, chain)
+                    .map_err(SinkError::from)?,
+                Ok(TailEvent::Lineage(_)) => {}
+                Ok(TailEvent::End) => source.ended = true,
+                Err(_) if !batch.is_empty() => return Ok(batch),
+                // The journal was compacted after the target was found empty.
+                Err(TailError::BeforeBeginning { .. }) if place.offset == Offset::ZERO => {
+                    return Err(DisconnectReason::Retry("the journal has a base now".to_owned()));
+                }
+                Err(TailError::BeforeBeginning { beginning }) => {
+                    let (target, at) = (self.config.into.address().to_owned(), place.offset);
+                    return Err(SinkError::NeedsBase {
+                        target,
+                        at,
+                        beginning,
+                    }
+                    .into());
+                }
+                Err(error) => {
+                    let at = place.offset;
+                    return Err(SinkError::Tail { at, error }.into());
+                }
+            }
+        }
+    }
+}

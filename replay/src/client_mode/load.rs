@@ -1,0 +1,171 @@
+//! Loads the journal's base into an empty target, so that the target can follow the stream from there.
+//!
+//! A target never looks complete before the whole base is applied and its checksum has matched. Until then, its position names the loaded
+//! part and no offset. A replay that finds such a position generates the same effects (commands) again, skips those that the target has,
+//! and continues. If the base is gone, or the loaded part does not match the base, the replay starts again. Its first batch then empties
+//! the target.
+
+use super::SinkError;
+use super::base::BaseEffects;
+use super::batch::{BATCH_COMMANDS_MAX, Batch};
+use super::follow::{DisconnectReason, Follower};
+use super::position::{Loading, Place, TargetState};
+use super::target::Target;
+use super::translate::{POSITION_DB, effect};
+use crate::config::BASE_CHUNK_DEADLINE;
+use redoubt_client::{BaseReader, ClientError};
+use redoubt_env::planted;
+use redoubt_types::Base;
+use redoubt_types::limits::RPC_DEADLINE;
+use std::slice;
+
+/// A base that is being downloaded and turned into effects.
+struct BaseSource {
+    reader: BaseReader,
+    effects: BaseEffects,
+}
+
+impl BaseSource {
+    /// Reads until an effect is available. Returns `false` once the whole base is read and its checksum has matched.
+    async fn fill(&mut self) -> Result<bool, DisconnectReason> {
+        while self.effects.next().is_none() {
+            match self.reader.next().await.map_err(base_read_error)? {
+                Some(bytes) => self.effects.push(&bytes).map_err(SinkError::from)?,
+                None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Skips the effects that the target already has. Returns `false` if they are not a part of this base.
+    async fn skip_loaded(&mut self, loaded: Loading) -> Result<bool, DisconnectReason> {
+        while self.effects.loaded().effects < loaded.effects {
+            if !self.fill().await? {
+                return Ok(false);
+            }
+            self.effects.pop();
+        }
+        Ok(self.effects.loaded() == loaded)
+    }
+}
+
+fn base_read_error(error: ClientError) -> DisconnectReason {
+    DisconnectReason::Retry(format!("the journal's base can't be read: {error}"))
+}
+
+impl Follower {
+    /// Brings an empty or partly loaded target to the first position from which it can follow the stream. The connection is in a
+    /// transaction afterwards.
+    pub(crate) async fn load(
+        &mut self,
+        target: &mut Target,
+        found: TargetState,
+    ) -> Result<Place, DisconnectReason> {
+        let mut loaded = match found {
+            TargetState::Loading(loading) => Some(loading),
+            _ => None,
+        };
+        let Some(base) = self.choose_base(loaded).await? else {
+            target.multi().await.map_err(|e| self.disconnect_reason(e))?;
+            return Ok(Place::beginning());
+        };
+        let reads = target
+            .reads_rdb_version(&self.config.position_key, base.rdb_version)
+            .await;
+        if !reads.map_err(|e| self.disconnect_reason(e))? {
+            let state = target.state().await.map_err(|e| self.disconnect_reason(e))?;
+            return Err(self.unreadable_base_error(&base, state.server));
+        }
+        target.multi().await.map_err(|e| self.disconnect_reason(e))?;
+        loaded = loaded.filter(|loaded| loaded.base == base.name);
+        let mut source = self.source(&base);
+        if let Some(loading) = loaded
+            && !source.skip_loaded(loading).await?
+        {
+            loaded = None;
+            source = self.source(&base);
+        }
+        tracing::info!(
+            target = self.config.into.address(),
+            at = base.at().get(),
+            keys = base.keys,
+            bytes = base.bytes,
+            effects_before = loaded.map_or(0, |loaded| loaded.effects),
+            "giving it the journal's base"
+        );
+        let (end, mut before) = (Place::of_base(&base), found);
+        let mut batch = Batch::new(end.clone());
+        if loaded.is_none() && before != TargetState::Empty {
+            let flush_commands = [
+                effect(&[b"FLUSHALL"], POSITION_DB),
+                effect(&[b"FUNCTION", b"FLUSH"], POSITION_DB),
+            ];
+            batch.push(&flush_commands, &end, base.captured);
+        }
+        while source.fill().await? {
+            let Some(effect) = source.effects.next() else {
+                break;
+            };
+            let effect = slice::from_ref(effect);
+            if !batch.has_space_for(effect, self.rate_limit.batch_max(BATCH_COMMANDS_MAX)) {
+                let after = if planted::on("a_part_of_a_base_looks_whole") {
+                    TargetState::At(end.clone())
+                } else {
+                    TargetState::Loading(source.effects.loaded())
+                };
+                let full = std::mem::replace(&mut batch, Batch::new(end.clone()));
+                self.commit(target, full, &before, &after).await?;
+                before = after;
+                continue;
+            }
+            batch.push(effect, &end, base.captured);
+            source.effects.pop();
+        }
+        // This check must pass before the position names the base's offset.
+        let place = source.effects.end().map_err(SinkError::from)?;
+        self.commit(target, batch, &before, &TargetState::At(place.clone()))
+            .await?;
+        Ok(place)
+    }
+
+    fn source(&self, base: &Base) -> BaseSource {
+        BaseSource {
+            reader: self.client.read_base(base, 0, BASE_CHUNK_DEADLINE),
+            effects: BaseEffects::new(self.translator.clone(), base),
+        }
+    }
+
+    /// Chooses the base to load. It prefers the base that the target has partly loaded, if the stream after that base still exists.
+    /// Otherwise it returns the journal's current base, or `None` if there is none yet.
+    async fn choose_base(&self, loaded: Option<Loading>) -> Result<Option<Base>, DisconnectReason> {
+        if let Some(loaded) = loaded {
+            let (bases, beginning) = self.client.bases().await.map_err(base_read_error)?;
+            let same = bases.into_iter().find(|base| base.name == loaded.base);
+            if let Some(base) = same.filter(|base| base.at() >= beginning) {
+                return Ok(Some(base));
+            }
+        }
+        let journal = self
+            .client
+            .describe(RPC_DEADLINE)
+            .await
+            .map_err(base_read_error)?;
+        if journal.base.is_none() && loaded.is_some() {
+            return Err(DisconnectReason::Retry(
+                "the node that answered knows of no base yet".to_owned(),
+            ));
+        }
+        Ok(journal.base)
+    }
+
+    fn unreadable_base_error(&self, base: &Base, target_version: String) -> DisconnectReason {
+        let target = self.config.into.address().to_owned();
+        DisconnectReason::Fatal(SinkError::UnreadableBase {
+            target,
+            own: target_version,
+            at: base.at(),
+            server: base.server.clone(),
+            rdb_version: base.rdb_version,
+        })
+    }
+}

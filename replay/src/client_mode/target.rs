@@ -1,0 +1,300 @@
+//! One connection to the target, and the commands that are sent over it.
+//!
+//! A batch is sent only after the server has replied OK to MULTI. Otherwise a server that refused MULTI, for example by an ACL, could apply
+//! a batch without its position. Each MULTI follows a WATCH of the position's key and a GET that checks its value. These three commands are
+//! pipelined after the previous EXEC, so they cost no round trip.
+
+use super::batch::{Batch, Outcome, is_temporary, outcome_of};
+use super::endpoint::Endpoint;
+use crate::keyspace::keys_by_db;
+use bytes::BytesMut;
+use redoubt_env::net::Net;
+use redoubt_env::{Env, planted};
+use redoubt_rdb::empty_dump;
+use redoubt_resp::info::parse_info;
+use redoubt_resp::reply::Value;
+use redoubt_resp::stream::encode_command;
+use redoubt_resp_client::{Connection, Error};
+use redoubt_types::Db;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The deadline for connecting, and for the replies to small requests.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(20);
+/// The deadline for one batch. A large FLUSHALL takes a while. A batch that is executed after the deadline does no harm: every batch
+/// follows a WATCH of the position, so only one batch can succeed from each position.
+const APPLY_DEADLINE: Duration = Duration::from_secs(120);
+/// A connection that is slower than this counts as stalled.
+const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
+/// The size of one read.
+const READ_BYTES: usize = 64 * 1024;
+/// The connection's name in the server's CLIENT LIST.
+const CLIENT_NAME: &[u8] = b"redoubt-replay";
+
+/// What went wrong with the target.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum TargetError {
+    /// The connection broke or could not be made. Commands in flight may or may not have been executed.
+    #[error("{0}")]
+    Lost(String),
+    /// The server refuses for a temporary reason.
+    #[error("{0}")]
+    Temporary(String),
+    /// The server refuses, and would refuse a retry too.
+    #[error("it answered {command} with: {error}")]
+    Refused {
+        /// The command's name.
+        command: String,
+        /// The server's error reply.
+        error: String,
+    },
+}
+
+impl TargetError {
+    /// Returns the error with `command` as the name of the refused command.
+    pub(crate) fn with_command(self, command: &str) -> Self {
+        match self {
+            TargetError::Refused { error, .. } => TargetError::Refused {
+                command: command.to_owned(),
+                error,
+            },
+            other => other,
+        }
+    }
+}
+
+/// The state that the server reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ServerState {
+    /// Its product and version, such as `redis 7.4.1`.
+    pub(crate) server: String,
+    /// The number of keys in each database.
+    pub(crate) keys: Vec<(Db, u64)>,
+    pub(crate) is_replica: bool,
+    pub(crate) is_cluster: bool,
+    /// Whether it evicts keys when it reaches a memory limit.
+    pub(crate) evicts: bool,
+}
+
+/// A connection to the target.
+pub(crate) struct Target {
+    env: Env,
+    conn: Connection,
+}
+
+impl Target {
+    /// Connects, and authenticates if the endpoint has a password.
+    pub(crate) async fn open(
+        env: &Env,
+        net: &Arc<dyn Net>,
+        endpoint: &Endpoint,
+    ) -> Result<Self, TargetError> {
+        let connecting = env
+            .timeout(REQUEST_DEADLINE, net.connect(endpoint.address()))
+            .await;
+        let lost = |e: &dyn std::fmt::Display| TargetError::Lost(format!("it can't be reached: {e}"));
+        let conn = connecting.map_err(|e| lost(&e))?.map_err(|e| lost(&e))?;
+        let mut target = Target {
+            env: env.clone(),
+            conn: Connection::new(conn, READ_BYTES),
+        };
+        if let Some(auth) = endpoint.auth() {
+            target.call(&auth).await?;
+        }
+        // The name only helps administrators, and some servers refuse the command. So ignore an error reply.
+        target
+            .call_many(&[vec![b"CLIENT", b"SETNAME", CLIENT_NAME]])
+            .await?;
+        Ok(target)
+    }
+
+    /// Reads the state that decides whether the server is a valid target.
+    pub(crate) async fn state(&mut self) -> Result<ServerState, TargetError> {
+        let reply = self.call(&[b"INFO"]).await?;
+        let info = parse_info(reply.as_bytes().unwrap_or_default());
+        let version = |name: &str| Some(format!("{name} {}", info.get(&format!("{name}_version"))?));
+        Ok(ServerState {
+            server: version("valkey").or_else(|| version("redis")).unwrap_or_default(),
+            keys: keys_by_db(info).collect(),
+            is_replica: info.get("role") == Some("slave"),
+            is_cluster: info.get("cluster_enabled") == Some("1"),
+            evicts: info.get("maxmemory").is_some_and(|max| max != "0")
+                && info
+                    .get("maxmemory_policy")
+                    .is_some_and(|policy| policy != "noeviction"),
+        })
+    }
+
+    /// Returns the number of function libraries, or 0 if the server has no functions.
+    pub(crate) async fn functions(&mut self) -> Result<usize, TargetError> {
+        let replies = self.call_many(&[vec![b"FUNCTION", b"LIST"]]).await?;
+        let libraries = replies.first().and_then(Value::as_array);
+        Ok(libraries.map_or(0, <[Value]>::len))
+    }
+
+    /// Watches `key` and returns its value.
+    pub(crate) async fn watch(&mut self, key: &str) -> Result<Option<Vec<u8>>, TargetError> {
+        self.call(&[b"WATCH", key.as_bytes()]).await?;
+        let value = self.call(&[b"GET", key.as_bytes()]).await?;
+        Ok(value.as_bytes().map(<[u8]>::to_vec))
+    }
+
+    /// Whether the server can read serialized values of this RDB version (H24). The probe restores an empty dump under `key`. The server
+    /// complains about the missing value only if it accepts the version. Nothing is written in either case.
+    pub(crate) async fn reads_rdb_version(
+        &mut self,
+        key: &str,
+        rdb_version: u32,
+    ) -> Result<bool, TargetError> {
+        let dump = empty_dump(rdb_version);
+        let probe: Vec<&[u8]> = vec![b"RESTORE", key.as_bytes(), b"0", &dump, b"REPLACE"];
+        let replies = self.call_many(&[probe]).await?;
+        match replies.first().and_then(Value::as_error) {
+            Some(error) if error.contains("Bad data format") => Ok(true),
+            Some(error) if error.contains("DUMP payload version") => Ok(false),
+            other => Err(refused("RESTORE", other.unwrap_or("what can't be read"))),
+        }
+    }
+
+    /// Begins a transaction.
+    pub(crate) async fn multi(&mut self) -> Result<(), TargetError> {
+        self.call(&[b"MULTI"]).await.map(drop)
+    }
+
+    /// Executes `batch`, which ends by setting `key` to `value`, and begins the next transaction. Call it only after [`Target::multi`] or
+    /// an outcome of [`Outcome::Applied`]. After any other outcome or an error, the connection is unusable.
+    pub(crate) async fn apply(
+        &mut self,
+        batch: &Batch,
+        key: &str,
+        value: &str,
+    ) -> Result<Outcome, TargetError> {
+        let env = self.env.clone();
+        let applied = env.timeout(APPLY_DEADLINE, self.execute(batch, key, value)).await;
+        applied.map_err(|e| TargetError::Lost(format!("it did not answer EXEC: {e}")))?
+    }
+
+    async fn execute(&mut self, batch: &Batch, key: &str, value: &str) -> Result<Outcome, TargetError> {
+        let mut trailer = BytesMut::new();
+        encode_command(&[b"EXEC"], &mut trailer);
+        let next: [&[&[u8]]; 3] = [
+            &[b"WATCH", key.as_bytes()],
+            &[b"GET", key.as_bytes()],
+            &[b"MULTI"],
+        ];
+        if planted::on("position_apart_from_the_data") {
+            self.send(batch.bytes()).await?;
+            self.send(&trailer).await?;
+            for _ in 0..=batch.commands() {
+                self.read_reply().await?;
+            }
+            self.env.sleep(Duration::from_millis(5)).await;
+            trailer.clear();
+            encode_command(&[b"SET", key.as_bytes(), value.as_bytes()], &mut trailer);
+            next.iter().for_each(|c| encode_command(c, &mut trailer));
+            self.send(&trailer).await?;
+            for _ in 0..4 {
+                self.read_reply().await?;
+            }
+            return Ok(Outcome::Applied);
+        }
+        next.iter()
+            .for_each(|command| encode_command(command, &mut trailer));
+        self.send(batch.bytes()).await?;
+        self.send(&trailer).await?;
+        let mut queued = Vec::with_capacity(batch.commands());
+        for _ in 0..batch.commands() {
+            queued.push(self.read_reply().await?);
+        }
+        let outcome = outcome_of(batch, &queued, &self.read_reply().await?);
+        if outcome != Outcome::Applied {
+            return Ok(outcome);
+        }
+        let (_watch, get, multi) = (
+            self.read_reply().await?,
+            self.read_reply().await?,
+            self.read_reply().await?,
+        );
+        if let Some(error) = multi.as_error() {
+            return Err(refused("MULTI", error));
+        }
+        // Another client may have written the position between EXEC and WATCH.
+        let unchanged = get.as_bytes() == Some(value.as_bytes());
+        Ok(if unchanged {
+            Outcome::Applied
+        } else {
+            Outcome::PositionChanged
+        })
+    }
+
+    /// Sends one command and returns its reply. An error reply becomes an `Err`.
+    pub(crate) async fn call(&mut self, args: &[&[u8]]) -> Result<Value, TargetError> {
+        let replies = self.call_many(&[args.to_vec()]).await?;
+        let reply = replies.into_iter().next().unwrap_or(Value::Null);
+        match reply.as_error() {
+            Some(error) => Err(refused(&String::from_utf8_lossy(args[0]), error)),
+            None => Ok(reply),
+        }
+    }
+
+    /// Sends several commands and returns all their replies, including error replies.
+    pub(crate) async fn call_many(&mut self, commands: &[Vec<&[u8]>]) -> Result<Vec<Value>, TargetError> {
+        let mut output = BytesMut::new();
+        commands.iter().for_each(|args| encode_command(args, &mut output));
+        self.exchange(&output, commands.len(), REQUEST_DEADLINE).await
+    }
+
+    /// Sends encoded commands and returns all their replies, including error replies.
+    pub(crate) async fn pipeline(
+        &mut self,
+        commands: &[u8],
+        reply_count: usize,
+    ) -> Result<Vec<Value>, TargetError> {
+        // A large value needs more time on a slow connection.
+        let deadline = APPLY_DEADLINE + Duration::from_secs(commands.len() as u64 / BYTES_PER_SECOND_MIN);
+        self.exchange(commands, reply_count, deadline).await
+    }
+
+    async fn exchange(
+        &mut self,
+        commands: &[u8],
+        replies: usize,
+        deadline: Duration,
+    ) -> Result<Vec<Value>, TargetError> {
+        let env = self.env.clone();
+        let exchange = async {
+            self.send(commands).await?;
+            let mut all = Vec::with_capacity(replies);
+            for _ in 0..replies {
+                all.push(self.read_reply().await?);
+            }
+            Ok(all)
+        };
+        let result = env.timeout(deadline, exchange).await;
+        result.map_err(|e| TargetError::Lost(format!("it did not answer: {e}")))?
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> Result<(), TargetError> {
+        let sent = self.conn.write(bytes).await;
+        sent.map_err(|e| TargetError::Lost(format!("the connection failed: {e}")))
+    }
+
+    async fn read_reply(&mut self) -> Result<Value, TargetError> {
+        self.conn.reply().await.map_err(|error| match error {
+            Error::Io(e) => TargetError::Lost(format!("the connection failed: {e}")),
+            Error::Closed => TargetError::Lost(error.to_string()),
+            e => TargetError::Lost(format!("it does not answer as a server does: {e}")),
+        })
+    }
+}
+
+fn refused(command: &str, error: &str) -> TargetError {
+    if is_temporary(error) {
+        TargetError::Temporary(error.to_owned())
+    } else {
+        TargetError::Refused {
+            command: command.to_owned(),
+            error: error.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,573 @@
+//! Turns a transaction of the stream into commands for the target.
+//!
+//! It decides which commands are sent, and in which database. It also protects the position's key from commands that would move or name it.
+//! This module is pure.
+//!
+//! The position has its own key in database 0, and every batch ends by writing it. So FLUSHALL and FLUSHDB need no special handling. A
+//! SWAPDB of database 0 moves the key to another database, where the master has no such key. So a DEL follows the SWAPDB in the same batch.
+//! A command that *names* the key refers to a user's key of the same name. The replay stops before that command, because one of the two
+//! keys must be renamed.
+
+mod master_only;
+mod restored_hash;
+
+use super::base::BaseError;
+use super::expiry::{ExpiryError, deferred};
+use super::filter::Filter;
+use super::filter::partial::{Narrowed, narrowed};
+use super::keys::KeySpecs;
+use super::transactions::Transaction;
+use bytes::{Bytes, BytesMut};
+use master_only::as_client_command;
+use redoubt_rdb::{Item, RdbReader};
+use redoubt_resp::stream::{Command, commands, encode_command};
+use redoubt_types::{Db, Offset};
+use restored_hash::RestoredHash;
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// The database of the position's key.
+pub(crate) const POSITION_DB: Db = Db::new(0);
+/// The most bytes of a command's name that a message shows.
+const NAME_BYTES_MAX: usize = 32;
+
+/// One command for the target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Effect {
+    /// Its name, for messages.
+    pub(crate) name: String,
+    /// The database in which it must be executed.
+    pub(crate) db: Db,
+    /// The encoded command.
+    pub(crate) bytes: Bytes,
+}
+
+/// Why a transaction can't be applied to the target.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TranslateError {
+    /// A command names the position's key.
+    #[error(
+        "{command} before {at} names {key:?}, which is the position's key: rename that on the target, and say \
+         --position-key NEWNAME"
+    )]
+    NamesThePosition {
+        /// The command's name.
+        command: String,
+        /// The end of the transaction.
+        at: Offset,
+        /// The position's key.
+        key: String,
+    },
+    /// A command moves keys between an included and an excluded database.
+    #[error("{command} before {at} moves keys between databases of which one is left out by --only-db")]
+    AcrossTheFilter {
+        /// The command's name.
+        command: String,
+        /// The end of the transaction.
+        at: Offset,
+    },
+    /// An included key's new value depends on an excluded key.
+    #[error(
+        "{command} before {at} makes a key that is in by --only-prefix of one that is not, which the target lacks. Have that one in, too, \
+         or begin anew behind it: `redoubt compact`, then on an empty server"
+    )]
+    DependsOnWhatIsOut {
+        /// The command's name.
+        command: String,
+        /// The end of the transaction.
+        at: Offset,
+    },
+    /// The target does not say which arguments of a command are keys.
+    #[error(
+        "{command} before {at} can't be applied with --only-prefix: the target does not tell which of its arguments are keys"
+    )]
+    UnknownKeys {
+        /// The command's name.
+        command: String,
+        /// The end of the transaction.
+        at: Offset,
+    },
+    /// A command's expiry times can't be deferred.
+    #[error("{command} before {at} can't be applied: {why}")]
+    Expiry {
+        /// The command's name.
+        command: String,
+        /// The end of the transaction.
+        at: Offset,
+        /// The reason.
+        why: String,
+    },
+    /// A command's arguments are malformed.
+    #[error("{command} before {at} can't be read")]
+    Unreadable {
+        /// The command's name.
+        command: String,
+        /// The end of the transaction.
+        at: Offset,
+    },
+}
+
+impl TranslateError {
+    /// Creates the error for a `command` whose expiry times can't be deferred. Its transaction ends at `at`.
+    pub(crate) fn expiry(command: &[u8], at: Offset, why: ExpiryError) -> Self {
+        TranslateError::Expiry {
+            command: display_name(command),
+            at,
+            why: why.to_string(),
+        }
+    }
+}
+
+/// Turns the stream's transactions and a base's items into commands for the target.
+#[derive(Clone, Debug)]
+pub(crate) struct Translator {
+    pub(crate) position_key: String,
+    pub(crate) filter: Filter,
+    /// The target's key specifications. They are requested only if the filter has key prefixes.
+    pub(crate) keys: Arc<KeySpecs>,
+}
+
+/// Returns a command's name for messages, escaped and shortened. Messages never show a key or a value.
+fn display_name(name: &[u8]) -> String {
+    let cut = &name[..name.len().min(NAME_BYTES_MAX)];
+    cut.escape_ascii().to_string().to_ascii_uppercase()
+}
+
+impl Translator {
+    /// Returns the commands that apply `transaction` to the target, in order.
+    ///
+    /// # Errors
+    /// When a command can't be translated. No part of this transaction or any later one may then be applied.
+    pub(crate) fn translate_transaction(
+        &self,
+        transaction: &Transaction,
+    ) -> Result<Vec<Effect>, TranslateError> {
+        let mut effects = Vec::new();
+        let mut db = transaction.db;
+        for command in commands(&transaction.bytes) {
+            let at = transaction.end.offset;
+            // The splitter has already checked these commands, so an error here is a bug. Return it anyway.
+            let command = command.map_err(|_| TranslateError::Unreadable {
+                command: "a command".to_owned(),
+                at,
+            })?;
+            if command.is("SELECT") {
+                db = parse_db(&command, 1, at)?;
+                continue;
+            }
+            if ["MULTI", "EXEC", "PING", "REPLCONF"]
+                .iter()
+                .any(|name| command.is(name))
+            {
+                continue;
+            }
+            if self.filter.skips(command.name()) {
+                continue;
+            }
+            self.translate_command(&command, db, at, &mut effects)?;
+        }
+        Ok(effects)
+    }
+
+    fn translate_command(
+        &self,
+        command: &Command<'_>,
+        db: Db,
+        at: Offset,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), TranslateError> {
+        let across_filter_error = || TranslateError::AcrossTheFilter {
+            command: display_name(command.name()),
+            at,
+        };
+        if command.is("SWAPDB") {
+            let (first, other) = (parse_db(command, 1, at)?, parse_db(command, 2, at)?);
+            match (self.filter.has_db(first), self.filter.has_db(other)) {
+                (true, true) => self.swap(command, db, first, other, out),
+                (false, false) => {}
+                _ => return Err(across_filter_error()),
+            }
+            return Ok(());
+        }
+        if command.is("FLUSHALL") && !self.filter.dbs.is_empty() {
+            let mut args = command.args.clone();
+            args[0] = b"FLUSHDB";
+            let flushes = self.filter.dbs.iter().map(|db| effect(&args, *db));
+            out.extend(flushes);
+            return Ok(());
+        }
+        // Function libraries belong to no database, so the database filter does not apply to them.
+        let source_included = command.is("FUNCTION") || command.is("FLUSHALL") || self.filter.has_db(db);
+        let destination_included =
+            destination_db(command, at)?.map_or(source_included, |to| self.filter.has_db(to));
+        if !source_included && !destination_included {
+            return Ok(());
+        }
+        let narrowed = self.narrowed(command, at)?;
+        let args: Cow<'_, [&[u8]]> = match &narrowed {
+            Narrowed::Whole => Cow::Borrowed(&command.args),
+            Narrowed::Replacement(args) => Cow::Owned(args.iter().map(AsRef::as_ref).collect()),
+            Narrowed::Nothing => return Ok(()),
+        };
+        if source_included != destination_included {
+            return Err(across_filter_error());
+        }
+        if args[1..].contains(&self.position_key.as_bytes()) {
+            return Err(TranslateError::NamesThePosition {
+                command: display_name(command.name()),
+                at,
+                key: self.position_key.clone(),
+            });
+        }
+        if let Some(hash) = RestoredHash::from_restore_args(&args, db) {
+            return self.split_hash(&hash, at, out);
+        }
+        let changed = deferred(&args).map_err(|e| TranslateError::expiry(command.name(), at, e))?;
+        out.push(match (changed, as_client_command(&args)) {
+            (Some(args), _) => effect(&args.iter().map(AsRef::as_ref).collect::<Vec<_>>(), db),
+            (None, Some(args)) => effect(&args, db),
+            (None, None) if narrowed == Narrowed::Whole => Effect {
+                name: display_name(command.name()),
+                db,
+                bytes: Bytes::copy_from_slice(command.raw),
+            },
+            (None, None) => effect(&args, db),
+        });
+        Ok(())
+    }
+
+    /// Adds the commands that create a restored hash field by field. The fields' expiry times can't be deferred inside the serialized
+    /// value.
+    fn split_hash(
+        &self,
+        hash: &RestoredHash<'_>,
+        at: Offset,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), TranslateError> {
+        let unreadable = || TranslateError::Unreadable {
+            command: "RESTORE".to_owned(),
+            at,
+        };
+        // The master accepted the RESTORE, so the key was either absent or replaced.
+        out.push(effect(&[b"DEL", hash.key], hash.db));
+        let (mut reader, mut result) = (RdbReader::new(), Err(BaseError::Translate(unreadable())));
+        let read = reader.feed_items(&hash.single_key_rdb_file(), |item| {
+            if let Item::Key(key) = item {
+                result = self.add_hash(&key, at, &mut *out);
+            }
+        });
+        match (read, result) {
+            (Ok(()), Ok(())) => Ok(()),
+            (Ok(()), Err(BaseError::Translate(error))) => Err(error),
+            _ => Err(unreadable()),
+        }
+    }
+
+    /// Returns `command` without the keys that the filter excludes.
+    fn narrowed<'a>(&self, command: &Command<'a>, at: Offset) -> Result<Narrowed<'a>, TranslateError> {
+        if self.filter.prefixes.is_empty() {
+            return Ok(Narrowed::Whole);
+        }
+        let name = || display_name(command.name());
+        let keys = self.keys.keys_of(&command.args);
+        let keys = keys.ok_or_else(|| TranslateError::UnknownKeys { command: name(), at })?;
+        let narrowed = narrowed(&command.args, &keys, |key| self.filter.has_key(key));
+        narrowed.map_err(|_| TranslateError::DependsOnWhatIsOut { command: name(), at })
+    }
+
+    fn swap(&self, command: &Command<'_>, db: Db, first: Db, other: Db, out: &mut Vec<Effect>) {
+        out.push(effect(&command.args, db));
+        let carried_to = match (first, other) {
+            (POSITION_DB, POSITION_DB) => None,
+            (POSITION_DB, other) => Some(other),
+            (first, POSITION_DB) => Some(first),
+            _ => None,
+        };
+        if let Some(to) = carried_to {
+            out.push(effect(&[b"DEL", self.position_key.as_bytes()], to));
+        }
+    }
+}
+
+/// Encodes the command `args` as an effect in `db`.
+pub(crate) fn effect(args: &[&[u8]], db: Db) -> Effect {
+    let mut out = BytesMut::new();
+    encode_command(args, &mut out);
+    Effect {
+        name: display_name(args.first().copied().unwrap_or_default()),
+        db,
+        bytes: out.freeze(),
+    }
+}
+
+fn parse_db(command: &Command<'_>, index: usize, at: Offset) -> Result<Db, TranslateError> {
+    let text = command.args.get(index).and_then(|a| std::str::from_utf8(a).ok());
+    text.and_then(|t| t.parse().ok().map(Db::new))
+        .ok_or_else(|| TranslateError::Unreadable {
+            command: display_name(command.name()),
+            at,
+        })
+}
+
+/// Returns the destination database of `MOVE key db` or `COPY source destination … DB db …`.
+fn destination_db(command: &Command<'_>, at: Offset) -> Result<Option<Db>, TranslateError> {
+    if command.is("MOVE") {
+        return parse_db(command, 2, at).map(Some);
+    }
+    if command.is("COPY") {
+        let option = command
+            .args
+            .iter()
+            .skip(3)
+            .position(|a| a.eq_ignore_ascii_case(b"DB"));
+        return option.map(|n| parse_db(command, n + 4, at)).transpose();
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::position::Place;
+    use super::*;
+    use crate::client_mode::transactions::{Transaction, TransactionSplitter};
+    use redoubt_types::{Chain, WallTime};
+
+    const KEY: &str = "redoubt:position";
+
+    /// Translates `stream`, and returns each effect as `db command`.
+    fn translate_stream(filter: Filter, stream: &[&str]) -> Result<Vec<String>, TranslateError> {
+        let mut bytes = BytesMut::new();
+        for command in stream {
+            let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            encode_command(&args, &mut bytes);
+        }
+        let bytes = bytes.freeze();
+        let mut splitter = TransactionSplitter::new(Place::beginning());
+        splitter
+            .push(
+                Offset::ZERO,
+                &bytes,
+                Chain::EMPTY.extend(&bytes),
+                WallTime::default(),
+            )
+            .unwrap();
+        let translator = Translator {
+            position_key: KEY.to_owned(),
+            filter,
+            keys: Arc::new(super::super::keys::tests::keys()),
+        };
+        let mut all = Vec::new();
+        while let Some(transaction) = splitter.next() {
+            for effect in translator.translate_transaction(transaction)? {
+                let command = commands(&effect.bytes).next().unwrap().unwrap();
+                let words: Vec<_> = command
+                    .args
+                    .iter()
+                    .map(|a| String::from_utf8_lossy(a).into_owned())
+                    .collect();
+                all.push(format!("{} {}", effect.db, words.join(" ")));
+            }
+            splitter.pop();
+        }
+        Ok(all)
+    }
+
+    fn only(dbs: &[u32]) -> Filter {
+        Filter {
+            dbs: dbs.iter().copied().map(Db::new).collect(),
+            ..Filter::default()
+        }
+    }
+
+    #[test]
+    fn select_is_tracked_and_commands_without_effect_are_dropped() {
+        let stream = [
+            "PING",
+            "SELECT 2",
+            "SET k v",
+            "REPLCONF GETACK *",
+            "PUBLISH c m",
+            "SPUBLISH c m",
+        ];
+        assert_eq!(
+            translate_stream(Filter::default(), &stream).unwrap(),
+            ["2 SET k v"]
+        );
+        let stream = [
+            "SET a 1", "MULTI", "INCR a", "SELECT 3", "INCR b", "EXEC", "INCR c",
+        ];
+        let all = ["0 SET a 1", "0 INCR a", "3 INCR b", "3 INCR c"];
+        assert_eq!(translate_stream(Filter::default(), &stream).unwrap(), all);
+        let publish = Filter {
+            publish: true,
+            ..Filter::default()
+        };
+        assert_eq!(
+            translate_stream(publish, &["PUBLISH c m"]).unwrap(),
+            ["0 PUBLISH c m"]
+        );
+    }
+
+    #[test]
+    fn a_copy_of_the_position_that_swapdb_carries_away_is_removed() {
+        let all = translate_stream(
+            Filter::default(),
+            &["SWAPDB 0 3", "SWAPDB 4 0", "SWAPDB 1 2", "SWAPDB 0 0"],
+        )
+        .unwrap();
+        let expected = [
+            "0 SWAPDB 0 3",
+            "3 DEL redoubt:position",
+            "0 SWAPDB 4 0",
+            "4 DEL redoubt:position",
+            "0 SWAPDB 1 2",
+            "0 SWAPDB 0 0",
+        ];
+        assert_eq!(all, expected);
+    }
+
+    #[test]
+    fn a_command_that_names_the_position_key_is_refused() {
+        for command in [
+            "SET redoubt:position 1",
+            "RENAME a redoubt:position",
+            "DEL a redoubt:position",
+            "MOVE redoubt:position 1",
+        ] {
+            let refused = translate_stream(Filter::default(), &["SET a 1", command]);
+            assert!(
+                matches!(refused, Err(TranslateError::NamesThePosition { .. })),
+                "{command}: {refused:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_filter_excludes_databases() {
+        let stream = [
+            "SET a 1",
+            "SELECT 1",
+            "SET b 1",
+            "COPY b c",
+            "SELECT 0",
+            "FLUSHALL ASYNC",
+            "FUNCTION FLUSH",
+            "SWAPDB 0 2",
+        ];
+        let all = translate_stream(only(&[1, 3]), &stream).unwrap();
+        let expected = [
+            "1 SET b 1",
+            "1 COPY b c",
+            "1 FLUSHDB ASYNC",
+            "3 FLUSHDB ASYNC",
+            "0 FUNCTION FLUSH",
+        ];
+        assert_eq!(all, expected);
+        for command in ["MOVE a 1", "COPY a b DB 3", "SWAPDB 0 1", "copy a b replace db 1"] {
+            let refused = translate_stream(only(&[1, 3]), &[command]);
+            assert!(
+                matches!(refused, Err(TranslateError::AcrossTheFilter { .. })),
+                "{command}: {refused:?}"
+            );
+        }
+        assert_eq!(
+            translate_stream(only(&[1, 3]), &["SELECT 1", "MOVE a 3"]).unwrap(),
+            ["1 MOVE a 3"]
+        );
+    }
+
+    #[test]
+    fn the_filter_excludes_keys() {
+        let filter = Filter {
+            dbs: [Db::new(0)].into(),
+            prefixes: [b"in".to_vec()].into(),
+            ..Filter::default()
+        };
+        let stream = [
+            "SET in1 v PXAT 7",
+            "SET redoubt:position v",
+            "DEL in1 out",
+            "COPY out other DB 3",
+            "FLUSHALL",
+            "SWAPDB 0 0",
+        ];
+        let all = translate_stream(filter.clone(), &stream).unwrap();
+        let expected = [
+            "0 SET in1 v PXAT 35000000000007",
+            "0 DEL in1",
+            "0 FLUSHDB",
+            "0 SWAPDB 0 0",
+        ];
+        assert_eq!(all, expected);
+        let refused = translate_stream(filter.clone(), &["RENAME out in1"]);
+        assert!(
+            matches!(refused, Err(TranslateError::DependsOnWhatIsOut { .. })),
+            "{refused:?}"
+        );
+        let refused = translate_stream(filter, &["NEW.COMMAND in1"]);
+        assert!(
+            matches!(refused, Err(TranslateError::UnknownKeys { .. })),
+            "{refused:?}"
+        );
+    }
+
+    #[test]
+    fn h20_a_restored_hash_whose_fields_expire_is_given_field_by_field() {
+        // The format of Redis 7.4: the earliest expiry time, then for each field its distance from that time plus one, or 0 for no expiry.
+        let dump = b"\x18\xe8\x03\0\0\0\0\0\0\x02\x01\x01a\x011\0\x01b\x012\x0c\0checksum";
+        let transaction = |args: &[&[u8]]| {
+            let mut bytes = BytesMut::new();
+            encode_command(args, &mut bytes);
+            Transaction {
+                bytes: bytes.freeze(),
+                db: Db::new(300),
+                end: Place::beginning(),
+                captured: WallTime::default(),
+            }
+        };
+        let translator = Translator {
+            position_key: KEY.to_owned(),
+            filter: Filter::default(),
+            keys: Arc::default(),
+        };
+        let restore: [&[u8]; 6] = [b"RESTORE", b"h", b"7", dump, b"ABSTTL", b"REPLACE"];
+        let effects = translator.translate_transaction(&transaction(&restore)).unwrap();
+        let words = |effect: &Effect| {
+            let command = commands(&effect.bytes).next().unwrap().unwrap();
+            String::from_utf8(command.args.join(&b' ')).unwrap()
+        };
+        assert_eq!(
+            effects.iter().map(words).collect::<Vec<_>>(),
+            [
+                "DEL h",
+                "HSET h a 1 b 2",
+                "HPEXPIREAT h 35000000001000 FIELDS 1 a",
+                "PEXPIREAT h 35000000000007"
+            ]
+        );
+        assert!(effects.iter().all(|effect| effect.db == Db::new(300)));
+        let refused = translator.translate_transaction(&transaction(&restore[..4]));
+        assert!(
+            matches!(refused, Err(TranslateError::Expiry { .. })),
+            "{refused:?}"
+        );
+        let cut: [&[u8]; 4] = [b"RESTORE", b"h", b"0", &dump[..16]];
+        let refused = translator.translate_transaction(&transaction(&cut));
+        assert!(
+            matches!(refused, Err(TranslateError::Unreadable { .. })),
+            "{refused:?}"
+        );
+    }
+
+    #[test]
+    fn the_filter_excludes_commands() {
+        let filter = Filter {
+            commands: [b"flushall".to_vec()].into(),
+            ..Filter::default()
+        };
+        assert_eq!(
+            translate_stream(filter, &["FlushAll", "DEL a"]).unwrap(),
+            ["0 DEL a"]
+        );
+    }
+}

@@ -1,0 +1,206 @@
+//! Runs one compaction, from the start of the scratch server to the commit of the new base.
+
+use super::candidates::Candidate;
+use super::live_replica::{LiveDataset, LiveError};
+use crate::config::{COMMIT_DEADLINE, COMPACTION_CONFIRM_DEADLINE, CompactionConfig};
+use crate::master::Shared;
+use crate::scratch::{RdbContent, Scratch, ScratchError, difference, remove_orphans, uncompared_warning};
+use crate::source::{StreamPosition, position_at};
+use redoubt_client::{ClientError, NoMajority, WriterError};
+use redoubt_env::planted;
+use redoubt_rdb::Summary;
+use redoubt_types::{Base, BaseName, Offset, ReplId};
+
+/// Why a compaction failed. The old base and all editlogs are unchanged.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CompactionError {
+    #[error("the journal's tail can't be confirmed: {0}")]
+    Journal(#[from] ClientError),
+    #[error("the scratch server: {0}")]
+    Scratch(#[from] ScratchError),
+    #[error("the scratch server is not one to fold with: {0}; see --redis-server")]
+    Unfit(String),
+    #[error("TLS towards replicas can't be used: {0}")]
+    Tls(std::io::Error),
+    #[error("no live replica to compare a base with, and no master that this replay can reach")]
+    NoReplica,
+    #[error("{server} can't be compared with: {source}")]
+    Live { server: String, source: LiveError },
+    #[error("{0} requires a password, and gets it only after it has sent it: set its masterauth")]
+    Untrusted(String),
+    #[error("{0} requires TLS: set the replay's --tls-client-ca")]
+    NeedsTls(String),
+    #[error("{server} is at {at} of {replid}, which is not of the journal's lineage, or not committed")]
+    Lineage {
+        server: String,
+        at: Offset,
+        replid: ReplId,
+    },
+    #[error("{server} stands at {at}, no further than the base")]
+    NothingNew { server: String, at: Offset },
+    #[error("{server} differs from the journal at {at}: {detail}; {outcome}")]
+    Differs {
+        server: String,
+        at: Offset,
+        detail: String,
+        outcome: &'static str,
+    },
+    #[error(
+        "{server} ({theirs}) differs from a scratch server ({ours}) at {at}: {detail}; they are different servers, so \
+         nobody is blamed"
+    )]
+    DifferentServers {
+        server: String,
+        at: Offset,
+        detail: String,
+        ours: String,
+        theirs: String,
+    },
+    #[error(transparent)]
+    NoMajority(#[from] NoMajority),
+    #[error("it can't be made the journal's base: {0}")]
+    Commit(WriterError),
+}
+
+/// A compaction in progress.
+pub(super) struct Compaction<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) config: &'a CompactionConfig,
+    /// Receives the progress messages.
+    pub(super) progress: &'a (dyn Fn(String) + Send + Sync),
+}
+
+impl Compaction<'_> {
+    /// Builds a new base, uploads it and commits it.
+    ///
+    /// # Errors
+    /// When a step fails, or the base differs from the live server's data.
+    pub(super) async fn run(self) -> Result<Base, CompactionError> {
+        let Compaction { shared, config, .. } = self;
+        remove_orphans(&shared.env, &config.scratch.dir);
+        self.report_progress("starting a scratch server");
+        let journal = shared.client.describe(COMPACTION_CONFIRM_DEADLINE).await?;
+        let mut scratch = Scratch::start(&shared.env, &config.scratch, &journal).await?;
+        let (server, live, at) = self
+            .read_live_server(&journal, scratch.announced_version())
+            .await?;
+        // Read the master's uncommitted bytes now. Its backlog may have dropped them by the time the base is saved.
+        let uncommitted = match at < live.at {
+            true => Some(
+                self.read_master_stream(&server, (live.replid, at..live.at))
+                    .await?,
+            ),
+            false => None,
+        };
+        let from = StreamPosition::at_base(journal.base.as_ref());
+        let position = position_at(&shared.env, &shared.client, from, at);
+        let saved = scratch.save_at(&shared.client, journal.base.clone(), at, position, self.progress);
+        let (replid, position) = saved.await?;
+        let mut content_ahead = None;
+        if let Some(stream) = uncommitted {
+            self.report_progress(
+                "the scratch server gets the master's uncommitted writes, only to be compared",
+            );
+            content_ahead = Some(scratch.content_ahead(&stream, replid, at..live.at).await?);
+        }
+        let content = scratch.finish(replid, &position, self.progress).await?;
+        if !is_readable_by(&content.summary, &live.content.summary) {
+            let format_version = |s: &Summary| format!("{} {}", s.magic, s.version);
+            return Err(CompactionError::Unfit(format!(
+                "it writes RDBs of version {}, and {server} one of {}, so it may not read them",
+                format_version(&content.summary),
+                format_version(&live.content.summary)
+            )));
+        }
+        self.compare(&server, content_ahead.as_ref().unwrap_or(&content), &live)?;
+        let base = manifest(&content, &live, &position);
+        let previous = journal.base.as_ref().map(|b| b.name);
+        let rate = config.bytes_per_second_max;
+        let rdb = scratch.rdb();
+        let upload = shared
+            .client
+            .upload_base(&base, &rdb, rate, |text| self.report_progress(&text));
+        upload.await?;
+        self.report_progress("making it the journal's base");
+        let committed = shared.client.commit_base(&base, previous, COMMIT_DEADLINE).await;
+        committed.map_err(CompactionError::Commit)?;
+        Ok(base)
+    }
+
+    pub(super) fn report_progress(&self, text: &str) {
+        (self.progress)(text.to_owned());
+    }
+
+    /// Checks that the scratch server and the live server hold the same data.
+    fn compare(
+        &self,
+        server: &Candidate,
+        content: &RdbContent,
+        live: &LiveDataset,
+    ) -> Result<(), CompactionError> {
+        // This planted bug compares the RDB with itself, so a base that does not match the editlogs would pass (H19).
+        let theirs = if planted::on("h19_compared_with_itself") {
+            content
+        } else {
+            &live.content
+        };
+        let Some(detail) = difference(content, theirs) else {
+            if let Some(detail) = uncompared_warning(&content.summary, &theirs.summary) {
+                tracing::warn!(%server, "{detail}");
+            }
+            return Ok(());
+        };
+        let (links, server, at) = (&server.links, server.to_string(), live.at);
+        let name = |s: &Summary| s.server.clone().unwrap_or_else(|| "an unknown server".to_owned());
+        let (ours, theirs) = (name(&content.summary), name(&theirs.summary));
+        if ours != theirs {
+            return Err(CompactionError::DifferentServers {
+                server,
+                at,
+                detail,
+                ours,
+                theirs,
+            });
+        }
+        links
+            .iter()
+            .for_each(|address| self.shared.mark_differing(address));
+        let outcome = match links.is_empty() {
+            false => "it is sent away and gets a full sync",
+            true => "it keeps its data, and the journal keeps its base",
+        };
+        Err(CompactionError::Differs {
+            server,
+            at,
+            detail,
+            outcome,
+        })
+    }
+}
+
+/// Whether the server that wrote `theirs` can read `ours` (H24).
+fn is_readable_by(ours: &Summary, theirs: &Summary) -> bool {
+    ours.magic == theirs.magic && ours.version <= theirs.version
+}
+
+fn manifest(content: &RdbContent, live: &LiveDataset, position: &StreamPosition) -> Base {
+    let RdbContent {
+        summary, checksum, ..
+    } = content;
+    Base {
+        name: BaseName {
+            at: position.at,
+            checksum: *checksum,
+        },
+        replid: live.replid,
+        chain: position.chain,
+        groups: position.transactions,
+        db: position.db,
+        captured: position.captured,
+        bytes: summary.bytes,
+        rdb_version: summary.version,
+        server: summary.server.clone().unwrap_or_default(),
+        keys: summary.keys,
+        digest: u128::from_be_bytes(summary.digest.to_bytes()),
+    }
+}

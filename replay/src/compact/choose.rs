@@ -1,0 +1,193 @@
+//! Finds a live server whose dataset is at a committed offset after the base.
+
+use super::build::{Compaction, CompactionError};
+use super::candidates::{Candidate, KnownServers};
+use super::live_replica::{self, LiveDataset};
+use crate::config::{COMMIT_POLL_EVERY, COMPACTION_CONFIRM_DEADLINE, LIVE_REPLICA_WAIT, MASTER_COMMIT_WAIT};
+use crate::master::Shared;
+use bytes::Bytes;
+use redoubt_client::Description;
+use redoubt_env::Env;
+use redoubt_env::net::tls::TlsNet;
+use redoubt_resp::psync::Auth;
+use redoubt_types::{Offset, ReplId};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// If `error` is a refused login, adds a hint that names the setting to change.
+fn with_login_hint(error: live_replica::LiveError) -> live_replica::LiveError {
+    let live_replica::LiveError::Refused(why) = &error else {
+        return error;
+    };
+    let hint = match why.split(' ').next() {
+        Some("NOAUTH") => "give the replay the server's password with replica-password-file",
+        Some("WRONGPASS") => "correct the replay's replica-user or replica-password-file",
+        Some("NOPERM") => "allow PING, REPLCONF and PSYNC for the replay's replica-user",
+        _ if why.contains("without any password configured") => "remove the replay's replica-password-file",
+        _ => return error,
+    };
+    live_replica::LiveError::Refused(format!("{why} ({hint})"))
+}
+
+/// Returns the servers that the replay knows now.
+pub(super) fn servers(shared: &Shared) -> KnownServers<'_> {
+    KnownServers {
+        network: &shared.network,
+        own_replicas: shared.registry().followers(),
+        upstreams: shared.upstreams(),
+    }
+}
+
+impl Compaction<'_> {
+    /// Reads the first candidate that can be compared with a new base. Also returns the offset for that base.
+    pub(super) async fn read_live_server(
+        &self,
+        journal: &Description,
+        version: Option<String>,
+    ) -> Result<(Candidate, LiveDataset, Offset), CompactionError> {
+        let mut last_error = CompactionError::NoReplica;
+        for server in self.wait_for_candidates().await {
+            self.report_progress(&format!("reading what {server} holds"));
+            match self.read(&server, journal, version.clone()).await {
+                Ok((live, committed)) => return Ok((server, live, committed)),
+                Err(error @ CompactionError::Journal(_)) => return Err(error),
+                Err(error) => {
+                    tracing::warn!("{error}");
+                    last_error = error;
+                }
+            }
+        }
+        Err(last_error)
+    }
+
+    /// Returns the candidates, and waits briefly if no replica is online. A replica that has just loaded its base counts only after its
+    /// first acknowledgement and its replay's next report.
+    async fn wait_for_candidates(&self) -> Vec<Candidate> {
+        let env = &self.shared.env;
+        let until = env.now().plus(LIVE_REPLICA_WAIT);
+        loop {
+            let servers = servers(self.shared);
+            let has_own_replica = servers.own_replicas.iter().any(|replica| replica.is_online);
+            let others = if has_own_replica {
+                Vec::new()
+            } else {
+                self.other_replicas(&servers).await
+            };
+            if has_own_replica || !others.is_empty() || servers.has_only_master() || env.now() >= until {
+                return servers.candidates(&others);
+            }
+            self.report_progress("waiting for a live replica");
+            env.sleep(LIVE_REPLICA_WAIT / 16).await;
+        }
+    }
+
+    /// Returns the online replicas that other replays feed.
+    async fn other_replicas(&self, servers: &KnownServers<'_>) -> Vec<String> {
+        let nodes = self.shared.client.status().await;
+        let reports = nodes.into_iter().filter_map(|(_, status)| status.ok());
+        let mut others: Vec<String> = reports
+            .flat_map(|status| status.replicas)
+            .filter(|(_, report, _)| report.state == "online")
+            .map(|(_, report, _)| report.address)
+            .filter(|address| servers.own_replicas.iter().all(|own| own.address != *address))
+            .collect();
+        others.sort();
+        others.dedup();
+        others
+    }
+
+    async fn read(
+        &self,
+        server: &Candidate,
+        journal: &Description,
+        version: Option<String>,
+    ) -> Result<(LiveDataset, Offset), CompactionError> {
+        let auth = self.auth_for(server);
+        let is_withheld = auth.is_none() && self.config.auth.is_some();
+        let read = live_replica::read(&self.env_towards(server)?, &server.address, auth, version).await;
+        let live = read.map_err(|source| match source {
+            live_replica::LiveError::Refused(why) if is_withheld && why.starts_with("NOAUTH") => {
+                CompactionError::Untrusted(server.to_string())
+            }
+            source => CompactionError::Live {
+                server: server.to_string(),
+                source: with_login_hint(source),
+            },
+        })?;
+        let committed = self.wait_until_committed(server, &live).await?;
+        if committed <= journal.base.as_ref().map_or(Offset::ZERO, |base| base.at()) {
+            return Err(CompactionError::NothingNew {
+                server: server.to_string(),
+                at: committed,
+            });
+        }
+        Ok((live, committed))
+    }
+
+    /// Reads a part of the master's stream.
+    pub(super) async fn read_master_stream(
+        &self,
+        master: &Candidate,
+        part: (ReplId, Range<Offset>),
+    ) -> Result<Bytes, CompactionError> {
+        let env = self.env_towards(master)?;
+        let read = live_replica::stream(&env, &master.address, self.auth_for(master), part).await;
+        read.map_err(|source| CompactionError::Live {
+            server: master.to_string(),
+            source: with_login_hint(source),
+        })
+    }
+
+    fn auth_for(&self, server: &Candidate) -> Option<Auth> {
+        self.config.auth.clone().filter(|_| server.is_trusted)
+    }
+
+    /// Returns an environment whose network reaches `server`, with TLS if needed.
+    fn env_towards(&self, server: &Candidate) -> Result<Env, CompactionError> {
+        let env = self.shared.env.clone();
+        match (self.config.tls.clone(), server.is_tls) {
+            (None, Some(true)) => Err(CompactionError::NeedsTls(server.to_string())),
+            (None, _) | (_, Some(false)) => Ok(env),
+            (Some(files), _) => {
+                let net = TlsNet::new(env.net().clone(), env.files().clone(), files, None);
+                Ok(env.with_net(Arc::new(net.map_err(CompactionError::Tls)?)))
+            }
+        }
+    }
+
+    /// Waits until the server's offset is committed, and returns that offset. If the server is a master that stays ahead of the journal,
+    /// returns the journal's tail instead, because a base may hold only committed writes (H19).
+    async fn wait_until_committed(
+        &self,
+        server: &Candidate,
+        live: &LiveDataset,
+    ) -> Result<Offset, CompactionError> {
+        let env = &self.shared.env;
+        let wait = if server.is_master {
+            MASTER_COMMIT_WAIT
+        } else {
+            COMPACTION_CONFIRM_DEADLINE
+        };
+        let until = env.now().plus(wait);
+        loop {
+            let journal = self.shared.client.describe(COMPACTION_CONFIRM_DEADLINE).await?;
+            let end = journal.lineage.end_of(&live.replid, journal.position.tail);
+            if end.is_some_and(|end| live.at <= end) {
+                return Ok(live.at);
+            }
+            let (is_current, is_late) = (journal.lineage.last().replid == live.replid, env.now() >= until);
+            if is_current && is_late && server.is_master {
+                return Ok(journal.position.tail);
+            }
+            if !is_current || is_late {
+                return Err(CompactionError::Lineage {
+                    server: server.to_string(),
+                    at: live.at,
+                    replid: live.replid,
+                });
+            }
+            self.report_progress(&format!("waiting until offset {} is committed", live.at));
+            env.sleep(COMMIT_POLL_EVERY).await;
+        }
+    }
+}

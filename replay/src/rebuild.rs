@@ -1,0 +1,163 @@
+//! Makes an empty server equal to the journal at its tail or at an earlier moment, and then detaches the server.
+//!
+//! It uses only a replica link (H20). The server replicates from a private master, which serves the journal up to the chosen offset and
+//! then idles. The tail here is the quorum-confirmed tail at the start of the rebuild. Once the server has reached the offset, it gets
+//! `REPLICAOF NO ONE`. It also gets that command after any failure that follows the first REPLICAOF, and the error says whether that
+//! worked.
+
+mod checks;
+
+pub use checks::Unfit;
+
+use crate::error::Error;
+use crate::feed::{Feed, Progress};
+use crate::restore::point::{MomentError, resolve};
+use crate::server::{ServerConnection, ServerError};
+use crate::source::Moment;
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_types::{Offset, ReplId, WallTime};
+
+/// A rebuild that succeeded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RebuildReport {
+    /// The offset up to which the server equals the journal.
+    pub at: Offset,
+    /// The latest capture time of any transaction before `at`; `None` at the tail.
+    pub captured: Option<WallTime>,
+    /// The replid that the server was fed under. On the server, this replid ends at `at`.
+    pub replid: ReplId,
+    /// The number of keys in all databases after the server was detached. Keys whose time to live has passed may already be gone.
+    pub keys: u64,
+}
+
+/// Why a rebuild failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RebuildError {
+    /// The server is not a valid target. It is unchanged.
+    #[error("{target} was left as it was: {why}")]
+    Unfit {
+        /// The server's `host:port`.
+        target: String,
+        /// The reason.
+        why: Unfit,
+    },
+    /// The server does not reply, or not like a redis-server. It is unchanged.
+    #[error("{target} was left as it was: {why}")]
+    Unreachable {
+        /// The server's `host:port`.
+        target: String,
+        /// What happened.
+        why: String,
+    },
+    /// The moment does not exist, or the journal is unavailable. The server is unchanged.
+    #[error(transparent)]
+    Moment(#[from] MomentError),
+    /// No address can be bound to feed the server. It is unchanged.
+    #[error(transparent)]
+    Listen(#[from] Error),
+    /// The rebuild failed midway. The server is not equal to the journal and MUST not be used as if it were.
+    #[error("{target} is NOT equal to the journal: {why}; {left}")]
+    Midway {
+        /// The server's `host:port`.
+        target: String,
+        /// What happened.
+        why: String,
+        /// The state in which the server was left.
+        left: String,
+    },
+}
+
+/// Rebuilds the journal as of `moment` into the server at `into` (`host:port`), and reports its progress a few times a second.
+///
+/// The server must need no password, run version 7.0 or later, be a master without replicas, and hold no keys and no functions (H22). It
+/// must be able to connect back to the address from which this machine reaches it. Its `masterauth` is replaced during the rebuild.
+///
+/// Not cancel-safe: if the future is dropped midway, the server remains a replica of a master that is gone.
+///
+/// # Errors
+/// When the server is unfit or unreachable, the moment can't be resolved, or feeding fails. All errors except `Midway` leave the server
+/// unchanged.
+pub async fn rebuild(
+    env: Env,
+    client: Client,
+    into: &str,
+    moment: Moment,
+    mut progress: impl FnMut(Progress) + Send,
+) -> Result<RebuildReport, RebuildError> {
+    let unreachable = |e: ServerError| RebuildError::Unreachable {
+        target: into.to_owned(),
+        why: e.to_string(),
+    };
+    let mut target = ServerConnection::connect(&env, into).await.map_err(unreachable)?;
+    check_target(&mut target, into).await?;
+    // Resolve the moment first, so that the server stays untouched if the journal has no quorum.
+    let place = resolve(&env, &client, moment).await?;
+    let goal = place.position.at;
+    let local_host = target.local_address().await.map_err(unreachable)?;
+    // Set the password to its current value. This changes nothing, and shows whether the server allows CONFIG.
+    let original_password = match target.master_password().await {
+        Ok(original) if target.set_master_password(&original).await.is_ok() => Some(original),
+        _ => {
+            tracing::warn!("{into} refuses CONFIG, so the port that feeds it requires no password");
+            None
+        }
+    };
+    let password = original_password.as_ref().map(|_| Feed::new_password(&env));
+    let feed = Feed::listen(&env, client, &local_host, password.clone(), place.base, goal).await?;
+    // Check again. A client may have written to the server while we waited for the quorum, and would lose its data.
+    check_target(&mut target, into).await?;
+
+    let fed = async {
+        if let Some(password) = &password {
+            target.set_master_password(password).await?;
+        }
+        let replid = feed.drive_to_goal(&mut target, &mut progress).await?;
+        target.detach(original_password.as_deref()).await?;
+        let state = target.state().await?;
+        if !checks::is_detached_at(&state.replication, replid, goal) {
+            let why = format!("it was let go at {goal} but then said {:?}", state.replication);
+            return Err(ServerError::Unexpected(why));
+        }
+        Ok(RebuildReport {
+            at: goal,
+            captured: place.captured,
+            replid,
+            keys: state.keys,
+        })
+    };
+    match fed.await {
+        Ok(report) => Ok(report),
+        Err(why) => {
+            let left = match ServerConnection::reconnect_and_detach(&env, into, original_password.as_deref())
+                .await
+            {
+                Ok(()) => "it was told REPLICAOF NO ONE".to_owned(),
+                Err(e) => format!(
+                    "it may still be a replica of {}:{}, which is gone ({e})",
+                    feed.host, feed.port
+                ),
+            };
+            Err(RebuildError::Midway {
+                target: into.to_owned(),
+                why: why.to_string(),
+                left,
+            })
+        }
+    }
+}
+
+/// Checks that the server is a valid target.
+async fn check_target(target: &mut ServerConnection, into: &str) -> Result<(), RebuildError> {
+    let state = target.state().await;
+    let state = state.map_err(|e| RebuildError::Unreachable {
+        target: into.to_owned(),
+        why: e.to_string(),
+    })?;
+    checks::check_target(&state.server, &state.replication, state.keys, state.functions).map_err(|why| {
+        RebuildError::Unfit {
+            target: into.to_owned(),
+            why,
+        }
+    })
+}

@@ -1,0 +1,473 @@
+//! Runs a scratch server: a temporary stock server that is fed the journal up to one offset and then writes its RDB.
+//!
+//! The server listens only on a socket in its own directory, which only this process's user may enter. A directory is in use as long as its
+//! lock is held. If a replay is killed, the next replay removes its leftover server and directory ([`remove_orphans`]).
+
+mod ahead;
+mod content;
+
+pub(crate) use content::{RdbContent, difference, uncompared_warning};
+
+use crate::config::ScratchConfig;
+use crate::config::{SCRATCH_POLL_EVERY, SCRATCH_SAVE_DEADLINE, SCRATCH_START_DEADLINE};
+use crate::error::Error;
+use crate::feed::{Feed, Progress};
+use crate::server::{ServerConnection, ServerError};
+use crate::source::{HistoryError, StreamPosition};
+use content::ContentError;
+use redoubt_client::{Client, Description};
+use redoubt_env::Env;
+use redoubt_env::files::{DirLock, Files};
+use redoubt_env::net::UNIX;
+use redoubt_rdb::{RdbError, Summary, reads_files_of};
+use redoubt_resp::compatibility::ServerCapabilities;
+use redoubt_resp::info::{Flavor, ServerInfo};
+use redoubt_types::{Base, Offset, ReplId};
+use rustix::process::{Pid, Signal, kill_process};
+use std::future::Future;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use tokio::process::{Child, Command};
+
+/// The prefix of a scratch directory's name.
+const PREFIX: &str = "redoubt-scratch-";
+/// The server's RDB, in its directory.
+const RDB: &str = "dump.rdb";
+/// The server's socket, in its directory.
+const SOCKET: &str = "socket";
+/// The server's log, in its directory.
+const LOG: &str = "server.log";
+/// The number of attempts to remove the directory of a server that is exiting.
+const REMOVALS_MAX: u32 = 50;
+/// The number of databases if the master's number is unknown. It is high, because a failed SELECT in the stream is silent (H17).
+const DATABASES: u64 = 1024;
+
+/// Why a scratch server failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScratchError {
+    #[error("its directory can't be made below {dir}: {source}")]
+    Directory { dir: PathBuf, source: io::Error },
+    #[error("{program} can't be started: {source}")]
+    Start { program: PathBuf, source: io::Error },
+    #[error("{program} ended at once{}", log_suffix(.log))]
+    Ended { program: PathBuf, log: String },
+    #[error("it can't be fed: {0}")]
+    Listen(#[from] Error),
+    #[error("{0}")]
+    Server(#[from] ServerError),
+    #[error("it is not one for this journal: {0}; see --redis-server")]
+    Unfit(String),
+    #[error("{program} can't be folded with: {source}")]
+    Unreadable { program: PathBuf, source: RdbError },
+    #[error("{0} commands of the journal failed on it: does it lack a module or databases?")]
+    Skipped(u64),
+    #[error("{0}")]
+    History(#[from] HistoryError),
+    #[error("it can't be fed the master's uncommitted writes: {0}")]
+    Ahead(io::Error),
+    #[error("its RDB: {0}")]
+    Content(#[from] ContentError),
+    #[error("its RDB is not what was fed: {0}")]
+    Rdb(String),
+}
+
+fn log_suffix(log: &str) -> String {
+    if log.is_empty() {
+        String::new()
+    } else {
+        format!(": {log}")
+    }
+}
+
+/// Returns the version and capabilities of the server that last wrote `journal`.
+fn writer_of(journal: &Description) -> Option<ServerCapabilities> {
+    ServerCapabilities::parse(&journal.writer.session.as_ref()?.server)
+}
+
+/// The version and modules of the scratch server's program.
+pub(crate) struct ServerProgram {
+    identity: ServerInfo,
+    modules: Vec<(String, u64)>,
+}
+
+impl ServerProgram {
+    /// Starts a scratch server briefly, to ask for its version and modules.
+    ///
+    /// # Errors
+    /// When the program can't be used to make bases.
+    pub(crate) async fn probe(env: &Env, config: &ScratchConfig) -> Result<Self, ScratchError> {
+        let (mut scratch, modules) = Scratch::launch(env, config, DATABASES).await?;
+        let identity = scratch.identity.take().ok_or(ServerError::Closed)?;
+        Ok(ServerProgram { identity, modules })
+    }
+
+    /// Returns the reason why this program can't make a base of `journal`, if there is one.
+    pub(crate) fn incompatibility(&self, journal: &Description) -> Option<String> {
+        let writer = writer_of(journal)?;
+        let databases = writer.databases().unwrap_or_default();
+        let scratch_server = ServerCapabilities::new(&self.identity, databases, self.modules.clone());
+        let why = scratch_server.passes_over(&writer)?;
+        Some(ScratchError::Unfit(why).to_string())
+    }
+}
+
+/// A running scratch server. Dropping it kills the server and removes the directory.
+pub(crate) struct Scratch {
+    env: Env,
+    child: Child,
+    dir: PathBuf,
+    /// `None` until the server accepts connections.
+    server: Option<ServerConnection>,
+    identity: Option<ServerInfo>,
+    _lock: Box<dyn DirLock>,
+}
+
+impl Scratch {
+    /// Starts an empty server and waits until it replies. Checks that it would execute the stream of `journal` as the master did (H17).
+    ///
+    /// # Errors
+    /// When the server can't start or is unfit for the journal. No files are left behind.
+    pub(crate) async fn start(
+        env: &Env,
+        config: &ScratchConfig,
+        journal: &Description,
+    ) -> Result<Self, ScratchError> {
+        let writer = writer_of(journal);
+        let databases = writer.as_ref().and_then(ServerCapabilities::databases);
+        let (scratch, modules) = Self::launch(env, config, databases.unwrap_or(DATABASES)).await?;
+        let scratch_server = scratch.identity.as_ref();
+        let scratch_server = scratch_server.map(|scratch_server| {
+            ServerCapabilities::new(scratch_server, databases.unwrap_or_default(), modules)
+        });
+        if let Some(why) = scratch_server
+            .zip(writer)
+            .and_then(|(scratch_server, writer)| scratch_server.passes_over(&writer))
+        {
+            return Err(ScratchError::Unfit(why));
+        }
+        Ok(scratch)
+    }
+
+    /// Starts an empty server, waits until it replies, and checks that we can read its RDB format. Also returns its modules.
+    async fn launch(
+        env: &Env,
+        config: &ScratchConfig,
+        databases: u64,
+    ) -> Result<(Self, Vec<(String, u64)>), ScratchError> {
+        let (dir, lock) = make_dir(env, &config.dir).map_err(|source| ScratchError::Directory {
+            dir: config.dir.clone(),
+            source,
+        })?;
+        let spawned = command(config, &dir, databases).spawn();
+        let child = match spawned {
+            Ok(child) => child,
+            Err(source) => {
+                remove(&dir);
+                let program = config.server.clone();
+                return Err(ScratchError::Start { program, source });
+            }
+        };
+        let mut scratch = Scratch {
+            env: env.clone(),
+            child,
+            dir,
+            server: None,
+            identity: None,
+            _lock: lock,
+        };
+        let mut server = scratch.wait_for_connection(config).await?;
+        let (identity, modules) = server.identity().await?;
+        let dump = server.function_dump().await?;
+        reads_files_of(&dump).map_err(|source| ScratchError::Unreadable {
+            program: config.server.clone(),
+            source,
+        })?;
+        scratch.server = Some(server);
+        scratch.identity = Some(identity);
+        Ok((scratch, modules))
+    }
+
+    /// Returns the version to announce to the live server, if this server is a Valkey. A Valkey chooses its RDB format by the announced
+    /// version (H24).
+    pub(crate) fn announced_version(&self) -> Option<String> {
+        let identity = self.identity.as_ref().filter(|i| i.flavor == Flavor::Valkey)?;
+        let (major, minor, patch) = identity.version;
+        Some(format!("{major}.{minor}.{patch}"))
+    }
+
+    /// Feeds the server `base` and the stream up to `goal`, makes it write its RDB, stops it, and reads the RDB. The future `position` runs
+    /// concurrently. It yields the stream's position at `goal`, which the RDB must match.
+    ///
+    /// # Errors
+    /// When feeding or saving fails, the server skipped a command, or the RDB does not match.
+    pub(crate) async fn make(
+        &mut self,
+        client: &Client,
+        base: Option<Base>,
+        goal: Offset,
+        position: impl Future<Output = Result<StreamPosition, HistoryError>> + Send,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(StreamPosition, RdbContent), ScratchError> {
+        let (replid, position) = self.save_at(client, base, goal, position, progress).await?;
+        let content = self.finish(replid, &position, progress).await?;
+        Ok((position, content))
+    }
+
+    /// The first half of [`Scratch::make`]: feeds the server and makes it save. Returns the replid under which it was fed, and its
+    /// position.
+    pub(crate) async fn save_at(
+        &mut self,
+        client: &Client,
+        base: Option<Base>,
+        goal: Offset,
+        position: impl Future<Output = Result<StreamPosition, HistoryError>> + Send,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(ReplId, StreamPosition), ScratchError> {
+        let env = self.env.clone();
+        let Some(server) = &mut self.server else {
+            return Err(ServerError::Closed.into());
+        };
+        let password = Feed::new_password(&env);
+        server.set_master_password(&password).await?;
+        let feed = Feed::listen(&env, client.clone(), "127.0.0.1", Some(password), base, goal).await?;
+        let mut report_progress = |at: Progress| {
+            progress(format!(
+                "the scratch server holds {} of {} bytes",
+                at.fed, at.goal
+            ));
+        };
+        let fed = async {
+            feed.drive_to_goal(server, &mut report_progress)
+                .await
+                .map_err(ScratchError::from)
+        };
+        let walked = async { position.await.map_err(ScratchError::from) };
+        let (replid, position) = tokio::try_join!(fed, walked)?;
+        progress("the scratch server writes its RDB".to_owned());
+        // Save while the server is still a replica. A master without replicas omits the stream's selected database from its RDB (H19).
+        server.save(SCRATCH_SAVE_DEADLINE).await?;
+        // The RDB lacks the effects of any command that failed before the save.
+        let (after, _) = server.identity().await?;
+        if let Some(skipped) = after.unexpected_error_replies.filter(|n| *n > 0) {
+            return Err(ScratchError::Skipped(skipped));
+        }
+        Ok((replid, position))
+    }
+
+    /// The second half of [`Scratch::make`]: ends the server, and reads and checks its RDB.
+    pub(crate) async fn finish(
+        &mut self,
+        replid: ReplId,
+        position: &StreamPosition,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<RdbContent, ScratchError> {
+        // An error means that the server has already exited or is exiting, so ignore it.
+        let _gone = self.child.kill().await;
+        progress("reading the RDB".to_owned());
+        let content = content::read(&self.env, self.rdb()).await?;
+        check(&content.summary, replid, position)?;
+        Ok(content)
+    }
+
+    async fn wait_for_connection(
+        &mut self,
+        config: &ScratchConfig,
+    ) -> Result<ServerConnection, ScratchError> {
+        let env = self.env.clone();
+        let until = env.now().plus(SCRATCH_START_DEADLINE);
+        // Use the path through /proc, because a socket's path is limited to 107 bytes.
+        let pid = self.child.id().unwrap_or_default();
+        let address = format!("{UNIX}/proc/{pid}/cwd/{SOCKET}");
+        loop {
+            if let Ok(Some(_)) = self.child.try_wait() {
+                let log = last_line(&env, &self.dir.join(LOG));
+                let program = config.server.clone();
+                return Err(ScratchError::Ended { program, log });
+            }
+            match ServerConnection::connect(&env, &address).await {
+                Ok(server) => return Ok(server),
+                Err(e) if until.since(env.now()).is_zero() => return Err(e.into()),
+                Err(_) => env.sleep(SCRATCH_POLL_EVERY).await,
+            }
+        }
+    }
+
+    /// Returns the path of the server's RDB.
+    pub(crate) fn rdb(&self) -> PathBuf {
+        self.dir.join(RDB)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // There is no need to wait: the file system frees the server's open files when it exits.
+        let _gone = self.child.start_kill();
+        remove(&self.dir);
+    }
+}
+
+/// Checks that the RDB matches `position`. It must have a checksum, which the reader has verified. It must name the offset and replid that the
+/// server was fed, and the database that the stream has selected there (H19).
+fn check(rdb: &Summary, replid: ReplId, position: &StreamPosition) -> Result<(), ScratchError> {
+    let wrong = |detail: String| Err(ScratchError::Rdb(detail));
+    if !rdb.checksummed {
+        return wrong("it has no checksum".to_owned());
+    }
+    if rdb.repl_offset != Some(position.at) || rdb.repl_id != Some(replid) {
+        let (at, id) = (rdb.repl_offset.map(Offset::get), rdb.repl_id);
+        return wrong(format!(
+            "it is of offset {at:?} of {id:?}, and {} of {replid} was fed",
+            position.at
+        ));
+    }
+    // Both -1 and a missing field mean that no database is selected, as before the stream's first SELECT.
+    if rdb.stream_db.unwrap_or_default() != position.db {
+        let (db, want) = (rdb.stream_db, position.db.get());
+        return wrong(format!(
+            "the stream has database {want} selected, and it says {db:?}"
+        ));
+    }
+    Ok(())
+}
+
+fn command(config: &ScratchConfig, dir: &Path, databases: u64) -> Command {
+    let mut command = Command::new(absolute_path(&config.server));
+    command
+        .current_dir(dir)
+        .args(["--port", "0", "--unixsocket", SOCKET, "--unixsocketperm", "700"])
+        .args(["--dir", ".", "--dbfilename", RDB, "--logfile", LOG])
+        .args([
+            "--daemonize",
+            "no",
+            "--supervised",
+            "no",
+            "--databases",
+            &databases.to_string(),
+        ])
+        // No automatic saves. The server is saved explicitly at its offset.
+        .args([
+            "--save",
+            "",
+            "--appendonly",
+            "no",
+            "--rdbchecksum",
+            "yes",
+            "--rdbcompression",
+            "yes",
+        ])
+        .args(["--maxmemory", "0", "--replica-read-only", "yes"])
+        // Load the base directly from the socket, without writing it to disk first.
+        .args([
+            "--repl-diskless-load",
+            "on-empty-db",
+            "--repl-backlog-size",
+            "1mb",
+        ]);
+    for module in &config.modules {
+        command.arg("--loadmodule").arg(absolute_path(module));
+    }
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
+    command
+}
+
+/// Makes a path valid for a process in another directory. A bare name stays unchanged, because it is looked up on the PATH.
+fn absolute_path(path: &Path) -> PathBuf {
+    if path.components().count() > 1 {
+        std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
+    } else {
+        path.to_owned()
+    }
+}
+
+/// Creates and locks a new private directory below `dir`.
+fn make_dir(env: &Env, dir: &Path) -> io::Result<(PathBuf, Box<dyn DirLock>)> {
+    let files = env.files();
+    let dir = dir.join(format!("{PREFIX}{:016x}", env.random_nonzero()));
+    files.create_dir(&dir)?;
+    let lock = std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o700))
+        .and_then(|()| files.lock_dir(&dir));
+    if lock.is_err() {
+        remove(&dir);
+    }
+    Ok((dir, lock?))
+}
+
+/// Removes a directory and its contents. It retries, because a server that was just killed may still create a file.
+fn remove(dir: &Path) {
+    for _ in 0..REMOVALS_MAX {
+        match std::fs::remove_dir_all(dir) {
+            Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {}
+            Err(e) if e.kind() == ErrorKind::NotFound => return,
+            Err(e) => return tracing::warn!(dir = %dir.display(), "can't be removed: {e}"),
+            Ok(()) => return,
+        }
+    }
+}
+
+/// Kills the scratch servers below `dir` whose replay is gone, and removes their directories.
+pub(crate) fn remove_orphans(env: &Env, dir: &Path) {
+    let names = env.files().list(dir).unwrap_or_default();
+    for name in names.iter().filter(|n| n.starts_with(PREFIX)) {
+        let dir = dir.join(name);
+        match env.files().lock_dir(&dir) {
+            Ok(_lock) => {
+                for pid in processes_in(env.files().as_ref(), &dir) {
+                    tracing::info!(pid, "ending a scratch server whose replay is gone");
+                    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+                        // The process may have just exited.
+                        let _gone = kill_process(pid, Signal::KILL);
+                    }
+                }
+                remove(&dir);
+            }
+            Err(e) if e.kind() == ErrorKind::WouldBlock => {}
+            Err(e) => tracing::warn!(dir = %dir.display(), "can't be looked at: {e}"),
+        }
+    }
+}
+
+/// Returns the processes whose working directory is `dir`.
+fn processes_in(files: &dyn Files, dir: &Path) -> Vec<u32> {
+    let Ok(dir) = std::fs::canonicalize(dir) else {
+        return Vec::new();
+    };
+    let pids = files.list(Path::new("/proc")).unwrap_or_default();
+    let pids = pids.iter().filter_map(|name| name.parse::<u32>().ok());
+    pids.filter(|pid| std::fs::read_link(format!("/proc/{pid}/cwd")).is_ok_and(|cwd| cwd == dir))
+        .collect()
+}
+
+/// Returns the last line of the server's log.
+fn last_line(env: &Env, log: &Path) -> String {
+    const LOG_BYTES_MAX: usize = 1024 * 1024;
+    let log = redoubt_env::files::read_small(env.files().as_ref(), log, LOG_BYTES_MAX).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+    log.lines().last().unwrap_or_default().trim().to_owned()
+}
+
+/// Returns the output of `program --version`.
+///
+/// # Errors
+/// When the program can't be started or is not a server.
+pub(crate) async fn version_of(program: &Path) -> Result<String, String> {
+    let version_output = Command::new(program)
+        .arg("--version")
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output()
+        .await;
+    let output = version_output.map_err(|e| format!("{} can't be started: {e}", program.display()))?;
+    let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+    if text.contains("server v=") {
+        Ok(text)
+    } else {
+        let excerpt: String = text.chars().take(200).collect();
+        Err(format!("{} --version says {excerpt:?}", program.display()))
+    }
+}

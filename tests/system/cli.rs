@@ -1,0 +1,10 @@
+//! Tests the commands, settings, messages and metrics that an administrator uses.
+
+mod command_line;
+pub(crate) mod configuration;
+mod dev;
+mod journal_commands;
+mod messages;
+mod metrics;
+mod reload;
+mod warnings;

@@ -1,0 +1,18 @@
+//! Tests the hazards of docs/hazards.md with real processes.
+
+mod append;
+mod barrier;
+mod busy_server;
+mod capture;
+mod corruption;
+mod disk;
+mod idle_clients;
+mod lease;
+mod lineage;
+mod min_replicas;
+mod nodes;
+mod restart;
+mod retry;
+mod unguarded_clients;
+mod versions;
+mod wrong_peers;

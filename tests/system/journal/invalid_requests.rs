@@ -1,0 +1,415 @@
+//! Sends writer requests with one invalid field each. The journal refuses each for the matching reason, and the cluster under load is not
+//! affected.
+
+use crate::support::raw_journal::{
+    OTHER_CLUSTER, OTHER_ID, RawJournal, SET, append, assert_refused, entry, refusal_of,
+    send_modified_append, set_payload,
+};
+use redoubt_proto::v1;
+use redoubt_proto::v1::Reason;
+use redoubt_tests::assert_catches;
+use redoubt_types::Chain;
+use redoubt_types::limits::ENTRY_PAYLOAD_BYTES_ACCEPTED;
+
+type Corruption = Box<dyn Fn(&mut v1::AppendRequest)>;
+
+/// Returns ways to make an append invalid. Each stays invalid even though the background load keeps writing.
+fn wrong_appends() -> Vec<(&'static str, Reason, Corruption)> {
+    fn wrong(
+        case: &'static str,
+        reason: Reason,
+        corrupt: impl Fn(&mut v1::AppendRequest) + 'static,
+    ) -> (&'static str, Reason, Corruption) {
+        (case, reason, Box::new(corrupt))
+    }
+    vec![
+        wrong("another cluster", Reason::WrongCluster, |r| {
+            r.cluster_id = OTHER_CLUSTER.into()
+        }),
+        wrong("no cluster's name", Reason::WrongCluster, |r| {
+            r.cluster_id = "\u{1}garbage".into()
+        }),
+        wrong("another journal", Reason::UnknownJournal, |r| {
+            r.journal = "other".into()
+        }),
+        wrong("no entry", Reason::Invalid, |r| r.entry = None),
+        wrong("no epoch", Reason::Invalid, |r| entry(r).epoch = 0),
+        wrong("an old epoch", Reason::Fenced, |r| entry(r).epoch = 1),
+        wrong("an epoch to come", Reason::Invalid, |r| entry(r).epoch += 1),
+        wrong("the last epoch of all", Reason::Invalid, |r| {
+            entry(r).epoch = u64::MAX
+        }),
+        wrong("a wrong CRC", Reason::Checksum, |r| entry(r).payload_crc ^= 1),
+        wrong("a changed payload", Reason::Checksum, |r| {
+            entry(r).payload = SET.to_ascii_uppercase().into();
+        }),
+        wrong("another replid", Reason::Lineage, |r| {
+            entry(r).replid = OTHER_ID.into()
+        }),
+        wrong("no replid", Reason::Invalid, |r| entry(r).replid = "xyz".into()),
+        wrong("an offset beyond the end", Reason::Mismatch, |r| {
+            entry(r).start += 1 << 40
+        }),
+        wrong("an offset before the end", Reason::Mismatch, |r| {
+            entry(r).start -= 1
+        }),
+        wrong("the offset 0", Reason::Mismatch, |r| entry(r).start = 0),
+        wrong("another chain", Reason::Mismatch, |r| entry(r).chain ^= 1),
+        wrong("the empty chain", Reason::Mismatch, |r| {
+            entry(r).chain = Chain::EMPTY.get()
+        }),
+        wrong("an end beyond 2^64", Reason::Invalid, |r| {
+            entry(r).start = u64::MAX
+        }),
+        wrong("a payload that is too large", Reason::Invalid, |r| {
+            set_payload(r, vec![b'x'; ENTRY_PAYLOAD_BYTES_ACCEPTED + 1]);
+        }),
+    ]
+}
+
+#[tokio::test]
+async fn an_append_with_an_invalid_field_gets_the_matching_refusal() {
+    let mut raw_journal = RawJournal::start().await;
+    for (case, reason, corrupt) in wrong_appends() {
+        let response = send_modified_append(&mut raw_journal, corrupt).await;
+        assert_refused(case, refusal_of(&response), reason);
+        if reason == Reason::Mismatch {
+            let at = refusal_of(&response)
+                .and_then(|r| r.position)
+                .expect("a mismatch names the position");
+            assert!(at.pending_end > 0 && at.tail <= at.pending_end);
+        }
+    }
+    // The journal detects bad framing only in an append that starts exactly at its end. The load keeps moving that end, so retry after a
+    // mismatch.
+    let bad_payloads: [(&str, &[u8]); 6] = [
+        ("an empty payload", b""),
+        ("garbage", b"\x00\xff\x16\x03\x01garbage"),
+        ("an inline command", b"SET evil! v\r\n"),
+        ("nesting", b"*1\r\n*1\r\n*1\r\n$1\r\nx\r\n"),
+        ("a count that is too large", b"*9999999999\r\n$3\r\nSET\r\n"),
+        (
+            "a length that is too large",
+            b"*2\r\n$3\r\nSET\r\n$9999999999\r\nx",
+        ),
+    ];
+    for (case, payload) in bad_payloads {
+        let response = loop {
+            let response = send_modified_append(&mut raw_journal, |r| set_payload(r, payload.to_vec())).await;
+            if refusal_of(&response).is_none_or(|r| r.reason() != Reason::Mismatch) {
+                break response;
+            }
+        };
+        assert_refused(case, refusal_of(&response), Reason::Framing);
+    }
+    // A follower refuses an append.
+    let request = raw_journal.valid_append().await;
+    let responses = append(&mut raw_journal.follower, vec![request]).await;
+    assert_refused(
+        "an append to a follower",
+        refusal_of(&responses[0]),
+        Reason::NotLeader,
+    );
+    // An invalid append does not end the stream for later appends.
+    let (mut wrong, mut old) = (raw_journal.valid_append().await, raw_journal.valid_append().await);
+    entry(&mut wrong).payload_crc ^= 1;
+    entry(&mut old).epoch = 1;
+    let responses = append(&mut raw_journal.leader, vec![wrong.clone(), old, wrong]).await;
+    let reasons: Vec<_> = responses
+        .iter()
+        .map(|a| refusal_of(a).map(v1::Refusal::reason))
+        .collect();
+    assert_eq!(
+        reasons,
+        [
+            Some(Reason::Checksum),
+            Some(Reason::Fenced),
+            Some(Reason::Checksum)
+        ]
+    );
+    raw_journal.assert_unaffected().await;
+}
+
+#[test]
+fn catches_an_unchecked_checksum() {
+    assert_catches(
+        "an_append_with_an_invalid_field_gets_the_matching_refusal",
+        "admit_any_checksum",
+    );
+}
+
+#[test]
+fn catches_an_unchecked_offset() {
+    assert_catches(
+        "an_append_with_an_invalid_field_gets_the_matching_refusal",
+        "h01_admit_at_proposal",
+    );
+}
+
+#[tokio::test]
+async fn a_writer_request_with_an_invalid_field_gets_the_matching_refusal() {
+    let mut raw_journal = RawJournal::start().await;
+    let d = raw_journal.describe().await;
+    let (cluster, epoch) = (d.cluster.to_string(), d.writer.epoch.unwrap().get());
+    let holder = d.writer.holder.unwrap().get();
+    let long = "x".repeat(1 << 20);
+
+    let acquire = v1::AcquireWriterRequest {
+        holder_address: String::new(),
+        cluster_id: cluster.clone(),
+        journal: "default".into(),
+        holder: 77,
+        holder_name: "evil".into(),
+        lease_ms: 1000,
+        sent_wall_ms: 1,
+    };
+    let acquires = [
+        ("a held lease", Reason::LeaseHeld, acquire.clone()),
+        (
+            "no holder",
+            Reason::Invalid,
+            v1::AcquireWriterRequest {
+                holder: 0,
+                ..acquire.clone()
+            },
+        ),
+        (
+            "no lease",
+            Reason::Invalid,
+            v1::AcquireWriterRequest {
+                lease_ms: 0,
+                ..acquire.clone()
+            },
+        ),
+        (
+            "an endless lease",
+            Reason::Invalid,
+            v1::AcquireWriterRequest {
+                lease_ms: u64::MAX,
+                ..acquire.clone()
+            },
+        ),
+        (
+            "a long name",
+            Reason::Invalid,
+            v1::AcquireWriterRequest {
+                holder_name: long.clone(),
+                ..acquire.clone()
+            },
+        ),
+        (
+            "another cluster",
+            Reason::WrongCluster,
+            v1::AcquireWriterRequest {
+                cluster_id: OTHER_CLUSTER.into(),
+                ..acquire.clone()
+            },
+        ),
+        (
+            "a journal that does not exist",
+            Reason::UnknownJournal,
+            v1::AcquireWriterRequest {
+                journal: "other".into(),
+                ..acquire
+            },
+        ),
+    ];
+    for (case, reason, request) in acquires {
+        use v1::acquire_writer_response::Outcome;
+        let response = raw_journal
+            .leader
+            .acquire_writer(request)
+            .await
+            .unwrap()
+            .into_inner();
+        let refused = match &response.outcome {
+            Some(Outcome::Refused(refused)) => Some(refused),
+            _ => None,
+        };
+        assert_refused(&format!("acquire, {case}"), refused, reason);
+    }
+
+    for (case, reason, epoch, holder) in [
+        ("an old epoch", Reason::Fenced, 1, holder),
+        ("another holder", Reason::Fenced, epoch, 77),
+        ("an epoch to come", Reason::Invalid, epoch + 1, holder),
+        ("no epoch", Reason::Invalid, 0, holder),
+        ("no holder", Reason::Invalid, epoch, 0),
+    ] {
+        let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
+        let renew = v1::RenewWriterRequest {
+            cluster_id,
+            journal,
+            epoch,
+            holder,
+            sent_wall_ms: 1,
+            only_confirm: false,
+        };
+        let response = raw_journal
+            .leader
+            .renew_writer(renew.clone())
+            .await
+            .unwrap()
+            .into_inner();
+        assert_refused(&format!("renew, {case}"), response.refused.as_ref(), reason);
+        let release = v1::ReleaseWriterRequest {
+            ended_wall_ms: 0,
+            cluster_id: renew.cluster_id,
+            journal: renew.journal,
+            epoch,
+            holder,
+        };
+        let response = raw_journal
+            .leader
+            .release_writer(release)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_refused(&format!("release, {case}"), response.refused.as_ref(), reason);
+    }
+
+    let session = v1::Session {
+        epoch,
+        run_id: OTHER_ID.into(),
+        at: 1 << 50,
+        server: "redis".into(),
+    };
+    for (case, reason, session) in [
+        ("missing", Reason::Invalid, None),
+        (
+            "an old epoch",
+            Reason::Fenced,
+            Some(v1::Session {
+                epoch: 1,
+                ..session.clone()
+            }),
+        ),
+        (
+            "no run id",
+            Reason::Invalid,
+            Some(v1::Session {
+                run_id: "x".into(),
+                ..session.clone()
+            }),
+        ),
+        (
+            "a long name",
+            Reason::Invalid,
+            Some(v1::Session {
+                server: long.clone(),
+                ..session.clone()
+            }),
+        ),
+        ("not at the tail", Reason::Lineage, Some(session)),
+    ] {
+        let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
+        let request = v1::RecordSessionRequest {
+            cluster_id,
+            journal,
+            session,
+        };
+        let response = raw_journal
+            .leader
+            .record_session(request)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_refused(
+            &format!("session record, {case}"),
+            response.refused.as_ref(),
+            reason,
+        );
+    }
+
+    let step = v1::LineageStep {
+        replid: OTHER_ID.into(),
+        from: 1 << 50,
+        epoch,
+    };
+    for (case, reason, step) in [
+        ("missing", Reason::Invalid, None),
+        (
+            "an old epoch",
+            Reason::Fenced,
+            Some(v1::LineageStep {
+                epoch: 1,
+                ..step.clone()
+            }),
+        ),
+        (
+            "no epoch",
+            Reason::Lineage,
+            Some(v1::LineageStep {
+                epoch: 0,
+                ..step.clone()
+            }),
+        ),
+        (
+            "no replid",
+            Reason::Invalid,
+            Some(v1::LineageStep {
+                replid: long.clone(),
+                ..step.clone()
+            }),
+        ),
+        ("not at the tail", Reason::Lineage, Some(step)),
+    ] {
+        let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
+        let request = v1::RecordLineageRequest {
+            cluster_id,
+            journal,
+            step,
+        };
+        let response = raw_journal
+            .leader
+            .record_lineage(request)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_refused(
+            &format!("lineage record, {case}"),
+            response.refused.as_ref(),
+            reason,
+        );
+    }
+
+    let report = v1::ReplicaReport {
+        address: long.clone(),
+        ..Default::default()
+    };
+    for (case, replay, replicas) in [
+        ("a long name", long.clone(), Vec::new()),
+        ("a long address", "r".to_owned(), vec![report]),
+        (
+            "too many",
+            "r".to_owned(),
+            vec![v1::ReplicaReport::default(); 100_000],
+        ),
+    ] {
+        let (cluster_id, journal) = (cluster.clone(), "default".to_owned());
+        let request = v1::ReportReplicasRequest {
+            cluster_id,
+            journal,
+            replay,
+            replicas,
+            ..Default::default()
+        };
+        let response = raw_journal
+            .leader
+            .report_replicas(request)
+            .await
+            .unwrap()
+            .into_inner();
+        assert_refused(
+            &format!("report, {case}"),
+            response.refused.as_ref(),
+            Reason::Invalid,
+        );
+    }
+    assert_eq!(
+        raw_journal.describe().await.writer.epoch.unwrap().get(),
+        epoch,
+        "the writer was disturbed"
+    );
+    raw_journal.assert_unaffected().await;
+}

@@ -1,0 +1,134 @@
+//! Most of the journal's nodes are lost permanently. A surviving node becomes a new cluster. It has every write that was acknowledged while
+//! the node took part in the old cluster. Lost nodes that return do not affect the new cluster.
+
+use crate::journal::membership::{Nodes, SOON, Writer, assert_holds, client_of};
+use redoubt_client::{Client, ClientConfig, ClientError, Reason};
+use redoubt_env::Env;
+use redoubt_tests::{eventually, redoubt};
+use redoubt_types::JournalName;
+
+/// Runs `redoubt recover`. Returns the exit code and all output.
+async fn recover(nodes: &Nodes, names: &[&str], flags: &[&str]) -> (i32, String) {
+    let dirs: Vec<String> = names
+        .iter()
+        .map(|n| nodes.data(n).to_string_lossy().into_owned())
+        .collect();
+    let dirs: Vec<&str> = dirs.iter().map(String::as_str).collect();
+    let (code, out, err) = redoubt(&[&["recover"], &dirs[..], flags].concat()).await;
+    (code, out + &err)
+}
+
+const FORCE: [&str; 1] = ["--force-new-cluster"];
+
+#[tokio::test]
+async fn h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb() {
+    let mut nodes = Nodes::cluster(&["n1", "n2", "n3"]).await;
+    let writer = Writer::start(&nodes.endpoints()).await;
+    writer.progress().await;
+    let old = client_of(&nodes.endpoints())
+        .describe(SOON)
+        .await
+        .unwrap()
+        .cluster;
+    // From here on, every acknowledged write must have reached n3.
+    let first = nodes.kill("n1").await;
+    writer.progress().await;
+    let second = nodes.kill("n2").await;
+    let acked = writer.abort();
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert!(code == 1 && output.contains("is in use"), "{code}: {output}");
+    let last = nodes.kill("n3").await;
+
+    let (code, output) = recover(&nodes, &["n1", "n3"], &[]).await;
+    let best = format!("{} lost least", nodes.data("n3").display());
+    assert!(code == 0 && output.contains(&best), "{code}: {output}");
+    assert!(output.contains("nothing was changed"), "{output}");
+    let (code, output) = recover(&nodes, &["n1", "n3"], &FORCE).await;
+    assert!(
+        code == 1 && output.contains("has more of what was acknowledged"),
+        "{code}: {output}"
+    );
+    // A node does not count as lost while something listens at its address.
+    let listener = std::net::TcpListener::bind(&first).unwrap();
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert!(
+        code == 1 && output.contains("something listens where n1 at") && output.contains("--accept-loss"),
+        "{code}: {output}"
+    );
+    drop(listener);
+    // A node that answers is not lost.
+    nodes.start("n1", &first, &[]);
+    eventually("n1", SOON, || async {
+        client_of(std::slice::from_ref(&first)).identify(&first).await
+    })
+    .await;
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert!(
+        code == 1 && output.contains("n1 at") && output.contains("still answers"),
+        "{code}: {output}"
+    );
+    nodes.kill("n1").await;
+
+    let (code, output) = recover(&nodes, &["n3"], &FORCE).await;
+    assert!(code == 0 && output.contains("n3 is cluster"), "{code}: {output}");
+    for again in [&["n3"][..], &["n3", "n1"]] {
+        let (code, output) = recover(&nodes, again, &FORCE).await;
+        assert!(
+            code == 0 && output.contains("start it as ever"),
+            "{code}: {output}"
+        );
+    }
+    nodes.start("n3", &last, &[]);
+    nodes.wait_for_voters(&["n3"]).await;
+    assert_holds(&last, &acked).await;
+
+    // The new cluster refuses a client of the old one.
+    let config = ClientConfig {
+        endpoints: vec![last.clone()],
+        journal: JournalName::default(),
+        cluster: Some(old),
+    };
+    let refused = Client::new(Env::real(), config).describe(SOON).await;
+    assert!(
+        matches!(
+            &refused,
+            Err(ClientError::Refused {
+                reason: Reason::WrongCluster,
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
+    for new in ["n4", "n5"] {
+        let address = nodes.start_new(new).await;
+        nodes.member(&["add", &address]).await;
+    }
+    nodes.wait_for_voters(&["n3", "n4", "n5"]).await;
+    let writer = Writer::start(&nodes.endpoints()).await;
+    writer.progress().await;
+
+    // The lost nodes were a majority, so they elect a leader and continue as the old cluster. Neither cluster disturbs the other.
+    nodes.start("n1", &first, &[]);
+    nodes.start("n2", &second, &[]);
+    let returned = client_of(&[first.clone(), second.clone()]);
+    assert_eq!(returned.describe(SOON).await.unwrap().cluster, old);
+    for _ in 0..3 {
+        writer.progress().await;
+    }
+    assert_eq!(returned.describe(SOON).await.unwrap().cluster, old);
+    nodes.kill("n1").await;
+    nodes.kill("n2").await;
+    nodes.wait_for_voters(&["n3", "n4", "n5"]).await;
+    let all = [acked, writer.stop().await].concat();
+    for endpoint in nodes.endpoints() {
+        assert_holds(&endpoint, &all).await;
+    }
+}
+
+#[test]
+fn catches_a_recovered_cluster_that_keeps_the_old_identity() {
+    redoubt_tests::assert_catches(
+        "h06_a_survivor_forms_a_new_cluster_that_returning_nodes_cannot_disturb",
+        "h06_recovered_as_the_old_cluster",
+    );
+}

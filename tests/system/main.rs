@@ -1,0 +1,20 @@
+//! Builds all tests of this folder as one program, because each further program would need its own link step.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    clippy::expect_used,
+    reason = "tests drive real clocks, sockets and processes, and fail by panicking"
+)]
+
+mod bases;
+mod cli;
+mod client_mode;
+mod failover;
+mod hazards;
+mod journal;
+mod manual;
+mod privileged;
+mod proxy;
+mod releases;
+mod security;
+mod support;

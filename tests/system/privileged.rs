@@ -1,0 +1,6 @@
+//! Tests that need root, because they create namespaces, mount file systems or install packages.
+
+mod deploy;
+mod hosts;
+pub(crate) mod packages;
+mod small_disks;

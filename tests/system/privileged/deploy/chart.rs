@@ -1,0 +1,241 @@
+//! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/deploy.md.
+
+use super::containers::{Container, Engine, MODULE, as_text, check, documents, tool};
+use super::elements;
+use crate::privileged::packages::page::{Block, Page};
+use crate::privileged::packages::{repository, run_command};
+use serde_json::Value;
+use std::process::Command;
+
+const CHART: &str = "packaging/helm/redoubt";
+const NO_CLUSTER: &str = "kubectl needs a Kubernetes cluster";
+/// A shell expression that reads the password on the test machine.
+const PASSWORD: &str = "$(cat /volumes/redoubt-password/password)";
+/// Helm values that make the templates take the branches that the defaults skip.
+const OTHER_VALUES: &str = "--set tls.enabled=false,journal.nodes=5,journal.antiAffinity=preferred,\
+    ipv6=true,journal.tcpProbe=true,cells.shareProcessNamespace=true,journal.storageClass=fast,cells.storageClass=fast,service.annotations.team=data \
+    --set 'imagePullSecrets[0].name=registry,cells.replay.envFrom[0].secretRef.name=store' \
+    --set 'cells.replay.args={--archive=/mnt},cells.server.args={--maxmemory,4gb}'";
+
+/// Returns the YAML that the page's `helm install` would send to a cluster.
+fn render(install: &Block, values: &str) -> String {
+    let line = format!(
+        "{} {values}",
+        install
+            .replace_example("helm install", "helm template --kube-version 1.29.0")
+            .text
+    );
+    run_command(Command::new("sh").args(["-ec", &line]).current_dir(repository()))
+}
+
+fn resources(install: &Block, values: &str) -> Vec<Value> {
+    let rendered = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&rendered, render(install, values)).unwrap();
+    documents(rendered.path())
+}
+
+#[test]
+fn build_metadata_in_the_charts_version_changes_nothing() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let dir = tempfile::tempdir().unwrap();
+    let mut package = Command::new("helm");
+    package.args([
+        "package",
+        CHART,
+        "--version",
+        "0.1.0+1a2b3c4d5e6f",
+        "--destination",
+    ]);
+    run_command(package.arg(dir.path()).current_dir(repository()));
+    let packaged = dir.path().join("redoubt-0.1.0+1a2b3c4d5e6f.tgz");
+    let from_flux = install.replace_example(CHART, packaged.to_str().unwrap());
+    assert_eq!(render(&from_flux, ""), render(&install, ""));
+}
+
+#[test]
+fn the_bootstrap_job_stays_and_an_upgrade_adds_it_only_if_allowed() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let job = |values| {
+        resources(&install, values)
+            .into_iter()
+            .find(|resource| resource["kind"] == "Job")
+    };
+    let first = job("").unwrap();
+    // Without a Kubernetes cluster, Helm's `lookup` finds no record of an earlier bootstrap.
+    assert!(!render(&install, "--is-upgrade").contains("redoubt-bootstrap"));
+    assert_eq!(
+        job("--is-upgrade --set journal.bootstrapOnUpgrade=true").unwrap(),
+        first
+    );
+    assert!(first["spec"]["ttlSecondsAfterFinished"].is_null());
+}
+
+#[test]
+fn the_bootstrap_record_can_have_its_own_storage_class() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    for (storage_class, expected) in [("", "local"), ("shared", "shared")] {
+        let values =
+            format!("--set journal.storageClass=local,journal.bootstrapStorageClass={storage_class}");
+        let all = resources(&install, &values);
+        let record = all
+            .iter()
+            .find(|resource| resource["kind"] == "PersistentVolumeClaim");
+        assert_eq!(record.unwrap()["spec"]["storageClassName"], expected);
+    }
+}
+
+#[test]
+fn the_chart_can_run_an_image_of_the_last_release() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let yaml = render(&install, "--set journal.tcpProbe=true");
+    assert!(yaml.contains("path: /ready?caught-up&after=30s") && yaml.contains("tcpSocket:"));
+    for unknown in ["path: /caught-up", "or-others-down", "--listen-password-file"] {
+        assert!(!yaml.contains(unknown), "{unknown}");
+    }
+}
+
+#[test]
+fn a_replay_requests_the_memory_of_its_server_by_default() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    for (values, expected) in [
+        ("", Some("1Gi")),
+        ("--set cells.server.resources.requests.memory=8Gi", Some("8Gi")),
+        (
+            "--set cells.replay.resources.requests.memory=128Mi",
+            Some("128Mi"),
+        ),
+        ("--set cells.replay.resources.limits.memory=512Mi", None),
+    ] {
+        let all = resources(&install, values);
+        let mut sidecars = all
+            .iter()
+            .flat_map(|resource| elements(&resource["spec"]["template"]["spec"]["initContainers"]));
+        let replay = sidecars.find(|sidecar| sidecar["name"] == "replay").unwrap();
+        assert_eq!(
+            replay["resources"]["requests"]["memory"].as_str(),
+            expected,
+            "{values}"
+        );
+    }
+}
+
+#[test]
+fn the_chart_passes_the_schemas_and_a_wrong_field_does_not() {
+    let [_, _, install, _] = Page::read("deploy.md").take("Kubernetes");
+    let validate = |version: &str, yaml: &str| {
+        check(
+            tool("kubernetes-validate").args(["--strict", "-k", version]),
+            yaml,
+        )
+    };
+    let (default, other) = (render(&install, ""), render(&install, OTHER_VALUES));
+    assert!(
+        !other.contains("tls") && !other.contains("peer-listen"),
+        "{other}"
+    );
+    for (version, yaml) in [("1.29", &default), ("1.37", &default), ("1.29", &other)] {
+        let (passed, printed) = validate(version, yaml);
+        assert!(passed, "{printed}");
+        // If the checker has no schema for a kind of resource, it only warns. So count the resources that passed.
+        assert_eq!(
+            printed.matches("passed for").count(),
+            yaml.matches("\nkind: ").count(),
+            "{printed}"
+        );
+    }
+    let (passed, printed) = validate("1.29", &default.replace("secretName:", "secretsName:"));
+    assert!(!passed && printed.contains("secretsName"), "{printed}");
+}
+
+/// Returns the containers of pod number `ordinal` of a workload.
+fn pod(workload: &Value, ordinal: u64) -> Vec<Container> {
+    let name = format!("{}-{ordinal}", as_text(&workload["metadata"]["name"]));
+    let host = match workload["spec"]["serviceName"].as_str() {
+        Some(service) => format!("{name}.{service}.default.svc.cluster.local"),
+        None => name.clone(),
+    };
+    let spec = &workload["spec"]["template"]["spec"];
+    let mount = |mount: &Value| {
+        let volume = match elements(&spec["volumes"]).find(|volume| volume["name"] == mount["name"]) {
+            Some(volume) if volume["secret"].is_null() => {
+                as_text(&volume["persistentVolumeClaim"]["claimName"]).to_owned()
+            }
+            Some(volume) => as_text(&volume["secret"]["secretName"]).to_owned(),
+            None => {
+                assert_eq!(
+                    mount["name"],
+                    workload["spec"]["volumeClaimTemplates"][0]["metadata"]["name"]
+                );
+                format!("{name}-{}", mount["subPath"].as_str().unwrap_or("data"))
+            }
+        };
+        (volume, as_text(&mount["mountPath"]).to_owned())
+    };
+    // The commands below get the password from its file, so the only variable that needs a value here is the pod's name.
+    let variable = |v: &Value| format!("{}={}", as_text(&v["name"]), v["value"].as_str().unwrap_or(&name));
+    let container = |container: &Value| {
+        let quote = |word: &str| {
+            if word.contains(' ') {
+                format!("'{word}'")
+            } else {
+                word.to_owned()
+            }
+        };
+        let words: Vec<_> = elements(&container["command"]).map(as_text).map(quote).collect();
+        Container {
+            host: host.clone(),
+            is_root: spec["securityContext"]["runAsNonRoot"] != true,
+            command: words
+                .join(" ")
+                .replace("$(POD)", &name)
+                .replace("$(PASSWORD)", PASSWORD),
+            variables: elements(&container["env"]).map(variable).collect(),
+            mounts: elements(&container["volumeMounts"]).map(mount).collect(),
+        }
+    };
+    elements(&spec["initContainers"])
+        .chain(elements(&spec["containers"]))
+        .map(container)
+        .collect()
+}
+
+#[tokio::test]
+async fn the_charts_pods_form_a_cluster_with_tls() {
+    let [certificates, secrets, install, status] = Page::read("deploy.md").take("Kubernetes");
+    status.skip(
+        &["kubectl exec deployment/redoubt-admin -- redoubt status"],
+        NO_CLUSTER,
+    );
+    let mut containers = Vec::new();
+    for resource in resources(&install, &format!("--set cells.server.modules[0]={MODULE}")) {
+        for ordinal in 0..resource["spec"]["replicas"].as_u64().unwrap_or(1) {
+            containers.extend(pod(&resource, ordinal));
+        }
+    }
+    let engine = Engine::boot(containers);
+    engine.assert_tls();
+    certificates.run(&engine.machine);
+    // Each Secret becomes a directory, as a pod sees it.
+    for line in secrets.text.lines() {
+        let secret = line
+            .strip_prefix("kubectl create secret generic ")
+            .and_then(|rest| rest.split_once(" --from-file "));
+        let (name, dir) = secret.unwrap_or_else(|| panic!("{NO_CLUSTER}, and nothing stands in for {line}"));
+        engine.machine.run(&format!(
+            "install -D -g redoubt -m 440 -t /volumes/{name} {dir}/*"
+        ));
+    }
+    engine
+        .assert_serves(
+            ["redis-server", "sh -ec", "sleep"],
+            &format!("--no-auth-warning -a {PASSWORD}"),
+        )
+        .await;
+    let cell = "redoubt-cells-0.redoubt-cells.default.svc.cluster.local";
+    for port in [6379, 7301] {
+        let (_, printed) = engine
+            .machine
+            .try_run(&format!("redis-cli -h {cell} -p {port} ping"));
+        assert!(printed.contains("NOAUTH"), "port {port}: {printed}");
+    }
+}

@@ -1,0 +1,18 @@
+//! Tests the proxy between real clients and real servers.
+
+mod adopt;
+mod bad_input;
+mod barrier;
+pub(crate) mod caches;
+mod capture;
+mod compare;
+mod dirty_reads;
+mod drain;
+mod foreign_servers;
+mod large_writes;
+mod real_clients;
+mod redis_crate;
+mod round_trip;
+mod same_as_redis;
+mod unix_socket_and_proxy_protocol;
+mod versions;

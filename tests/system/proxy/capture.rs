@@ -1,0 +1,427 @@
+//! Tests capture (the proxy's reading of the replication stream) between a real redis-server and a real journal node. The journal gets the
+//! same bytes wherever the link is cut. Capture never reads from another server and never skips a gap.
+
+mod in_process;
+#[expect(dead_code, reason = "the proxy's own tests use the rest")]
+#[path = "../../../redis-proxy/tests/fake_journal/server.rs"]
+mod server;
+
+use bytes::BytesMut;
+use in_process::{CaptureSetup, target, write_varied_commands};
+use redoubt_env::Env;
+use redoubt_proxy::capture::link::{AttachError, Link, Target};
+use redoubt_proxy::capture::overlap::{self, OverlapError};
+use redoubt_proxy::session::EndReason;
+use redoubt_types::limits::BACKLOG_BYTES;
+use redoubt_types::{Offset, ReplId, RunId};
+use server::Server;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[tokio::test]
+async fn a_link_resumes_after_a_cut_with_identical_bytes() {
+    let env = Env::real();
+    let server = Server::start(&env).await;
+    let at_start = target(&env, &server).await;
+    let (mut whole, _) = Link::attach(&env, &at_start).await.unwrap();
+    let mut writer = server.control(&env).await;
+    let (mut cut, mut resumes) = (BytesMut::new(), 0usize);
+    for round in 0..20 {
+        write_varied_commands(&mut writer, round).await;
+        let from = at_start.from.advance(cut.len() as u64);
+        let (mut link, _) = Link::attach(
+            &env,
+            &Target {
+                from,
+                ..at_start.clone()
+            },
+        )
+        .await
+        .unwrap();
+        // Read an arbitrary part of the available bytes, so that the link is dropped in the middle of a command.
+        let target_len = cut.len() + 1 + (round * 977) % 4000;
+        while cut.len() < target_len {
+            let mut piece = BytesMut::with_capacity((target_len - cut.len()).min(700));
+            match env
+                .timeout(Duration::from_millis(50), link.read(&mut piece))
+                .await
+            {
+                Ok(read) => assert_ne!(read.unwrap(), 0),
+                Err(_) => break,
+            }
+            cut.extend_from_slice(&piece);
+        }
+        resumes += 1;
+    }
+    let mut seen = BytesMut::new();
+    while seen.len() < cut.len() {
+        seen.reserve(64 * 1024);
+        assert_ne!(
+            env.timeout(TIMEOUT, whole.read(&mut seen))
+                .await
+                .unwrap()
+                .unwrap(),
+            0
+        );
+    }
+    assert!(cut.len() > 20_000 && resumes == 20, "{} bytes", cut.len());
+    assert_eq!(
+        cut,
+        seen[..cut.len()],
+        "what was read in pieces is not what was read whole"
+    );
+}
+
+#[tokio::test]
+async fn h09_a_link_is_proved_by_run_id_and_role_before_it_is_used() {
+    let env = Env::real();
+    let server = Server::start(&env).await;
+    let valid_target = target(&env, &server).await;
+    let other = Target {
+        run_id: RunId::from_random([9; 20]),
+        ..valid_target.clone()
+    };
+    assert!(matches!(
+        Link::attach(&env, &other).await,
+        Err(AttachError::Other(_))
+    ));
+    let mut control = server.control(&env).await;
+    control
+        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], TIMEOUT)
+        .await
+        .unwrap();
+    assert!(matches!(
+        Link::attach(&env, &valid_target).await,
+        Err(AttachError::Other(_))
+    ));
+    let gone = Target {
+        upstream: "127.0.0.1:1".to_owned().into(),
+        ..valid_target
+    };
+    assert!(matches!(
+        Link::attach(&env, &gone).await,
+        Err(AttachError::Gone(_))
+    ));
+}
+
+#[tokio::test]
+async fn a_full_sync_is_never_taken() {
+    let env = Env::real();
+    let server = Server::start(&env).await;
+    let valid_target = target(&env, &server).await;
+    for (case, wrong) in [
+        (
+            "another history",
+            Target {
+                under: ReplId::from_random([9; 20]),
+                ..valid_target.clone()
+            },
+        ),
+        (
+            "past the end",
+            Target {
+                from: valid_target.from.advance(1_000_000),
+                ..valid_target.clone()
+            },
+        ),
+    ] {
+        let refused = Link::attach(&env, &wrong).await;
+        assert!(matches!(refused, Err(AttachError::NotContinued(_))), "{case}");
+    }
+    assert!(Link::attach(&env, &valid_target).await.is_ok());
+}
+
+#[tokio::test]
+async fn capture_does_not_wait_for_a_delayed_full_sync() {
+    let env = Env::real();
+    let server = Server::start(&env).await;
+    let mut control = server.control(&env).await;
+    control
+        .call(&[b"CONFIG", b"SET", b"repl-diskless-sync-delay", b"600"], TIMEOUT)
+        .await
+        .unwrap();
+    let valid_target = target(&env, &server).await;
+    let from = valid_target.from.advance(1_000_000);
+    let refused = Link::attach(&env, &Target { from, ..valid_target }).await;
+    assert!(matches!(refused, Err(AttachError::NotContinued(_))));
+}
+
+#[tokio::test]
+async fn h11_a_busy_script_is_waited_for() {
+    let env = Env::real();
+    let server = Server::start(&env).await;
+    let valid_target = target(&env, &server).await;
+    let mut busy = server.control(&env).await;
+    let script = env.spawn(async move {
+        let _ = busy.call(&[b"EVAL", b"while true do end", b"0"], TIMEOUT).await;
+    });
+    let mut control = server.control(&env).await;
+    let mut attempts = 0;
+    let refused = loop {
+        match Link::attach(&env, &valid_target).await {
+            Err(refused) => break refused,
+            Ok(_) => attempts += 1,
+        }
+        assert!(attempts < 1000, "the script never kept the server busy");
+    };
+    assert!(matches!(refused, AttachError::NotNow(_)), "{refused}");
+    control.call(&[b"SCRIPT", b"KILL"], TIMEOUT).await.unwrap();
+    env.timeout(TIMEOUT, script).await.unwrap();
+    assert!(Link::attach(&env, &valid_target).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_session_survives_cut_links_and_the_journal_has_the_masters_bytes() {
+    let setup = CaptureSetup::new().await;
+    let mut writer = setup.server.control(&setup.env).await;
+    let size = BACKLOG_BYTES.to_string();
+    writer
+        .call(
+            &[b"CONFIG", b"SET", b"repl-backlog-size", size.as_bytes()],
+            TIMEOUT,
+        )
+        .await
+        .unwrap();
+    for round in 0..30 {
+        write_varied_commands(&mut writer, round).await;
+        if round % 3 == 0 {
+            writer
+                .call(&[b"CLIENT", b"KILL", b"TYPE", b"replica"], TIMEOUT)
+                .await
+                .unwrap();
+        }
+    }
+    let end = setup.offset().await;
+    setup.wait_committed(end).await;
+    assert_eq!(setup.session.ended(), None);
+    let wanted = end.since(setup.target.from).unwrap() as usize;
+    let (mut whole, _) = Link::attach(&setup.env, &setup.target).await.unwrap();
+    let mut seen = BytesMut::new();
+    while seen.len() < wanted {
+        seen.reserve(64 * 1024);
+        assert_ne!(
+            setup
+                .env
+                .timeout(TIMEOUT, whole.read(&mut seen))
+                .await
+                .unwrap()
+                .unwrap(),
+            0
+        );
+    }
+    let journal = setup.journal_bytes(end).await;
+    assert_eq!(journal.len(), wanted);
+    assert_eq!(journal[..], seen[..wanted]);
+}
+
+#[tokio::test]
+async fn h03_a_value_larger_than_an_entry_arrives_whole() {
+    let setup = CaptureSetup::new().await;
+    let mut writer = setup.server.control(&setup.env).await;
+    let big = vec![b'v'; 5 * 1024 * 1024];
+    writer.call(&[b"SET", b"before", b"1"], TIMEOUT).await.unwrap();
+    writer.call(&[b"SET", b"big", &big], TIMEOUT).await.unwrap();
+    writer.call(&[b"SET", b"after", b"1"], TIMEOUT).await.unwrap();
+    let end = setup.offset().await;
+    setup.wait_committed(end).await;
+    let tail = setup.client.describe(TIMEOUT).await.unwrap().position;
+    assert_eq!((tail.tail, tail.pending_end), (end, end));
+}
+
+#[tokio::test]
+async fn h12_capture_never_acknowledges_more_than_is_committed() {
+    let mut setup = CaptureSetup::new().await;
+    let mut writer = setup.server.control(&setup.env).await;
+    write_varied_commands(&mut writer, 1).await;
+    let before = setup.offset().await;
+    setup.wait_committed(before).await;
+    setup.wait_acked(before).await;
+    setup.stop_journal().await;
+    // Nothing can be committed any more.
+    let committed = setup.session.hold.committed();
+    write_varied_commands(&mut writer, 2).await;
+    let after = setup.offset().await;
+    assert!(committed < after);
+    // Wait long enough for several periodic ACKs. No ACK may exceed the committed offset.
+    for _ in 0..25 {
+        let acked = setup.acked_offset().await;
+        assert!(
+            acked <= Some(committed),
+            "{acked:?} were acknowledged, {committed} are committed"
+        );
+        setup.env.sleep(Duration::from_millis(100)).await;
+    }
+    setup.start_journal().await;
+    setup.wait_committed(after).await;
+    setup.wait_acked(after).await;
+}
+
+#[tokio::test]
+async fn h12_clients_are_held_back_while_capture_is_down() {
+    let mut setup = CaptureSetup::new().await;
+    assert!(!*setup.session.pressure.watch().borrow());
+    setup.server.kill();
+    let mut pressure = setup.session.pressure.watch();
+    setup
+        .env
+        .timeout(TIMEOUT, pressure.wait_for(|on| *on))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        setup.session.ended(),
+        None,
+        "a cut link is not a change of server"
+    );
+}
+
+#[tokio::test]
+async fn h13_a_backlog_that_was_overrun_while_capture_was_cut_ends_the_session() {
+    let mut setup = CaptureSetup::new().await;
+    let mut writer = setup.server.control(&setup.env).await;
+    writer
+        .call(&[b"CONFIG", b"SET", b"repl-backlog-size", b"16384"], TIMEOUT)
+        .await
+        .unwrap();
+    write_varied_commands(&mut writer, 1).await;
+    setup.wait_committed(setup.offset().await).await;
+    // Use one transaction, so that capture can't reconnect before the backlog is overwritten.
+    let big = vec![b'v'; 1024 * 1024];
+    writer.call(&[b"MULTI"], TIMEOUT).await.unwrap();
+    writer
+        .call(&[b"CLIENT", b"KILL", b"TYPE", b"replica"], TIMEOUT)
+        .await
+        .unwrap();
+    writer.call(&[b"SET", b"big", &big], TIMEOUT).await.unwrap();
+    writer.call(&[b"EXEC"], TIMEOUT).await.unwrap();
+    let reason = setup.wait_for_end().await;
+    assert!(matches!(reason, EndReason::CaptureLost(_)), "{reason}");
+}
+
+#[tokio::test]
+async fn h09_a_second_promotion_of_the_master_ends_the_session() {
+    let mut setup = CaptureSetup::new().await;
+    let mut control = setup.server.control(&setup.env).await;
+    control
+        .call(&[b"REPLICAOF", b"127.0.0.1", b"1"], TIMEOUT)
+        .await
+        .unwrap();
+    control
+        .call(&[b"REPLICAOF", b"NO", b"ONE"], TIMEOUT)
+        .await
+        .unwrap();
+    let reason = setup.wait_for_end().await;
+    assert!(matches!(reason, EndReason::ServerChanged(_)), "{reason}");
+}
+
+#[tokio::test]
+async fn a_stopping_proxy_commits_the_last_bytes_of_a_dead_master() {
+    let mut setup = CaptureSetup::new().await;
+    let mut writer = setup.server.control(&setup.env).await;
+    write_varied_commands(&mut writer, 3).await;
+    let end = setup.offset().await;
+    setup.server.kill();
+    setup.stop();
+    assert_eq!(setup.wait_for_end().await, EndReason::Shutdown);
+    assert_eq!(setup.client.describe(TIMEOUT).await.unwrap().position.tail, end);
+}
+
+#[tokio::test]
+async fn h16_the_overlap_is_compared_with_the_journals_own_bytes() {
+    let setup = CaptureSetup::new().await;
+    let mut writer = setup.server.control(&setup.env).await;
+    write_varied_commands(&mut writer, 4).await;
+    let end = setup.offset().await;
+    setup.wait_committed(end).await;
+    let CaptureSetup { env, client, .. } = &setup;
+    let from = Offset::new(end.get() - 1000);
+    let (mut link, _) = Link::attach(
+        env,
+        &Target {
+            from,
+            ..setup.target.clone()
+        },
+    )
+    .await
+    .unwrap();
+    assert_eq!(overlap::compare(env, client, &mut link, from, end).await, Ok(()));
+    // Compare the journal with another server's bytes at the same offsets.
+    let stranger = Server::start(env).await;
+    let stranger_target = target(env, &stranger).await;
+    let mut control = stranger.control(env).await;
+    control
+        .call(&[b"SET", b"k", &vec![b'z'; 200_000]], TIMEOUT)
+        .await
+        .unwrap();
+    let from = stranger_target.from.advance(10_000);
+    let to = from.advance(1000);
+    let (mut link, _) = Link::attach(
+        env,
+        &Target {
+            from,
+            ..stranger_target
+        },
+    )
+    .await
+    .unwrap();
+    write_varied_commands(&mut writer, 5).await;
+    setup.wait_committed(setup.offset().await).await;
+    let differs = overlap::compare(env, client, &mut link, from, to).await;
+    assert!(
+        matches!(differs, Err(OverlapError::Differs { .. })),
+        "{differs:?}"
+    );
+}
+
+#[test]
+fn catches_the_planted_bugs_of_capture() {
+    for (test, bug) in [
+        (
+            "h12_capture_never_acknowledges_more_than_is_committed",
+            "h12_ack_captured",
+        ),
+        (
+            "h12_clients_are_held_back_while_capture_is_down",
+            "h12_forward_while_down",
+        ),
+        (
+            "a_write_larger_than_a_replicas_buffer_is_captured_whole",
+            "replicas_output_is_limited",
+        ),
+    ] {
+        redoubt_env::planted::assert_catches(test, bug);
+    }
+}
+
+/// A script writes more at once than the server's output buffer limit allows for a replica.
+#[tokio::test]
+async fn a_write_larger_than_a_replicas_buffer_is_captured_whole() {
+    const MB: usize = 64;
+    let setup = CaptureSetup::new().await;
+    let mut control = setup.server.control(&setup.env).await;
+    let limit: &[&[u8]] = &[
+        b"CONFIG",
+        b"SET",
+        b"client-output-buffer-limit",
+        b"replica 8mb 8mb 1",
+    ];
+    assert_eq!(control.call(limit, TIMEOUT).await.unwrap().as_str(), Some("OK"));
+    // Capture applies the settings that it needs each time it connects.
+    let before = setup.acked_offset().await;
+    assert!(before.is_some(), "capture is no replica");
+    control
+        .call(&[b"CLIENT", b"KILL", b"TYPE", b"replica"], TIMEOUT)
+        .await
+        .unwrap();
+    control.call(&[b"SET", b"k", b"v"], TIMEOUT).await.unwrap();
+    setup.wait_acked(setup.offset().await).await;
+    let script = "for n = 1, tonumber(ARGV[1]) do redis.call('SET', 'k:' .. n, ARGV[2]) end return 1";
+    let (n, value) = (MB.to_string(), vec![b'v'; 1 << 20]);
+    let written = control
+        .call(&[b"EVAL", script.as_bytes(), b"0", n.as_bytes(), &value], TIMEOUT)
+        .await;
+    assert_eq!(written.unwrap().as_int(), Some(1));
+    setup.wait_committed(setup.offset().await).await;
+    assert_eq!(setup.session.ended(), None);
+}

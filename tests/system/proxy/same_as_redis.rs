@@ -1,0 +1,194 @@
+//! A client can't distinguish the proxy from its server. The same program of random commands gets the same bytes from a plain redis-server
+//! and through the proxy.
+
+use crate::proxy::compare::drive::Comparison;
+use crate::proxy::compare::generate::{Generator, Step};
+use crate::proxy::compare::table::Coverage;
+use crate::proxy::compare::values::{LIBRARIES, SCRIPTS};
+use crate::proxy::compare::{busy, grammar, rules};
+use redis::aio::MultiplexedConnection;
+use redoubt_tests::{
+    DevCluster, Options, Server, assert_catches, connect, differences_ignoring_times, env_number, query,
+};
+use std::time::{Instant, SystemTime};
+
+/// The number of commands in the normal suite. `make compare` sets its own number.
+const COMMANDS: u64 = 40_000;
+
+/// The number of commands between two comparisons of the servers' data.
+const COMPARE_DATA_EVERY: usize = 1000;
+
+/// Prepares the scripts, libraries and payloads that later commands refer to, on both servers.
+fn prepare_servers(generator: &mut Generator, both: &mut Comparison) {
+    let words = |words: &[&str]| words.iter().map(|w| w.as_bytes().to_vec()).collect::<Vec<_>>();
+    for script in SCRIPTS.iter().filter(|s| !s.contains("set_repl")) {
+        let digest = both.call_both(&words(&["SCRIPT", "LOAD", script]));
+        if !digest.is_error() {
+            generator.learned.digests.push(digest.bytes().to_vec());
+        }
+    }
+    for library in LIBRARIES.iter().filter(|l| !l.contains("set_repl")) {
+        both.call_both(&words(&["FUNCTION", "LOAD", library]));
+        let dump = both.call_both(&words(&["FUNCTION", "DUMP"]));
+        generator.learned.libraries.push(dump.bytes().to_vec());
+        // Keep one library per dump, because several libraries would appear in hash table order, which differs between servers.
+        both.call_both(&words(&["FUNCTION", "FLUSH"]));
+    }
+    for (key, make) in [
+        ("s", vec!["SET", "s", "v"]),
+        ("l", vec!["RPUSH", "l", "a", "1"]),
+        ("e", vec!["SADD", "e", "1", "2"]),
+        ("h", vec!["HSET", "h", "f0", "1"]),
+        ("z", vec!["ZADD", "z", "1", "a", "2.5", "b"]),
+        ("x", vec!["XADD", "x", "1-1", "f0", "a"]),
+    ] {
+        both.call_both(&words(&make));
+        let payload = both.call_both(&words(&["DUMP", key])).bytes().to_vec();
+        let mut damaged = payload.clone();
+        damaged[2] ^= 1;
+        generator.learned.payloads.extend([payload, damaged]);
+    }
+}
+
+#[tokio::test]
+async fn a_random_program_is_answered_as_by_a_plain_server() {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    let seed = env_number("COMPARE_SEED").unwrap_or(now.as_nanos() as u64);
+    let wanted = env_number("COMPARE_COMMANDS").unwrap_or(COMMANDS);
+    println!("COMPARE_SEED={seed} COMPARE_COMMANDS={wanted}");
+    let plain = Server::start(&[]).await;
+    let mut cluster = DevCluster::start(Options::default().replicas(0)).await;
+    let mut plain_conn = plain.connect().await;
+    let docs: redis::Value = query(&mut plain_conn, ("COMMAND", "DOCS")).await;
+    let info: redis::Value = query(&mut plain_conn, ("COMMAND", "INFO")).await;
+    let commands = grammar::read(&docs, &info);
+    let all: Vec<String> = commands.iter().map(|c| c.name.clone()).collect();
+    let mut generator = Generator::new(seed, commands);
+    let mut both = Comparison::open(plain.port, cluster.port("proxy-1"), cluster.port("master-1"));
+    prepare_servers(&mut generator, &mut both);
+
+    let mut master = connect(cluster.port("master-1")).await;
+    // A key written with a past expiry time (`SET k v EXAT 5`) counts in DBSIZE until active expiry or an access removes it. Turn active
+    // expiry off, because only an access happens at the same point of the program on both servers.
+    for server in [&mut plain_conn, &mut master] {
+        let mut disable_expiry = redis::cmd("DEBUG");
+        disable_expiry.arg("SET-ACTIVE-EXPIRE").arg(0);
+        disable_expiry.exec_async(server).await.unwrap();
+    }
+    let (mut covered, begun) = (Coverage::default(), Instant::now());
+    let (mut progress_printed, mut recent_commands) = (0, Vec::new());
+    while covered.total() < wanted {
+        let blocked = both.blocked();
+        let step = match blocked.first() {
+            // Unblock a client that has waited for a while.
+            Some(c) if blocked.len() > 2 || generator.dice.percent(3) => Step::unblock(*c, both.states()[0]),
+            _ if !both.states()[0].in_multi && generator.dice.index(200) == 0 => generator.kill(),
+            _ => generator.step(&both.states(), |c| both.may_send(c)),
+        };
+        let connection = step.connection;
+        // Skip this `SWAPDB`. If it makes several keys ready at once, hash table order decides which key serves a blocked client.
+        let swaps = step.commands.iter().any(|sent| sent.name == "swapdb");
+        if swaps && (!blocked.is_empty() || both.states()[connection].in_multi) {
+            continue;
+        }
+        recent_commands.extend(
+            step.commands
+                .iter()
+                .map(|sent| format!("{connection}: {}", sent.show())),
+        );
+        if let Err(difference) = both.run(step, &mut covered) {
+            let steps = recent_commands.join("\n");
+            panic!(
+                "COMPARE_SEED={seed}: after {} replies, connection {connection}: {difference}\nCommands before:\n{steps}",
+                covered.total()
+            );
+        }
+        // Compare the data too, because a difference may not show in any reply for a long time.
+        if recent_commands.len() > COMPARE_DATA_EVERY || covered.total() >= wanted {
+            let differences = differences_ignoring_times(&mut plain_conn, &mut master)
+                .await
+                .unwrap();
+            let steps = recent_commands.join("\n");
+            assert!(
+                differences.is_empty(),
+                "COMPARE_SEED={seed}: after {} replies the servers hold different data: {differences:#?}\nCommands before:\n{steps}",
+                covered.total()
+            );
+            recent_commands.clear();
+        }
+        if covered.total() / 100_000 > progress_printed {
+            progress_printed = covered.total() / 100_000;
+            eprintln!("{} replies compared in {:.0?}", covered.total(), begun.elapsed());
+        }
+    }
+    let took = begun.elapsed();
+    let left_out: Vec<String> = all
+        .iter()
+        .filter(|n| rules::reason_to_skip(n).is_some())
+        .cloned()
+        .collect();
+    covered.print(&left_out);
+    let names = generator.names();
+    let missing = covered.missing(names.keys());
+    println!("not drawn this time: {missing:?}");
+    assert!(
+        missing.is_empty() || wanted < 500_000,
+        "a long program draws them all"
+    );
+    // A stuck program would repeat the same command.
+    let (name, most) = covered.most_frequent();
+    assert!(
+        most < covered.total() / 10,
+        "{most} of {} are {name}",
+        covered.total()
+    );
+    println!(
+        "{} replies compared in {took:.1?}, 0 differences (COMPARE_SEED={seed})",
+        covered.total()
+    );
+    drop(both);
+    cluster.down().await;
+}
+
+#[tokio::test]
+async fn while_a_script_runs_every_command_is_answered_as_by_a_plain_server() {
+    let plain = Server::start(&[]).await;
+    let info: redis::Value = query(&mut plain.connect().await, ("COMMAND", "INFO")).await;
+    for shared in [true, false] {
+        let options = Options::default()
+            .replicas(0)
+            .arg("proxy", format!("--shared-upstream={shared}"));
+        let mut cluster = DevCluster::start(options).await;
+        let through = (cluster.port("proxy-1"), cluster.port("master-1"));
+        let count = busy::compare(&busy::commands_with_arity(&info), plain.port, through).await;
+        println!("{count} commands compared while a script ran, 0 differences");
+        assert!(count > 150, "{count}");
+        cluster.down().await;
+    }
+}
+
+/// Tests the data comparison itself. It must ignore an expired key that the server still stores, and it must detect a different value.
+#[tokio::test]
+async fn the_comparison_ignores_expired_keys_and_detects_different_values() {
+    let (one, other) = (Server::start(&[]).await, Server::start(&[]).await);
+    let (mut one, mut other) = (one.connect().await, other.connect().await);
+    let set = async |conn: &mut MultiplexedConnection, words: &[&str]| {
+        query::<()>(conn, (words[0], &words[1..])).await;
+    };
+    set(&mut one, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]).await;
+    set(&mut one, &["SET", "over", "v", "EXAT", "1"]).await;
+    let differences = differences_ignoring_times(&mut one, &mut other).await.unwrap();
+    assert!(differences.is_empty(), "{differences:?}");
+    set(&mut one, &["RPUSH", "list", "a", "b"]).await;
+    set(&mut other, &["RPUSH", "list", "b", "a"]).await;
+    let differences = differences_ignoring_times(&mut one, &mut other).await.unwrap();
+    assert_eq!(differences.len(), 1, "{differences:?}");
+}
+
+#[test]
+fn catches_a_refusal_without_a_reply() {
+    assert_catches(
+        "a_random_program_is_answered_as_by_a_plain_server",
+        "refused_without_a_reply",
+    );
+}

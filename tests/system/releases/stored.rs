@@ -1,0 +1,149 @@
+//! Data that earlier versions stored can still be read completely.
+//!
+//! `stored/format-N.tar.gz` has the data directories of three nodes and an archive, as the first release with format N left them. They hold
+//! values of all types, a base, and a failover after the base. The tarball also has their dataset, as `redoubt export` wrote it then.
+//!
+//! `stored/named-journals.tar.gz` has three nodes with a catalog of named journals. `shop` has a quota, a base, and writes after the base.
+//! `gone` was deleted, and `blog` is empty. `default` was compacted before `blog` was created. The dataset belongs to `shop`.
+
+use redoubt_client::Client;
+use redoubt_env::Env;
+use redoubt_tests::{
+    NodeSet, Program, client_config, contains, eventually, free_address, read_journal_bytes, redoubt,
+    redoubt_until_success, succeeded, summary, take_over_and_write, wait_until_confirmed,
+};
+use redoubt_types::HolderId;
+use std::path::Path;
+use std::time::Duration;
+
+const SOON: Duration = Duration::from_secs(60);
+
+/// Every format that was ever released.
+const FORMATS: [&str; 1] = ["format-1"];
+
+fn unpack(format: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let packed = format!(
+        "{}/system/releases/stored/{format}.tar.gz",
+        env!("CARGO_MANIFEST_DIR")
+    );
+    let unpacked = std::process::Command::new("tar")
+        .args(["-xzf", &packed, "--strip-components=1", "-C"])
+        .arg(dir.path())
+        .status();
+    assert!(unpacked.unwrap().success());
+    dir
+}
+
+/// Compares the result of `redoubt export` with the stored dataset.
+async fn assert_exports(source: &[&str], stored: &Path) {
+    let file = stored.join("now.rdb");
+    let path = file.to_string_lossy().into_owned();
+    let out = succeeded(redoubt(&[&["export", &path], source].concat()).await);
+    let (now, original) = (summary(&file), summary(&stored.join("dataset.rdb")));
+    assert!(original.keys > 0);
+    assert_eq!(
+        (now.meaning, now.keys),
+        (original.meaning, original.keys),
+        "{out}"
+    );
+    std::fs::remove_file(file).unwrap();
+}
+
+#[tokio::test]
+async fn data_of_every_released_format_is_fully_readable() {
+    for format in FORMATS {
+        let dir = unpack(format);
+        let stored = dir.path().to_owned();
+
+        // The nodes get new addresses, so they must find each other.
+        let addresses = [free_address(), free_address(), free_address()];
+        let nodes = [1, 2, 3].map(|n| {
+            let (name, address) = (format!("journal-{n}"), &addresses[n - 1]);
+            let data = stored.join(&name).to_string_lossy().into_owned();
+            let log = stored.join(format!("{name}.log"));
+            let args = ["--name", &name, "--listen", address, "--dir", &data];
+            Program::start(
+                "redoubt-journal",
+                &[&args[..], &["--peers", &addresses[0]]].concat(),
+                &log,
+            )
+        });
+        let endpoints = addresses.join(",");
+        redoubt_until_success(&["status", "--endpoints", &endpoints], SOON).await;
+        succeeded(redoubt(&["verify", "--endpoints", &endpoints]).await);
+        assert_exports(&["--endpoints", &endpoints], &stored).await;
+
+        // A new writer can continue the journal.
+        let config = client_config(addresses.to_vec(), "default");
+        let client = Client::new(Env::real(), config);
+        let holder = HolderId::new(7).unwrap();
+        let claim = client.acquire(holder, "next", Duration::from_secs(3), SOON).await;
+        let position = claim.unwrap().position;
+        assert!(position.tail.get() > 0 && position.groups > 0, "{position:?}");
+
+        let archive = stored.join("archive").to_string_lossy().into_owned();
+        succeeded(redoubt(&["archive", "verify", &archive]).await);
+        assert_exports(&["--archive", &archive], &stored).await;
+        drop(nodes);
+    }
+}
+
+/// Starts three nodes on a stored format.
+fn open(format: &str) -> NodeSet {
+    NodeSet::open(
+        unpack(format),
+        "--editlog-bytes 64KiB --named-editlog-bytes 64KiB",
+    )
+}
+
+#[tokio::test]
+async fn a_directory_of_format_1_gets_named_journals_and_keeps_its_data() {
+    let mut nodes = open("format-1");
+    nodes.create(&["shop"]).await;
+    take_over_and_write(&nodes.client("shop"), b"key", b"only in shop").await;
+    nodes.kill_all().await;
+    (0..3).for_each(|node| nodes.start_node(node));
+
+    for node in 0..3 {
+        assert!(contains(
+            &read_journal_bytes(&nodes.client_at(node, "shop")).await,
+            b"only in shop"
+        ));
+        let client = nodes.client("default");
+        wait_until_confirmed(&client, nodes.address(node), SOON).await;
+    }
+    nodes.run(&["verify"]).await;
+    assert_exports(&["--endpoints", &nodes.endpoints()], nodes.dir()).await;
+}
+
+#[tokio::test]
+async fn stored_named_journals_open_whole() {
+    let nodes = open("named-journals");
+    nodes.create(&["next"]).await;
+    eventually("all copies", SOON, || nodes.all_copies_vote()).await;
+    for node in 0..3 {
+        let listed = nodes.list(node).await.unwrap();
+        let found: Vec<_> = listed
+            .iter()
+            .map(|l| (l.name.as_str(), l.number, l.quota.and_then(|q| q.disk_bytes)))
+            .collect();
+        assert_eq!(
+            found,
+            [
+                ("default", 0, None),
+                ("shop", 1, Some(64 << 20)),
+                ("blog", 3, None),
+                ("next", 4, None)
+            ]
+        );
+    }
+    nodes.wait_for_spread_leaders().await;
+    nodes.run(&["verify", "--journal", "shop"]).await;
+    assert_exports(
+        &["--endpoints", &nodes.endpoints(), "--journal", "shop"],
+        nodes.dir(),
+    )
+    .await;
+    take_over_and_write(&nodes.client("blog"), b"key", b"value").await;
+}

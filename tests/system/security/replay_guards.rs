@@ -1,0 +1,190 @@
+//! Tests which peers get a server's password, which certificates open a TLS port, and when a standby is offered to readers.
+
+use crate::support::second_proxy::{Standby, start_without_proxy};
+use redoubt_env::Env;
+use redoubt_env::net::Net;
+use redoubt_rdb::empty_rdb;
+use redoubt_resp::psync::MasterHandshake;
+use redoubt_security::ClusterTls;
+use redoubt_tests::{
+    DevCluster, Options, Program, Scrape, Server, connect, eventually, free_address, free_port, run_commands,
+    sign_with_cluster_ca, try_connect_as, try_exec,
+};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+const SOON: Duration = Duration::from_secs(30);
+const PASSWORD: &str = "of-the-server";
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Answers `PING` on one connection, and returns the request that follows.
+async fn request_after_ping(listener: &TcpListener) -> String {
+    let (mut conn, _) = listener.accept().await.unwrap();
+    conn.read_exact(&mut [0; b"*1\r\n$4\r\nPING\r\n".len()])
+        .await
+        .unwrap();
+    conn.write_all(b"+PONG\r\n").await.unwrap();
+    let mut request = Vec::with_capacity(1024);
+    conn.read_buf(&mut request).await.unwrap();
+    String::from_utf8(request).unwrap()
+}
+
+#[tokio::test]
+async fn h28_a_stranger_gets_no_password_and_a_cell_without_masterauth_compacts() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("password").display().to_string();
+    std::fs::write(&file, PASSWORD).unwrap();
+    let cluster =
+        start_without_proxy(Options::default().arg("replay", format!("--replica-password-file={file}")))
+            .await;
+    cluster.dev("stop", "master-1").await;
+    let replay = cluster.component("replay-1");
+    let settings = format!(
+        "--replicaof 127.0.0.1 {} --repl-diskless-sync-delay 0",
+        cluster.port("replay-1")
+    );
+    let server = Server::start_with_password(Path::new("redis-server"), &words(&settings), PASSWORD).await;
+    let proxy = Standby::start_with(&cluster, server.port, None, &["--upstream-password-file", &file]).await;
+    eventually("a write", SOON, || async {
+        let mut client = try_connect_as(proxy.port, "", PASSWORD).await?;
+        try_exec(&mut client, ("SET", "k", "v")).await
+    })
+    .await;
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let mut stranger = TcpStream::connect(&replay.address).await.unwrap();
+    let handshake =
+        format!("REPLCONF listening-port {port} capa psync2\r\nPSYNC ? -1\r\nREPLCONF ACK 999999\r\n");
+    stranger.write_all(handshake.as_bytes()).await.unwrap();
+    let gets_no_password = async {
+        let request = tokio::time::timeout(SOON, request_after_ping(&listener))
+            .await
+            .unwrap();
+        assert!(!request.contains(PASSWORD), "{request}");
+    };
+    tokio::join!(gets_no_password, cluster.compact());
+
+    // The replay's port gave the stranger the data, although the server's password should protect that data. The replay must warn of this.
+    let warning = "every user of this host can read all data";
+    let (_, status, _) = cluster
+        .redoubt(&["status", "--endpoints", &cluster.endpoints().join(",")])
+        .await;
+    assert!(status.contains(&format!("replay-1: {warning}")), "{status}");
+    assert!(cluster.log("replay-1").contains(warning));
+    let metrics = Scrape::fetch(&replay.metrics.unwrap()).await.unwrap();
+    assert_eq!(metrics.value(r#"redoubt_replay_unsafe{setting="listen"}"#), 1.0);
+}
+
+async fn ping(tls: &ClusterTls, address: &str) -> io::Result<()> {
+    let net = tls.net(&Env::real())?.unwrap();
+    let mut conn = BufReader::new(net.connect(address).await?);
+    conn.write_all(b"PING\r\n").await?;
+    let mut line = String::new();
+    conn.read_line(&mut line).await?;
+    (line == "+PONG\r\n").then_some(()).ok_or(io::Error::other(line))
+}
+
+#[tokio::test]
+async fn the_tls_ports_of_a_proxy_and_a_replay_check_roles() {
+    let cluster = start_without_proxy(Options::default().tls(true)).await;
+    let (dir, cell) = (cluster.dir.join("tls"), cluster.certificate("cell"));
+    let start = |program: &str, extra_flags: &str| {
+        let (address, files) = (free_address(), dir.join("cell").display().to_string());
+        let line = format!(
+            "--endpoints {} --listen none --tls-listen {address} --tls-cert {files}/cert.pem --tls-key {files}/key.pem \
+             --tls-client-ca {files}/ca.pem {extra_flags}",
+            cluster.endpoints().join(",")
+        );
+        (
+            Program::start_with_env(&cell.variables(), program, &words(&line), &dir.join("log")),
+            address,
+        )
+    };
+    let (master, replay) = (cluster.component("master-1"), cluster.component("replay-1"));
+    let ports = [
+        start(
+            "redoubt-proxy",
+            &format!("--upstream {} --replay {}", master.address, replay.address),
+        ),
+        start("redoubt-replay", "--name strict --compact off"),
+        start(
+            "redoubt-replay",
+            "--name lenient --compact off --tls-client-role optional",
+        ),
+    ];
+    for (_, address) in &ports {
+        eventually("a cell is admitted", SOON, || ping(&cell, address)).await;
+    }
+    for (organization, expected) in [
+        ("redoubt:admin", [true, true, true]),
+        ("redoubt:reader", [false, true, true]),
+        ("redoubt:node", [false, true, true]),
+        ("redoubt:Writer", [false, false, true]),
+        ("an application", [false, false, true]),
+    ] {
+        let tls = sign_with_cluster_ca(&dir, None, organization);
+        for ((_, address), expected) in ports.iter().zip(expected) {
+            assert_eq!(
+                ping(&tls, address).await.is_ok(),
+                expected,
+                "{organization} at {address}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn h29_a_standby_is_offered_to_readers_only_once_it_has_caught_up() {
+    let cluster = DevCluster::start(Options::default().replicas(0)).await;
+    run_commands(&mut connect(cluster.port("proxy-1")).await, "SET k v").await;
+    let journal = cluster.journal();
+    let replid = journal.describe(SOON).await.unwrap().lineage.last().replid;
+
+    // The test acts as a replay that sends the empty base, and none of the history after it.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let replay = listener.local_addr().unwrap().port();
+    let server = Server::start(&["--replicaof", "127.0.0.1", &replay.to_string()]).await;
+    let (mut link, _) = listener.accept().await.unwrap();
+    let (mut handshake, mut input, mut output) =
+        (MasterHandshake::new(), Default::default(), Default::default());
+    while handshake.feed(&mut input, &mut output).unwrap().is_none() {
+        link.write_all_buf(&mut output).await.unwrap();
+        assert_ne!(link.read_buf(&mut input).await.unwrap(), 0);
+    }
+    let reply = format!("+FULLRESYNC {replid} 0\r\n${}\r\n", empty_rdb().len());
+    link.write_all(&[reply.as_bytes(), empty_rdb()].concat())
+        .await
+        .unwrap();
+
+    let metrics = free_address();
+    let flags = format!("--metrics {metrics} --stale-reads 127.0.0.1:{}", free_port());
+    let _standby = Standby::start_with(&cluster, server.port, Some(replay), &words(&flags)).await;
+    let report = eventually("the standby is fit", SOON, || async {
+        let nodes = journal
+            .status()
+            .await
+            .into_iter()
+            .filter_map(|(_, status)| status.ok());
+        let mut cells = nodes.flat_map(|status| status.cells).map(|(cell, _)| cell);
+        cells
+            .find(|cell| cell.name == "standby" && cell.unfit.is_empty())
+            .ok_or("no such report")
+    })
+    .await;
+    assert_eq!(report.stale_reads, "", "the Sentinel ports would name it");
+    let mut probe = TcpStream::connect(&metrics).await.unwrap();
+    probe.write_all(b"GET /replica HTTP/1.0\r\n\r\n").await.unwrap();
+    let mut reply = String::new();
+    probe.read_to_string(&mut reply).await.unwrap();
+    assert!(
+        reply.contains(" 503 ") && reply.contains("catching up"),
+        "{reply}"
+    );
+}

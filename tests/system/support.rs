@@ -1,0 +1,6 @@
+//! Helpers that several subjects share. They contain no tests.
+
+pub(crate) mod client_mode;
+pub(crate) mod lone_service;
+pub(crate) mod raw_journal;
+pub(crate) mod second_proxy;

@@ -36,6 +36,8 @@ VIP_HANDOVERS ?= 50
 # The commit that `make upgrade` starts from: the last release. And the commit that `make record-release` records.
 FROM ?= a8f4d5b
 RELEASE ?= HEAD
+# The commit whose exported Rust items `make exports` requires.
+EXPORTS_FROM ?= b4a4acc
 # The programs of a cluster, without the operator, the tests and the benchmarks.
 PROGRAMS := --bins --package redoubt-cli --package redoubt-journal --package redoubt-proxy --package redoubt-replay
 FUZZ_TARGETS := record values directory request pass reply stream psync
@@ -65,7 +67,7 @@ LONG_RUN = REDOUBT_BIN_DIR="$(abspath $(TARGET))/release" RUST_BACKTRACE=0 $(CAR
 .DEFAULT_GOAL := help
 .PHONY: help up down unit test test-system test-build lint advisories nightly fuzz packages clean release
 .PHONY: compare hunt outages hosts client-mode folds adoption journals operator members kubernetes upgrade record-release
-.PHONY: sentinel-clients handovers
+.PHONY: sentinel-clients handovers exports
 .PHONY: bench bench-stock bench-append bench-connections bench-open bench-bases bench-journals
 .PHONY: system-tools system-packages servers networks twemproxy cxx versions clients debian schemas nextest ruff etcd api-server
 
@@ -95,6 +97,7 @@ help:
 	@echo 'make kubernetes  the operator against two API servers of the newest tested Kubernetes, which it builds with Go'
 	@echo 'make upgrade  a rolling upgrade from the last release and back, under load (FROM=COMMIT)'
 	@echo 'make record-release  record the API and flags of a commit, which make test-system then holds later code to (RELEASE=COMMIT)'
+	@echo 'make exports  check that every exported Rust item keeps its path (EXPORTS_FROM=COMMIT)'
 	@echo 'make lint   check formatting, clippy, the dependencies, and that release builds have no planted bugs'
 	@echo 'make advisories  check the dependencies against the RustSec advisories; needs the network'
 	@echo 'make outages  how long nothing is written when something dies: $(OUTAGE_ROUNDS) of each kind (OUTAGE_ROUNDS=N)'
@@ -221,6 +224,10 @@ upgrade: servers
 	release=$$(CARGO="$(CARGO)" tests/released/build $(FROM) $(TARGET)/releases) && \
 	UPGRADE_FROM_BIN_DIR="$$release/bin" REDOUBT_BIN_DIR="$(abspath $(TARGET))/debug" RUST_BACKTRACE=0 \
 		$(CARGO) test --workspace $(PLANTED) --test system -- --nocapture --test-threads=1 releases::upgrade::
+
+exports:
+	@$(FETCH) cargo-semver-checks
+	CARGO="$(CARGO)" tests/released/check-exports $(EXPORTS_FROM) $(TARGET)/exports
 
 record-release: clients
 	release=$$(CARGO="$(CARGO)" tests/released/build $(RELEASE) $(TARGET)/releases) && \

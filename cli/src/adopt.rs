@@ -57,7 +57,7 @@ pub(crate) async fn run(
         ),
     );
     output::note(
-        "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/adoption.md",
+        "  lead all clients to the proxy now, and have the server start as a replica of its replay from now on: docs/guides/adoption.md",
     );
     Ok(())
 }

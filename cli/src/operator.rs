@@ -41,7 +41,7 @@ pub(crate) fn execute(arguments: &[OsString]) -> Failure {
     let error = std::process::Command::new(&program).args(arguments).exec();
     match error.kind() {
         std::io::ErrorKind::NotFound => Failure::failed(format!(
-            "{PROGRAM} is neither beside this program nor on the PATH: install it (docs/install.md)"
+            "{PROGRAM} is neither beside this program nor on the PATH: install it (docs/setup/install.md)"
         )),
         _ => Failure::io(format_args!("run {}", program.display()), &error),
     }

@@ -217,7 +217,7 @@ fn print_found(view: &RecoveryReport, best: &Path) {
             true => format!("{path} lost least: it has all that the others have of what was acknowledged"),
             false => format!(
                 "{path} lost least of journal default, but NOT of every journal. All journals are recovered from the first directory \
-             that you name: see docs/recovery.md"
+             that you name: see docs/run/recovery.md"
             ),
         },
     );

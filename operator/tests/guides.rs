@@ -24,11 +24,11 @@ macro_rules! guides {
 }
 
 guides! {
-    the_guide_to_the_operator_works: "docs/operator.md",
-    the_guide_to_the_agent_works: "docs/agent.md",
-    the_guide_to_virtual_ips_works: "docs/virtual-ip.md",
-    the_guide_to_the_members_file_works: "docs/members-file.md",
-    the_guide_to_the_executor_works: "docs/executor.md",
+    the_guide_to_the_operator_works: "docs/automate/operator.md",
+    the_guide_to_the_agent_works: "docs/automate/agent.md",
+    the_guide_to_virtual_ips_works: "docs/automate/virtual-ip.md",
+    the_guide_to_the_members_file_works: "docs/automate/members-file.md",
+    the_guide_to_the_executor_works: "docs/automate/executor.md",
 }
 
 /// Runs the script of a page in its own network, mount and PID namespaces.

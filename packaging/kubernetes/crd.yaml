@@ -1,4 +1,4 @@
-# The custom resource. Apply it once in each cluster: docs/kubernetes.md.
+# The custom resource. Apply it once in each cluster: docs/automate/kubernetes.md.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -1,4 +1,4 @@
-# The operator. Set the image, and create the ConfigMap and the Secrets first: docs/kubernetes.md.
+# The operator. Set the image, and create the ConfigMap and the Secrets first: docs/automate/kubernetes.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -1,4 +1,4 @@
-# The operator's account and rights. Apply them in the instances' namespace of each cluster: docs/kubernetes.md.
+# The operator's account and rights. Apply them in the instances' namespace of each cluster: docs/automate/kubernetes.md.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

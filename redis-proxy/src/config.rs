@@ -90,7 +90,7 @@ pub struct Config {
     #[arg(long, requires = "upstream_tls", env = "REDOUBT_UPSTREAM_SERVER_NAME")]
     pub upstream_server_name: Option<String>,
 
-    /// The user for the proxy's own connections to the server. docs/operations.md lists the permissions it needs. Clients
+    /// The user for the proxy's own connections to the server. docs/run/operations.md lists the permissions it needs. Clients
     /// authenticate separately.
     #[arg(long, default_value = DEFAULT_USER, env = "REDOUBT_UPSTREAM_USER")]
     pub upstream_user: String,
@@ -188,7 +188,7 @@ pub struct Config {
     pub lease_ms: u64,
 
     /// How the proxy proves that a reply is current: lease or quorum. A lease relies on this machine's clock, which some hypervisors
-    /// stop while a guest is paused (docs/leases.md).
+    /// stop while a guest is paused (docs/reference/leases.md).
     #[arg(long, value_enum, default_value = "lease", env = "REDOUBT_READS")]
     pub reads: Reads,
 
@@ -228,7 +228,7 @@ pub struct Config {
     #[arg(long, value_name = "N", default_value_t = CLIENT_CONNECTION_RATE_MAX, value_parser = clap::value_parser!(u32).range(1..))]
     pub connection_rate_max: u32,
 
-    /// Let clients share a connection to the server while their commands allow it. This lowers the server's load. docs/semantics.md
+    /// Let clients share a connection to the server while their commands allow it. This lowers the server's load. docs/reference/semantics.md
     /// lists the visible effects.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set)]
     pub shared_upstream: bool,

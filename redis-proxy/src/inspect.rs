@@ -4,7 +4,7 @@
 //! refused if the deciding argument lies beyond the bytes that the proxy buffers. Nothing is guaranteed about what a script or a module
 //! does inside the server. This module must not know a connection: it asks [`protected_connections`] which connections are the proxy's own.
 //!
-//! `docs/semantics.md` lists the refused commands and the reasons.
+//! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
 mod kill;
 mod options;

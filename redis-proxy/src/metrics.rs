@@ -1,4 +1,4 @@
-//! Builds the proxy's metrics page. docs/metrics.md lists the metrics.
+//! Builds the proxy's metrics page. docs/reference/metrics.md lists the metrics.
 
 use crate::accept::client_limit::ClientLimit;
 use crate::session::Session;

@@ -1,7 +1,7 @@
 //! Client mode: applies the journal in order to any RESP server (the *target*), as an ordinary client.
 //!
 //! This mode is for servers that don't accept REPLICAOF. The target stores its *position* in the journal under one key, and holds exactly
-//! the result of the stream up to that position (docs/client-mode.md). The reason is that the position is written in the same transaction
+//! the result of the stream up to that position (docs/guides/client-mode.md). The reason is that the position is written in the same transaction
 //! as the effects that lead to it, and by one program at a time. After a failure on either side, the replay resumes there.
 //!
 //! The outcome of a batch is never guessed. If the connection breaks or no reply comes, the next connection reads the position. A batch

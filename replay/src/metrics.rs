@@ -1,4 +1,4 @@
-//! A replay's metrics about its replicas and compactions; docs/metrics.md lists them. In client mode the target counts as the only replica.
+//! A replay's metrics about its replicas and compactions; docs/reference/metrics.md lists them. In client mode the target counts as the only replica.
 
 use crate::config::METRICS_DESCRIBE_DEADLINE;
 use crate::error::Error;

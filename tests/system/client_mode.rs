@@ -1,5 +1,5 @@
 //! Tests client mode, in which a replay writes to a *target* server as an ordinary client, without REPLICAOF. The target must stay equal to
-//! the journal, even if processes are killed (docs/client-mode.md).
+//! the journal, even if processes are killed (docs/guides/client-mode.md).
 
 mod access;
 mod base;

@@ -1,4 +1,4 @@
-//! Tests the hazards of docs/hazards.md with real processes.
+//! Tests the hazards of docs/internals/hazards.md with real processes.
 
 mod append;
 mod barrier;

@@ -27,19 +27,19 @@ macro_rules! scripts {
 
 scripts! {
     the_tour_of_the_readme_works: "README.md",
-    a_running_server_is_adopted_and_released: "docs/adoption.md",
-    an_archive_is_read_without_nodes: "docs/archive.md",
-    a_journal_is_compacted_and_exported: "docs/bases.md",
-    a_target_is_fed_and_detached: "docs/client-mode.md",
-    json_output_has_the_listed_fields: "docs/command-line.md",
-    programs_run_from_a_configuration_file: "docs/configuration.md",
-    a_named_journal_is_created_used_and_deleted: "docs/journals.md",
-    members_are_replaced_added_removed_and_moved: "docs/members.md",
-    the_listed_metrics_are_the_served_ones: "docs/metrics.md",
-    routine_operations_work: "docs/operations.md",
-    a_lost_cluster_is_recovered: "docs/recovery.md",
-    an_earlier_moment_is_restored: "docs/restore.md",
-    a_cluster_is_secured: "docs/security.md",
+    a_running_server_is_adopted_and_released: "docs/guides/adoption.md",
+    an_archive_is_read_without_nodes: "docs/guides/archive.md",
+    a_journal_is_compacted_and_exported: "docs/run/bases.md",
+    a_target_is_fed_and_detached: "docs/guides/client-mode.md",
+    json_output_has_the_listed_fields: "docs/reference/command-line.md",
+    programs_run_from_a_configuration_file: "docs/setup/configuration.md",
+    a_named_journal_is_created_used_and_deleted: "docs/setup/journals.md",
+    members_are_replaced_added_removed_and_moved: "docs/run/members.md",
+    the_listed_metrics_are_the_served_ones: "docs/reference/metrics.md",
+    routine_operations_work: "docs/run/operations.md",
+    a_lost_cluster_is_recovered: "docs/run/recovery.md",
+    an_earlier_moment_is_restored: "docs/run/restore.md",
+    a_cluster_is_secured: "docs/setup/security.md",
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 pub(super) const UNCONFIRMED: &str = "no quorum confirms the list of journals: the nodes must be bootstrapped, and a majority must run and reach each other";
 
-/// The JSON output. docs/command-line.md explains the fields.
+/// The JSON output. docs/reference/command-line.md explains the fields.
 #[derive(Serialize)]
 struct ListView<'a> {
     confirmed: bool,

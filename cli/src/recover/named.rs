@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-/// One named journal. docs/command-line.md explains the JSON fields.
+/// One named journal. docs/reference/command-line.md explains the JSON fields.
 #[derive(Serialize)]
 pub(super) struct NamedJournal {
     name: String,

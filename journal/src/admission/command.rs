@@ -1,4 +1,4 @@
-//! Defines the commands of the log and their encoding. The byte tables are in docs/disk-format.md.
+//! Defines the commands of the log and their encoding. The byte tables are in docs/internals/disk-format.md.
 
 use super::Session;
 use crate::host::catalog::CatalogChange;

@@ -1,4 +1,4 @@
-//! Builds a node's metrics page, with the facts of `redoubt status` as numbers. docs/metrics.md lists them.
+//! Builds a node's metrics page, with the facts of `redoubt status` as numbers. docs/reference/metrics.md lists them.
 //!
 //! A repair closes a copy and opens it again. The page stays available, and shows whichever copy is current.
 

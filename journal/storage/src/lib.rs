@@ -7,7 +7,7 @@
 //! - The vote never reverts to an earlier one.
 //! - No damaged byte is returned.
 //!
-//! It knows no consensus library, so terms and indexes are plain numbers here. docs/disk-format.md has the byte tables and the reasoning.
+//! It knows no consensus library, so terms and indexes are plain numbers here. docs/internals/disk-format.md has the byte tables and the reasoning.
 
 // Each of these five uses only those above it.
 mod record;

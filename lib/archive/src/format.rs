@@ -1,4 +1,4 @@
-//! Encodes and decodes archive objects. docs/archive.md has the byte table.
+//! Encodes and decodes archive objects. docs/guides/archive.md has the byte table.
 //!
 //! A *span* is a part of the stream that is normally stored as one object. If it is too large for that, its entries go into further
 //! objects, called *pieces*. Damage to any byte is detected, and a header can be read without the rest of its object. A span's entries are

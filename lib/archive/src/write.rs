@@ -192,7 +192,7 @@ impl ArchiveWriter {
         } else {
             tracing::warn!(
                 "the store overwrites objects that are to be made only if there are none (If-None-Match): so one replay archives there at a \
-                 time, and whoever finds another one stands by (docs/archive.md)"
+                 time, and whoever finds another one stands by (docs/guides/archive.md)"
             );
             self.state.send_modify(|state| state.standby = true);
             self.stand_by().await;

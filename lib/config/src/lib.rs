@@ -200,7 +200,7 @@ fn command<T: Parser>(program: Program) -> Command {
     ];
     let config_flags = config_flags.map(|arg| {
         arg.global(true)
-            .help_heading("Configuration (docs/configuration.md)")
+            .help_heading("Configuration (docs/setup/configuration.md)")
     });
     let log_level = (program != Program::Cli).then(Level::flag);
     keys::with_variables(T::command().args(log_level), program).args(config_flags)

@@ -1,4 +1,4 @@
-//! Limits on the connections of a port (docs/security.md lists them).
+//! Limits on the connections of a port (docs/setup/security.md lists them).
 //!
 //! A [`Limiter`] decides once per connection, so an admitted connection is never slowed. [`Limited`] puts a limiter in front of a listener.
 //! A [`UnauthenticatedConnections`] bounds the connections that have not yet identified themselves.

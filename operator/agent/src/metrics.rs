@@ -1,4 +1,4 @@
-//! The agent's metrics. docs/agent.md lists them.
+//! The agent's metrics. docs/automate/agent.md lists them.
 
 use crate::workloads::Workloads;
 use redoubt_metrics::Page;

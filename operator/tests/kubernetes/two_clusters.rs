@@ -1,4 +1,4 @@
-//! Runs the kubectl and helm commands of docs/kubernetes.md, and then causes faults while clients write.
+//! Runs the kubectl and helm commands of docs/automate/kubernetes.md, and then causes faults while clients write.
 //!
 //! The journal nodes, the instances and the operator all run as Pods. The operator has only the rights that its manifest grants.
 
@@ -28,7 +28,7 @@ const SECTIONS: [&str; 4] = [
 async fn instances_fail_over_between_two_kubernetes_clusters() {
     let Some(dir) = enter_network().await else { return };
     let (east, west) = tokio::join!(Cluster::start(&dir, "east", 1), Cluster::start(&dir, "west", 2));
-    let page = fs::read_to_string(format!("{REPOSITORY}/docs/kubernetes.md")).unwrap();
+    let page = fs::read_to_string(format!("{REPOSITORY}/docs/automate/kubernetes.md")).unwrap();
     let mut test = Test {
         dir,
         page,

@@ -13,7 +13,7 @@ dnsCacheSeconds: 30
 # true also accepts clients and probes over IPv6. Set it if the pods' first address is an IPv6 one.
 ipv6: false
 
-# Mutual TLS between all programs. Make the three Secrets before you install: docs/deploy.md has the commands.
+# Mutual TLS between all programs. Make the three Secrets before you install: docs/setup/deploy.md has the commands.
 tls:
   enabled: true
   # The default name of a Secret is that of the Service, with -node-tls, -cell-tls or -admin-tls.
@@ -28,9 +28,9 @@ tls:
     key: key.pem
 
 journal:
-  # An odd number. How to add nodes later: docs/members.md.
+  # An odd number. How to add nodes later: docs/run/members.md.
   nodes: 3
-  # The nodes that releases in other clusters run, host:port each. The total must then be odd: docs/kubernetes.md.
+  # The nodes that releases in other clusters run, host:port each. The total must then be odd: docs/automate/kubernetes.md.
   otherNodes: []
   # Whether this release makes the new nodes one cluster. With otherNodes, leave it on in one release only.
   bootstrap: true

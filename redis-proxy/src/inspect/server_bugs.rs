@@ -2,7 +2,7 @@
 //! replayed later.
 //!
 //! The server's reported flavor and version decide. For a version newer than the tested ones, the proxy assumes the worst.
-//! `docs/semantics.md` lists the versions and the consequences.
+//! `docs/reference/semantics.md` lists the versions and the consequences.
 
 use redoubt_resp::info::{Flavor, ServerInfo};
 

@@ -96,7 +96,7 @@ impl Audit {
         {
             let why = format!(
                 "anybody who reaches {port} may use the server: it has no password, and its protected mode does not apply to the \
-                 proxy's clients (docs/security.md)"
+                 proxy's clients (docs/setup/security.md)"
             );
             found.push((PASSWORD, why));
         }

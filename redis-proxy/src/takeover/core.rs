@@ -13,7 +13,7 @@
 //!
 //! A server that is already a master is either resumed or demoted. A *foreign* server, whose data is not from this journal, is refused.
 //! Exactly one action is pending at a time, and every event is its result. The exception is [`Event::Fenced`], which may come at any time
-//! while an epoch is held. This module knows no socket, journal or clock. It follows the rules in docs/protocol.md.
+//! while an epoch is held. This module knows no socket, journal or clock. It follows the rules in docs/internals/protocol.md.
 //!
 //! No two steps may be swapped:
 //!

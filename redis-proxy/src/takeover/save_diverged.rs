@@ -1,7 +1,7 @@
 //! Saves a former master's dataset to a file if it holds writes that the journal lacks. This happens before the server becomes a replica.
 //!
 //! Usually these writes were never acknowledged, but an administrator may still want them. After most of the journal's nodes were lost
-//! (docs/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is not
+//! (docs/run/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is not
 //! saved if the extra bytes are only commands that every master writes by itself, such as PING. That is the case after each handover.
 
 use super::server_state::{LastWriter, ServerState};

@@ -274,7 +274,7 @@ fn advice(error: &str) -> &'static str {
         Some("NOAUTH") => {
             " It wants a password: name a user of its own for the proxy with --upstream-user and --upstream-password-file"
         }
-        Some("NOPERM") => " The proxy's user needs more rights: docs/operations.md lists them",
+        Some("NOPERM") => " The proxy's user needs more rights: docs/run/operations.md lists them",
         _ => "",
     }
 }

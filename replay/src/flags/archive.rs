@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Archives.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Archives (docs/archive.md)")]
+#[command(next_help_heading = "Archives (docs/guides/archive.md)")]
 pub(crate) struct ArchiveFlags {
     /// Archive the journal and its bases in a directory, or at s3://bucket/path, gs://bucket/path or az://container/path.
     /// Credentials come from the store's usual environment variables. Several replays may share an archive.

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 /// Client mode.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "Client mode (docs/client-mode.md)")]
+#[command(next_help_heading = "Client mode (docs/guides/client-mode.md)")]
 pub(crate) struct ClientModeFlags {
     /// Apply the journal to this server as an ordinary client, instead of serving replicas. Use it for servers that refuse
     /// REPLICAOF. The URL is redis://[[user]:password@]host[:port], the same with rediss:// for TLS, or

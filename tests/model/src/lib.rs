@@ -1,6 +1,6 @@
 //! A model of the protocol above Raft, and an exhaustive search of its states.
 //!
-//! docs/protocol.md describes which proxy writes, when a reply leaves, and how a server becomes master. Here the same rules are the steps
+//! docs/internals/protocol.md describes which proxy writes, when a reply leaves, and how a server becomes master. Here the same rules are the steps
 //! of a small world: two servers, up to three proxies, one journal, a few writes and reads, a clock, and faults. [`search()`] takes every
 //! step from every state. It finds the shortest path to a lost, dirty or stale reply, if there is one.
 //!

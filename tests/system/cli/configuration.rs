@@ -1,4 +1,4 @@
-//! One configuration file serves all programs of a host. The programs validate it and apply it, and docs/configuration.md describes every
+//! One configuration file serves all programs of a host. The programs validate it and apply it, and docs/setup/configuration.md describes every
 //! key.
 
 mod keys;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::process::Command;
 
-/// The variable that makes the test regenerate the reference in docs/configuration.md.
+/// The variable that makes the test regenerate the reference in docs/setup/configuration.md.
 const WRITE_DOCS_VARIABLE: &str = "REDOUBT_WRITE_DOCS";
 
 /// Each program, with the name of its table in the configuration file.
@@ -94,7 +94,7 @@ async fn the_reference_matches_the_output_of_print_config() {
         }
         reference += &sample[at..];
     }
-    let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/setup/configuration.md");
     let text = std::fs::read_to_string(&page).expect("the page");
     let (before, _) = text.split_once("\n## All keys\n").expect("its last heading");
     let regenerated = format!("{before}\n## All keys\n\n```toml\n{reference}```\n");
@@ -102,7 +102,7 @@ async fn the_reference_matches_the_output_of_print_config() {
         std::fs::write(&page, regenerated).expect("the page is written");
     } else if text != regenerated {
         panic!(
-            "docs/configuration.md is not what the programs print: run this test with {WRITE_DOCS_VARIABLE}=1, and look at the difference"
+            "docs/setup/configuration.md is not what the programs print: run this test with {WRITE_DOCS_VARIABLE}=1, and look at the difference"
         );
     }
 }

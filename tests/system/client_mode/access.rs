@@ -1,4 +1,4 @@
-//! Tests that a replay in client mode reaches its target server with a password, an ACL user, TLS or a Unix socket (docs/client-mode.md).
+//! Tests that a replay in client mode reaches its target server with a password, an ACL user, TLS or a Unix socket (docs/guides/client-mode.md).
 
 use crate::support::client_mode::Feed;
 use redoubt_tests::{
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(20);
 const PASSWORD: &str = "of-the-default-user";
-/// The ACL rules that docs/client-mode.md lists.
+/// The ACL rules that docs/guides/client-mode.md lists.
 const RIGHTS: &str = "~* &* -@all +@write +multi +exec +watch +get +select +info +function|list +command \
     +scan +hscan +type +pexpiretime";
 

@@ -1,4 +1,4 @@
-//! Tests that, in client mode, an empty target server starts from the journal's base if the journal has been trimmed (docs/client-mode.md).
+//! Tests that, in client mode, an empty target server starts from the journal's base if the journal has been trimmed (docs/guides/client-mode.md).
 
 use crate::support::client_mode::{Feed, POSITION_KEY, expire_short_ttls, field_expiry_times};
 use redoubt_tests::{

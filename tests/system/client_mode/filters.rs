@@ -1,4 +1,4 @@
-//! With a filter in client mode, the included keys equal the master's, even if commands also touch excluded keys (docs/client-mode.md).
+//! With a filter in client mode, the included keys equal the master's, even if commands also touch excluded keys (docs/guides/client-mode.md).
 
 use crate::support::client_mode::{Feed, POSITION_KEY, expire_short_ttls, write_random_commands};
 use redoubt_tests::{

@@ -1,10 +1,10 @@
-//! Tests HAProxy in front of two cells, with the configuration from docs/high-availability.md.
+//! Tests HAProxy in front of two cells, with the configuration from docs/setup/high-availability.md.
 
 use redoubt_tests::{DevCluster, Options, Program, ensure, eventually, free_port, try_connect, try_query};
 use std::time::Duration;
 
 const SOON: Duration = Duration::from_secs(60);
-const DOCUMENT: &str = include_str!("../../../docs/high-availability.md");
+const DOCUMENT: &str = include_str!("../../../docs/setup/high-availability.md");
 
 /// Returns the document's configuration, adapted to a cluster on this machine.
 fn configuration(cluster: &DevCluster, port: u16) -> String {

@@ -55,7 +55,7 @@ pub(super) fn assert_all_apply(pages: &[Page]) {
         if let Some(test) = reason.strip_prefix("run by ") {
             let source = fs::read_to_string(root().join(test)).expect(test);
             assert!(
-                source.contains(page.trim_start_matches("docs/")),
+                source.contains(page.rsplit('/').next().unwrap()),
                 "{test} does not name {page}"
             );
         }

@@ -31,9 +31,12 @@ pub(super) struct Page {
 impl Page {
     /// Reads the README and all of docs/.
     pub(super) fn all() -> Vec<Page> {
-        let docs = fs::read_dir(root().join("docs")).unwrap();
-        docs.map(|entry| format!("docs/{}", entry.unwrap().file_name().to_string_lossy()))
-            .filter(|path| path.ends_with(".md"))
+        let list = |dir: String| {
+            let entries = fs::read_dir(root().join(&dir)).unwrap();
+            entries.map(move |entry| format!("{dir}/{}", entry.unwrap().file_name().to_string_lossy()))
+        };
+        list("docs".to_owned())
+            .flat_map(list)
             .chain(["README.md".to_owned()])
             .map(|path| Page::read(&path))
             .collect()

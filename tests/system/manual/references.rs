@@ -1,23 +1,26 @@
 //! The tests, messages and pages that docs/ refers to exist.
 
+use super::page::root;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Prefixes of the errors in docs/troubleshooting.md that come from the server, not from Redoubt.
+/// Prefixes of the errors in docs/run/troubleshooting.md that come from the server, not from Redoubt.
 const SERVER_ERROR_PREFIXES: [&str; 4] = ["BUSY ", "NOAUTH ", "NOREPLICAS ", "READONLY "];
 
-/// Collects the Rust sources below `dir`, except those that are built or fetched.
-fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
+/// Returns the files below `dir` whose names end with `suffix`, except those that are built or fetched.
+fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().to_string_lossy().into_owned();
         if !entry.file_type().unwrap().is_dir() {
-            found.extend(name.ends_with(".rs").then(|| entry.path()));
+            found.extend(name.ends_with(suffix).then(|| entry.path()));
         } else if !name.starts_with('.') && name != "target" && name != "node_modules" {
-            collect_sources(&entry.path(), found);
+            found.extend(files(&entry.path(), suffix));
         }
     }
+    found
 }
 
 /// Returns the hazards that a name begins with: 4 and 7 for `h04_h07_a_disk_rots`.
@@ -28,10 +31,8 @@ fn hazards_of(name: &str) -> impl Iterator<Item = u8> {
 
 /// Returns all sources as one text, with continued string literals joined into one line.
 fn all_text(root: &Path) -> String {
-    let mut files = Vec::new();
-    collect_sources(root, &mut files);
     let mut all = String::new();
-    for file in files {
+    for file in files(root, ".rs") {
         let mut is_continued = false;
         for line in fs::read_to_string(&file).unwrap().lines() {
             let line = if is_continued { line.trim_start() } else { line };
@@ -45,13 +46,9 @@ fn all_text(root: &Path) -> String {
     all.replace("\\\"", "\"")
 }
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
-}
-
 #[test]
 fn the_documented_hazards_are_exactly_the_tested_hazards() {
-    let page = fs::read_to_string(root().join("docs/hazards.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/internals/hazards.md")).unwrap();
     let number = |line: &str| line.strip_prefix("## H")?.split_once(": ")?.0.parse().ok();
     let listed: BTreeSet<u8> = page.lines().filter_map(number).collect();
     let tested: BTreeSet<u8> = all_text(root()).split("fn ").flat_map(hazards_of).collect();
@@ -62,7 +59,7 @@ fn the_documented_hazards_are_exactly_the_tested_hazards() {
 /// The first cell of each table row on that page quotes messages, with `…` for their variable parts.
 #[test]
 fn every_message_in_troubleshooting_exists_in_the_sources() {
-    let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/run/troubleshooting.md")).unwrap();
     let source_text = all_text(root());
     let mut checked_parts = 0;
     for row in page.lines().filter(|line| line.starts_with("| `")) {
@@ -100,13 +97,9 @@ fn headings(page: &str) -> BTreeSet<String> {
 
 #[test]
 fn links_between_pages_lead_somewhere() {
-    let in_docs = fs::read_dir(root().join("docs")).unwrap();
-    let mut pages: Vec<_> = in_docs.map(|entry| entry.unwrap().path()).collect();
-    pages.extend(["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(|name| root().join(name)));
-    for page in pages
-        .iter()
-        .filter(|page| page.extension().is_some_and(|e| e == "md"))
-    {
+    let pages = files(root(), ".md");
+    assert!(pages.len() > 30, "only {} pages were found", pages.len());
+    for page in &pages {
         let text = fs::read_to_string(page).unwrap();
         for link in text.split("](").skip(1) {
             let link = link.split(')').next().unwrap();

@@ -1,4 +1,4 @@
-//! A reader who follows only docs/deploy.md can install a cluster with TLS, back it up, restore it and upgrade it.
+//! A reader who follows only docs/setup/deploy.md can install a cluster with TLS, back it up, restore it and upgrade it.
 //!
 //! The test takes its commands from that page. It never retries a command, and it waits only where the page tells its reader to wait.
 

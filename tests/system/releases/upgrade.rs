@@ -1,4 +1,4 @@
-//! A cluster is upgraded and downgraded under load, as docs/operations.md describes, and loses nothing.
+//! A cluster is upgraded and downgraded under load, as docs/run/operations.md describes, and loses nothing.
 //!
 //! `UPGRADE_FROM_BIN_DIR` names the earlier programs; `make upgrade` builds them. Without it, today's programs
 //! are on both sides, which tests the procedure alone.

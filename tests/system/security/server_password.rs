@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(30);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 const PASSWORD: &str = "of-the-default-user";
 const PROXY_PASSWORD: &str = "of-the-proxys-user";
-/// The ACL rules that docs/operations.md lists.
+/// The ACL rules that docs/run/operations.md lists.
 const RIGHTS: &str =
     "+info +client|info +client|kill +config|get +config|set +command +replicaof +replconf +psync +ping";
 

@@ -1,4 +1,4 @@
-//! Encodes and decodes the bytes of an editlog. docs/disk-format.md has the tables.
+//! Encodes and decodes the bytes of an editlog. docs/internals/disk-format.md has the tables.
 //!
 //! This module decides whether bytes are a valid record for a given position in a given file. It does no I/O. All numbers are
 //! little-endian.

@@ -303,7 +303,7 @@ fn an_editlog_shortened_below_an_old_end_file_is_fully_repaired() {
                 log.len()
             );
         } else {
-            // Nothing on disk reveals a loss after the position in the file `log_end`. See "What remains" in docs/disk-format.md.
+            // Nothing on disk reveals a loss after the position in the file `log_end`. See "What remains" in docs/internals/disk-format.md.
             assert!(read.len() >= 5 && log.starts_with(&read), "cut at {cut}");
             assert!(recovered.last.is_some());
         }

@@ -1,4 +1,4 @@
-//! Tests that the bytes on disk match docs/disk-format.md and do not change.
+//! Tests that the bytes on disk match docs/internals/disk-format.md and do not change.
 
 use super::*;
 use format::{

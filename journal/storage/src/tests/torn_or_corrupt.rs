@@ -148,7 +148,7 @@ fn h07_a_corrupt_last_batch_and_mark_look_torn_without_the_end_file() {
         "the file beside the log tells"
     );
     node.files.put(&end_file, &earlier);
-    // This looks exactly like a torn write, as docs/disk-format.md says.
+    // This looks exactly like a torn write, as docs/internals/disk-format.md says.
     assert_eq!(last_index(&node.open().unwrap().1), Some(4));
 }
 

@@ -211,7 +211,7 @@ impl Simulation {
         }
         check!(!faults.is_empty() || self.full, "it failed for no reason");
         self.check_refuses_operations()?;
-        // A failed sync leaves pages that read as written but are not on disk (docs/disk-format.md, "What remains"). Cut the power in that
+        // A failed sync leaves pages that read as written but are not on disk (docs/internals/disk-format.md, "What remains"). Cut the power in that
         // case. Otherwise the next process could read data that a later power cut loses.
         let kill = self.kill_when_failed && !has_failed_sync(&faults);
         self.restart_disk(kill)?;

@@ -4,7 +4,7 @@
 //! therefore replicates the exact remaining length, as `MAXLEN = 130 LIMIT 50`, and a replica ignores the limit. An ordinary client may use
 //! a limit only with approximate trimming. Without the limit, the command has the same effect on every server.
 //!
-//! A master's other privileges can't be replaced by rewriting commands; docs/client-mode.md lists them. This module is pure.
+//! A master's other privileges can't be replaced by rewriting commands; docs/guides/client-mode.md lists them. This module is pure.
 
 /// Returns `args` in a form that an ordinary client may send, or `None` if no change is needed.
 pub(crate) fn as_client_command<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {

@@ -9,7 +9,7 @@ use redoubt_tests::eventually;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-const MANUAL: &str = include_str!("../../../../docs/high-availability.md");
+const MANUAL: &str = include_str!("../../../../docs/setup/high-availability.md");
 
 /// Commands whose replies change as the test goes through its steps.
 const STATE_COMMANDS: &str = "SENTINEL masters;SENTINEL master mymaster;SENTINEL replicas mymaster;SENTINEL slaves mymaster;\

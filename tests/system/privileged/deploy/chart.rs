@@ -1,4 +1,4 @@
-//! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/deploy.md.
+//! The Helm chart passes Kubernetes' schemas, and its pods make a cluster with the certificates of docs/setup/deploy.md.
 
 use super::containers::{Container, Engine, MODULE, as_text, check, documents, tool};
 use super::elements;

@@ -1,4 +1,4 @@
-//! Sets up the prerequisites of docs/deploy.md: five clean hosts on one network, SSH, two packages and an object store.
+//! Sets up the prerequisites of docs/setup/deploy.md: five clean hosts on one network, SSH, two packages and an object store.
 //!
 //! The bridge is in the first host's network namespace. No host has a route to anywhere else.
 

@@ -1,4 +1,4 @@
-//! Follows docs/high-availability.md word for word on five hosts, and kills the host that serves.
+//! Follows docs/setup/high-availability.md word for word on five hosts, and kills the host that serves.
 
 use super::net::{self, CELLS, Host, IP, NODES, all};
 use super::programs::wait_until_healthy;
@@ -11,7 +11,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Returns the page's command that begins with `words`, without its comment and with the test's addresses.
 fn page_command(words: &str, change: &[(&str, &str)]) -> String {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/high-availability.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/setup/high-availability.md");
     let page = std::fs::read_to_string(page).unwrap();
     let mut commands = page.lines().filter_map(|line| line.strip_prefix("    "));
     let line = commands.find(|line| line.starts_with(words));

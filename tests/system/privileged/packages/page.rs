@@ -14,7 +14,7 @@ pub(crate) struct Page(Vec<Block>);
 
 impl Page {
     pub(crate) fn read(name: &str) -> Page {
-        Page::parse(&std::fs::read_to_string(repository().join("docs").join(name)).unwrap())
+        Page::parse(&std::fs::read_to_string(repository().join("docs/setup").join(name)).unwrap())
     }
 
     fn parse(text: &str) -> Page {

@@ -8,7 +8,7 @@ use std::time::Duration;
 const SOON: Duration = Duration::from_secs(20);
 
 /// The commands that are not sent. The first four would end the script or the server, or get no reply from either side. The proxy answers
-/// the last two with `-BUSY` for new clients (docs/semantics.md).
+/// the last two with `-BUSY` for new clients (docs/reference/semantics.md).
 const SKIPPED_COMMANDS: [&str; 6] = [
     "script|kill",
     "function|kill",

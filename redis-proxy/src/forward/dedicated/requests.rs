@@ -7,7 +7,7 @@
 //!
 //! No byte of a command is forwarded before its *head* (its name and first arguments) was inspected. This module must not know a socket.
 
-mod kinds;
+mod command_kind;
 
 use super::client_state::ClientState;
 use crate::forward::resp_version::{Hello, parse_hello};
@@ -20,7 +20,7 @@ use crate::inspect::wait::Wait;
 use crate::inspect::{CommandAction, RefusalCode, inspect, names_set_repl};
 use crate::rewrite::server_info::Redacted;
 use bytes::{BufMut, BytesMut};
-use kinds::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
+use command_kind::{ReplyPattern, begins_to_cache, changes_functions, reply_pattern, subscribes};
 use redoubt_env::planted;
 use redoubt_resp::request::{RequestError, RequestEvent, RequestHead, RequestScanner};
 use redoubt_resp::stream::encode_command;

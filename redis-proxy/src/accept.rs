@@ -1,21 +1,12 @@
-//! Accepts RESP clients and serves them over proven server connections.
+//! Accepts RESP clients, and passes each to the task that serves it.
 //!
 //! During a session, clients are served up to a limit. A client that connects between two sessions waits without a reply, up to the release
 //! deadline. A client gets only bytes that the session's hold has released, except for the refusal of the connection itself. This module
 //! must not know the journal.
 //!
-//! Clients connect at [`listeners`], `thread_choice` gives each a thread, and `route` finds the task that serves it.
-//!
-//! Most clients share a server connection ([`crate::forward::shared`]). A client whose command needs a dedicated connection gets one (`dedicated_permits`), and keeps it
-//! while its `client_state` last. While a script keeps the server busy, `while_busy` serves the clients that need one.
-//!
-//! A dedicated connection has these parts, in data-path order:
-//!
-//! - `permit` decides when the client is read.
-//! - [`crate::inspect`] judges commands, with the help of `wait` and `protected_connections`.
-//! - [`crate::forward::dedicated::requests`] forwards them.
-//! - [`crate::forward::dedicated::replies`] holds the replies, and `monitor` hides the proxy's own commands in them.
-//! - `connection` moves the bytes.
+//! A client connects at one of the [`listeners`], where `proxy_protocol` reads a load balancer's header. `thread_choice` gives the client a
+//! thread, and [`client_limit`] a slot. `route` then passes it, as an `incoming` client, to [`crate::forward`] or to the cell that serves.
+//! `thread_state` holds what the clients of one thread share, and `client_count` counts the clients of a session.
 
 pub(crate) mod client_count;
 pub mod client_limit;
@@ -30,6 +21,7 @@ pub use thread_state::Options;
 
 use crate::forward::shared::run_workers;
 use crate::session::Session;
+use crate::standby::relay::Introductions;
 use crate::standby::serving_cell::WriterLocation;
 use client_limit::ClientLimit;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -45,7 +37,8 @@ use thread_choice::ThreadLoads;
 use thread_state::{ThreadContext, drain_requested};
 use tokio::sync::{Semaphore, watch};
 
-/// Accepts as many clients as `client_limit` allows, and serves each under the session in `serving`. Dropping the future drops every connection.
+/// Accepts as many clients as `client_limit` allows, and serves each under the session in `serving`. Dropping the future drops every
+/// connection.
 ///
 /// Once `draining` is true, it accepts no more clients. Connected clients get the replies to their commands so far, and are closed. The
 /// future is then ready.
@@ -64,18 +57,16 @@ pub async fn serve(
     let marker_prefix: Arc<str> = format!("REDOUBT-REFUSED-{nonce:032x}-").into();
     let dedicated_permits = Arc::new(Semaphore::new(options.own_max.min(Semaphore::MAX_PERMITS)));
     let log = Arc::new(PacedLog::new(&env));
+    let own_holder = writer_location.borrow().own_holder();
     let (mut threads, mut worker_tasks) = (Vec::new(), Vec::new());
     for thread in 0..env.threads() {
         let common = Arc::new(ThreadContext {
             serving: serving.clone(),
-            whereabouts: writer_location.clone(),
+            writer_location: writer_location.clone(),
             options: options.clone(),
             draining: draining.clone(),
             marker_prefix: Arc::clone(&marker_prefix),
-            introductions: crate::standby::relay::Introductions::new(
-                writer_location.borrow().own_holder(),
-                &options.journal,
-            ),
+            introductions: Introductions::new(own_holder, &options.journal),
             worker_sender: watch::Sender::new(None),
             dedicated_permits: Arc::clone(&dedicated_permits),
             log: Arc::clone(&log),

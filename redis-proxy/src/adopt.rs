@@ -154,16 +154,14 @@ async fn adopt_unboxed(
     adoption: &Adoption,
     progress: &(dyn Fn(String) + Send + Sync),
 ) -> Result<Adopted, AdoptError> {
-    let server_error = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
     let mut server = Server::new(env.clone(), adoption.upstream.clone(), "");
-    let server_state = server.inspect().await.map_err(|e| server_error(&e))?;
+    let server_state = server.inspect().await.map_err(server_error)?;
     if let Some(why) = server_state.unsupported() {
         return Err(AdoptError::Unfit(why));
     }
     if !server_state.is_master() {
-        return Err(AdoptError::Unfit(format!(
-            "it is {server_state}; adopt its master"
-        )));
+        let why = format!("it is {server_state}; adopt its master");
+        return Err(AdoptError::Unfit(why));
     }
     let journal = client.describe(JOURNAL_DEADLINE).await?;
     let is_resumed = match journal.writer.session {
@@ -178,7 +176,7 @@ async fn adopt_unboxed(
         None => resumes_adoption(&server_state, &journal.lineage, journal.position.tail)?,
     };
     // Set up the backlog before any request for the stream, so that a broken link can always be resumed.
-    server.keep_backlog().await.map_err(|e| server_error(&e))?;
+    server.keep_backlog().await.map_err(server_error)?;
     let status = AdoptProgress {
         sent: server_state.replication.offset,
         committed: journal.position.tail,
@@ -223,6 +221,10 @@ fn resumes_adoption(server_state: &ServerState, lineage: &Lineage, tail: Offset)
     }
 }
 
+fn server_error(error: impl ToString) -> AdoptError {
+    AdoptError::Server(error.to_string())
+}
+
 fn holder(env: &Env) -> HolderId {
     loop {
         if let Some(holder) = HolderId::new(env.random_nonzero()) {
@@ -245,11 +247,8 @@ impl Adopter<'_> {
         let name = format!("adopting {}", self.adoption.upstream);
         let until = self.env.now().plus(CLAIM_DEADLINE);
         let grant = loop {
-            match self
-                .client
-                .acquire(self.holder, &name, LEASE, JOURNAL_DEADLINE)
-                .await
-            {
+            let acquired = self.client.acquire(self.holder, &name, LEASE, JOURNAL_DEADLINE);
+            match acquired.await {
                 Ok(grant) => break grant,
                 Err(WriterError::LeaseHeld { retry_after, .. }) if self.env.now() < until => {
                     self.env.sleep(retry_after.max(CHECK_EVERY)).await;
@@ -263,14 +262,8 @@ impl Adopter<'_> {
             margin: LEASE_MARGIN,
             renew_every: LEASE_RENEW_EVERY,
         };
-        let keeper = LeaseKeeper::start(
-            self.env,
-            self.client.clone(),
-            grant.epoch,
-            self.holder,
-            terms,
-            grant.sent_at,
-        );
+        let (client, holder) = (self.client.clone(), self.holder);
+        let keeper = LeaseKeeper::start(self.env, client, grant.epoch, holder, terms, grant.sent_at);
         Ok((grant, keeper))
     }
 
@@ -288,10 +281,8 @@ impl Adopter<'_> {
     /// Returns the path of a working file, after removing any file that a killed adoption left there. Each journal has its own names, since
     /// adoptions may share a directory.
     fn fresh_file_path(&self, suffix: &str) -> Result<PathBuf, AdoptError> {
-        let path = self
-            .adoption
-            .dir
-            .join(format!("redoubt-adopt.{}.{suffix}", self.cluster));
+        let name = format!("redoubt-adopt.{}.{suffix}", self.cluster);
+        let path = self.adoption.dir.join(name);
         match self.env.files().remove(&path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(AdoptError::Spool(e)),
             _ => Ok(path),
@@ -304,14 +295,13 @@ impl Adopter<'_> {
         server: &mut Server,
         grant: &Grant,
     ) -> Result<(Follower, Chain), AdoptError> {
-        let server_error = |e: &dyn std::fmt::Display| AdoptError::Server(e.to_string());
         let info = &self.server_state.server;
         let request_snapshot = || Snapshot::request(self.env, &self.adoption.upstream, info.run_id);
         let mut snapshot = request_snapshot().await?;
         if snapshot.at == Offset::ZERO {
             // The server never had a replica, so it only now begins to count its offset. In a journal, offset 0 means that nothing was
             // written.
-            server.write_no_op().await.map_err(|e| server_error(&e))?;
+            server.write_no_op().await.map_err(server_error)?;
             snapshot = request_snapshot().await?;
         }
         let (replid, at) = (snapshot.replid, snapshot.at);
@@ -429,23 +419,17 @@ impl Adopter<'_> {
     /// Reports the progress to the nodes until the returned task is dropped.
     fn spawn_status_reporter(&self) -> Task<()> {
         let (env, client, status) = (self.env.clone(), self.client.clone(), self.status.clone());
-        let (address, replid) = (
-            self.adoption.upstream.address().to_owned(),
-            self.server_state.replication.replid,
-        );
+        let address = self.adoption.upstream.address().to_owned();
+        let replid = self.server_state.replication.replid;
         self.env.spawn(async move {
             loop {
-                let AdoptProgress {
-                    sent,
-                    committed,
-                    has_base,
-                } = *status.lock().unwrap_or_else(PoisonError::into_inner);
+                let progress = *status.lock().unwrap_or_else(PoisonError::into_inner);
                 let report = ReplicaReport {
                     address: address.clone(),
-                    acked: committed,
-                    sent,
+                    acked: progress.committed,
+                    sent: progress.sent,
                     replid,
-                    state: if has_base { ADOPTED } else { ADOPTING }.to_owned(),
+                    state: if progress.has_base { ADOPTED } else { ADOPTING }.to_owned(),
                     full_syncs: 0,
                 };
                 client.report_replicas("redoubt adopt", &[report], &[]).await;

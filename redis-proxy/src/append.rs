@@ -3,7 +3,8 @@
 //! A response commits bytes or ends the session. A new commit also renews the lease, but a duplicate does not. The [`Appender`] guarantees
 //! order and exactly-once delivery. This module knows no connection to the server.
 //!
-//! [`lease`] computes the lease's validity and [`renewal`] renews it. [`quorum_reads`] asks a quorum when the session does not trust its lease.
+//! [`lease`] computes the lease's validity and [`renewal`] renews it. [`quorum_reads`] asks a quorum when the session does not trust its
+//! lease.
 
 pub(crate) mod lapse;
 pub mod lease;

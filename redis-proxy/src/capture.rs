@@ -22,7 +22,7 @@ use redoubt_env::net::BoxFuture;
 use redoubt_env::{Env, planted};
 use redoubt_types::limits::ACK_EVERY;
 use redoubt_types::{BootTime, Offset};
-use std::future::{Future, pending};
+use std::future::pending;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -98,9 +98,7 @@ impl Capture {
         let last_received_at = env.now();
         let mut acks = Acks::default();
         acks.attached(link.patience());
-        let registered = link
-            .own_connection()
-            .map(|connection| session.peers.register(connection));
+        let registered = link.own_connection().map(|own| session.peers.register(own));
         Capture {
             env,
             registered: [registered, None],
@@ -126,14 +124,8 @@ impl Capture {
             // No held reply may leave from here on.
             self.session.end(reason.clone());
         }
-        if !is_epoch_lost
-            && self
-                .env
-                .clone()
-                .timeout(DRAIN_MAX, self.drain(&mut append))
-                .await
-                .is_err()
-        {
+        let env = self.env.clone();
+        if !is_epoch_lost && env.timeout(DRAIN_MAX, self.drain(&mut append)).await.is_err() {
             tracing::warn!(
                 captured = %self.buffer.captured(), committed = %self.buffer.committed(),
                 "the last captured bytes could not be committed in time"
@@ -200,10 +192,7 @@ impl Capture {
                 self.last_received_at = self.env.now();
                 self.acks.captured(self.last_received_at);
                 let (buffer, wall) = (&mut self.buffer, self.env.wall());
-                let filled = self
-                    .session
-                    .clean
-                    .index(|on_transaction| buffer.filled(wall, on_transaction));
+                let filled = self.session.clean.index(|index| buffer.filled(wall, index));
                 return filled.map_err(|e| EndReason::BadStream(e.to_string()));
             }
         }
@@ -219,11 +208,8 @@ impl Capture {
             from: self.buffer.captured(),
             listening_port: self.terms.listening_port,
         };
-        self.source = Source::Cut(Box::pin(attach_again(
-            self.env.clone(),
-            target,
-            self.terms.unreachable_max,
-        )));
+        let attaching = attach_again(self.env.clone(), target, self.terms.unreachable_max);
+        self.source = Source::Cut(Box::pin(attaching));
     }
 
     fn use_new_link(&mut self, link: Link) {
@@ -231,9 +217,7 @@ impl Capture {
         self.last_received_at = self.env.now();
         self.acks.attached(link.patience());
         self.registered.swap(0, 1);
-        self.registered[0] = link
-            .own_connection()
-            .map(|connection| self.session.peers.register(connection));
+        self.registered[0] = link.own_connection().map(|own| self.session.peers.register(own));
         self.source = Source::Link(link);
     }
 
@@ -329,10 +313,8 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
         match Link::attach(&env, &target).await {
             Ok((link, replid)) if replid == target.under => return Ok(link),
             Ok((_, replid)) => {
-                return Err(EndReason::ServerChanged(format!(
-                    "it writes under {replid}, not {}",
-                    target.under
-                )));
+                let why = format!("it writes under {replid}, not {}", target.under);
+                return Err(EndReason::ServerChanged(why));
             }
             Err(AttachError::Other(why)) => return Err(EndReason::ServerChanged(why)),
             // Waiting would not bring back the bytes that the backlog has lost.
@@ -355,9 +337,8 @@ async fn attach_again(env: Env, target: Target, unreachable_max: Duration) -> Re
                 gone_since = None;
                 let unreachable_for = env.now().since(reached_at);
                 if unreachable_for > unreachable_max {
-                    return Err(EndReason::ServerChanged(format!(
-                        "not reached for {unreachable_for:?}: {why}"
-                    )));
+                    let why = format!("not reached for {unreachable_for:?}: {why}");
+                    return Err(EndReason::ServerChanged(why));
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The proxy's configuration. `redoubt_types::limits` has every default, with its reason.
+//! Parses the proxy's configuration. `redoubt_types::limits` has every default, with its reason.
 
 mod announced;
 mod open_files;
@@ -17,7 +17,7 @@ use redoubt_security::{ClientRole, ClusterTls};
 use redoubt_types::limits::{
     LEASE, LEASE_MARGIN, LEASE_RENEW_EVERY, RELEASE_DEADLINE, REPLY_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
 };
-use redoubt_types::{ClusterId, JournalName, ParseIdError};
+use redoubt_types::{ClusterId, JournalName};
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -175,7 +175,7 @@ pub struct Config {
     pub stale_reads_max_ms: u64,
 
     /// The journal's name.
-    #[arg(long, default_value_t = JournalName::default(), value_parser = parse_journal)]
+    #[arg(long, default_value_t = JournalName::default(), value_parser = JournalName::parse)]
     pub journal: JournalName,
 
     /// The ID of the cluster that the nodes must belong to, 32 hexadecimal digits. Any cluster is accepted by default.
@@ -242,7 +242,7 @@ pub struct Config {
     #[command(flatten)]
     pub cluster_tls: ClusterTls,
 
-    /// Connections at most that clients who share one may have of their own; told by the limit of open files.
+    /// The most dedicated connections that shared clients may have. It follows from the limit of open files.
     #[arg(skip = usize::MAX)]
     pub own_max: usize,
 }
@@ -271,10 +271,6 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
         true => Err("a name must not contain control characters"),
         false => Ok(text.to_owned()),
     }
-}
-
-fn parse_journal(s: &str) -> Result<JournalName, ParseIdError> {
-    JournalName::parse(s)
 }
 
 /// A password that `Debug` does not show.

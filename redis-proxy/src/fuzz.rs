@@ -1,4 +1,4 @@
-//! The `cargo fuzz` target that feeds arbitrary client bytes to the request path (`tests/fuzz/`).
+//! Feeds arbitrary client bytes to the request path, as a target of `cargo fuzz` (`tests/fuzz/`).
 //!
 //! A separate scanner reads the output as a server would. For every way to split the input, the output must contain exactly the allowed
 //! commands, and no refused command.
@@ -52,10 +52,7 @@ pub fn pass(input: &[u8]) {
     let (commands, rest) = parse_commands(&actual.bytes);
     assert_eq!(commands, parse_commands(&whole.bytes).0, "the cutting is seen");
     assert_eq!(actual.protocol_error, whole.protocol_error);
-    let mut expected_bytes = BytesMut::new();
-    for command in expected_output(&bytes) {
-        expected_bytes.extend_from_slice(&command);
-    }
+    let expected_bytes = expected_output(&bytes).concat();
     let complete: Vec<u8> = commands.iter().flat_map(|c| c.body.iter().copied()).collect();
     // The commands before an error are forwarded. Later commands are not, and the faulty command is never forwarded completely.
     assert!(complete == expected_bytes, "something else was passed on");
@@ -114,26 +111,26 @@ struct Command {
 /// Returns the whole commands in `bytes`, and the incomplete last one, if any.
 fn parse_commands(bytes: &[u8]) -> (Vec<Command>, Option<Command>) {
     let (mut scanner, mut input) = (RequestScanner::new(), BytesMut::from(bytes));
-    let (mut commands, mut incomplete_command) = (Vec::new(), None::<Command>);
+    let (mut commands, mut partial) = (Vec::new(), None::<Command>);
     while let Ok(Some(event)) = scanner.next(&mut input) {
         match event {
             RequestEvent::Head(head) => {
-                incomplete_command = Some(Command {
+                partial = Some(Command {
                     head,
                     body: Vec::new(),
                 })
             }
             RequestEvent::Body { bytes, last } => {
-                if let Some(command) = &mut incomplete_command {
+                if let Some(command) = &mut partial {
                     command.body.extend_from_slice(&bytes);
                 }
                 if last {
-                    commands.extend(incomplete_command.take());
+                    commands.extend(partial.take());
                 }
             }
         }
     }
-    (commands, incomplete_command)
+    (commands, partial)
 }
 
 /// Returns the proxy's decision about a command. `is_whole` says whether `body` is complete.
@@ -167,7 +164,7 @@ fn expected_output(bytes: &[u8]) -> Vec<Vec<u8>> {
         encode_command(&[b"CLIENT", b"KILL", b"TYPE", name.as_bytes()], &mut out);
         out.to_vec()
     };
-    let (commands, incomplete_command) = parse_commands(bytes);
+    let (commands, partial) = parse_commands(bytes);
     let (mut all, mut in_multi) = (Vec::new(), false);
     for Command { head, body } in commands {
         match () {
@@ -185,13 +182,13 @@ fn expected_output(bytes: &[u8]) -> Vec<Vec<u8>> {
         });
     }
     // A command is refused as soon as its head, or its first piece, has arrived.
-    match incomplete_command
+    match partial
         .as_ref()
         .map(|incomplete| inspect_command(&incomplete.head, &incomplete.body, false))
     {
         Some(CommandAction::Refuse(code)) => all.push(marker(code.get())),
         Some(CommandAction::ForwardUnlessSetRepl(code))
-            if incomplete_command.is_some_and(|incomplete| {
+            if partial.is_some_and(|incomplete| {
                 incomplete.body.len() >= REQUEST_HOLD_BYTES_MAX && begins_with_set_repl(&incomplete.body)
             }) =>
         {

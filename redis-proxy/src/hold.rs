@@ -10,7 +10,7 @@
 //! - The barrier task gives batches their barrier offset ([`Hold::next_batch`], [`Hold::on_barrier_reply`]).
 //! - The task that appends to the journal reports commits and renewals of the lease ([`Hold::on_appended`], [`Hold::on_renewed`]).
 //!
-//! A write's reply also waits until caching clients have its invalidations (`caches`). [`CleanReads`] decides which reads need no commit.
+//! A write's reply also waits until caching clients have its invalidations ([`Cache`]). [`CleanReads`] decides which reads need no commit.
 //!
 //! While a script keeps the server busy, barriers fail, and [`Hold::server_is_busy`] records that. The replies that reveal nothing about
 //! the data, according to [`ExpectedReplies`], may then leave.
@@ -26,6 +26,7 @@ mod waiter;
 pub use crate::compat::in_hold::*;
 pub use clean_reads::CleanReads;
 pub use clean_reads::dirty_keys::{DirtyKeys, ReadKeys};
+pub(crate) use early_release::kills_script;
 pub use early_release::{
     ExpectedReplies, ReplyClass, RequestKind, ServerCommands, is_certain_refusal, runs_script,
 };
@@ -174,8 +175,8 @@ impl Hold {
         result
     }
 
-    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and [`Hold::on_barrier_reply`]
-    /// calls it for dedicated connections.
+    /// Records that replies depend on a barrier that was answered at `at`. Shared connections call this directly, and
+    /// [`Hold::on_barrier_reply`] calls it for dedicated connections.
     pub fn note_barrier_reply(&self, at: BootTime) {
         self.shared.barrier_replied_at.send_if_modified(|newest| {
             let is_newer = *newest < at;
@@ -377,19 +378,14 @@ impl Hold {
         let Released {
             end, invalidated_end, ..
         } = state.gate.released();
-        while state
-            .waiting_for_caches
-            .front()
-            .is_some_and(|(batch, _)| batch.get() < invalidated_end)
-        {
+        let is_invalidated = |(batch, _): &(BatchId, _)| batch.get() < invalidated_end;
+        while state.waiting_for_caches.front().is_some_and(is_invalidated) {
             released.extend(state.waiting_for_caches.pop_front());
         }
         while state.waiting.front().is_some_and(|(batch, _)| batch.get() < end) {
             released.extend(state.waiting.pop_front());
         }
-        let not_invalidated = released
-            .iter()
-            .filter(|(batch, _)| batch.get() >= invalidated_end);
+        let not_invalidated = released.iter().filter(|waiters| !is_invalidated(waiters));
         state.waiting_for_caches.extend(not_invalidated.cloned());
         // Store before waking, and under the lock, so that two changes can't store in the wrong order.
         self.shared.released_end.store(end, Ordering::Release);
@@ -423,10 +419,8 @@ mod tests {
 
     fn hold(committed: u64) -> (Hold, Env) {
         let env = Env::real();
-        (
-            Hold::new(Offset::new(committed), env.now().plus(LEASE), env.clone()),
-            env,
-        )
+        let hold = Hold::new(Offset::new(committed), env.now().plus(LEASE), env.clone());
+        (hold, env)
     }
 
     #[tokio::test]

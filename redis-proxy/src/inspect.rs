@@ -4,6 +4,9 @@
 //! refused if the deciding argument lies beyond the bytes that the proxy buffers. Nothing is guaranteed about what a script or a module
 //! does inside the server. This module must not know a connection: it asks [`protected_connections`] which connections are the proxy's own.
 //!
+//! The rules are in this file. `kill` and `options` parse the arguments that some rules need, and [`server_bugs`] lists the server versions
+//! that some rules apply to. [`wait`] and [`pause`] implement `WAIT` and `CLIENT PAUSE` in the proxy.
+//!
 //! `docs/reference/semantics.md` lists the refused commands and the reasons.
 
 mod kill;
@@ -21,6 +24,7 @@ use redoubt_env::planted;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::REQUEST_HEAD_ARG_BYTES_MAX;
 use std::ops::Range;
+use std::str::FromStr;
 use wait::Wait;
 
 /// What to do with a command.
@@ -101,8 +105,10 @@ enum Check {
     XaddIdempotent,
     /// `SCRIPT DEBUG SYNC`, which blocks the server while a user steps through a script.
     ScriptDebugSync,
-    /// A script that contains `set_repl`. The script follows `subcommand`, if there is one.
-    Script { subcommand: Option<&'static str> },
+    /// A first argument that is a script and contains `set_repl`.
+    Script,
+    /// The subcommand `LOAD` with a script that contains `set_repl`.
+    LoadedScript,
 }
 
 struct Rule {
@@ -222,25 +228,16 @@ static RULES: &[Rule] = &[
     rule("hpersist", Check::Hpersist, "HPERSIST", LATE),
     rule("hgetex", Check::HgetexPersist, "HGETEX with PERSIST", LATE),
     rule("xadd", Check::XaddIdempotent, "XADD with IDMP or IDMPAUTO", LATE),
-    rule(
-        "eval",
-        Check::Script { subcommand: None },
-        "EVAL of this script",
-        SET_REPL,
-    ),
+    rule("eval", Check::Script, "EVAL of this script", SET_REPL),
     rule(
         "script",
-        Check::Script {
-            subcommand: Some("load"),
-        },
+        Check::LoadedScript,
         "SCRIPT LOAD of this script",
         SET_REPL,
     ),
     rule(
         "function",
-        Check::Script {
-            subcommand: Some("load"),
-        },
+        Check::LoadedScript,
         "FUNCTION LOAD of this library",
         SET_REPL,
     ),
@@ -273,7 +270,7 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
                 // The server rejects this command for its number of arguments, and sends its own error.
                 CheckOutcome::Refused if peers.has_wrong_arity(head) => {}
                 CheckOutcome::Refused => return CommandAction::Refuse(code),
-                CheckOutcome::Unseen if matches!(rule.check, Check::Script { .. }) => {
+                CheckOutcome::Unseen if matches!(rule.check, Check::Script | Check::LoadedScript) => {
                     return CommandAction::ForwardUnlessSetRepl(code);
                 }
                 CheckOutcome::Unseen => return CommandAction::Refuse(RefusalCode::UNSEEN),
@@ -296,6 +293,12 @@ pub fn inspect(head: &RequestHead, whole: impl Fn() -> Option<RequestHead>, peer
 pub fn names_set_repl(bytes: &[u8]) -> bool {
     const NAME: &[u8] = b"set_repl";
     bytes.windows(NAME.len()).any(|w| w == NAME)
+}
+
+/// Parses a number as strictly as the server does: no `+` and no leading zero.
+pub(crate) fn parse_number<T: FromStr + ToString>(arg: &[u8]) -> Option<T> {
+    let text = std::str::from_utf8(arg).ok()?;
+    text.parse().ok().filter(|n: &T| n.to_string() == text)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -366,21 +369,22 @@ fn apply_check(check: &Check, head: &RequestHead, shown_max: usize, peers: &Peer
             _ if !peers.faults().late_idmp => CheckOutcome::Passes,
             found => found.map_or(CheckOutcome::Unseen, CheckOutcome::from),
         },
-        Check::Script { subcommand } => match subcommand {
-            Some(word) if !head.is(1, word) => CheckOutcome::Passes,
-            // FUNCTION LOAD may have options before its code.
-            Some(_) => check_scripts(head, 2..head.arg_count, shown_max),
-            None => check_scripts(head, 1..head.arg_count.min(2), shown_max),
-        },
+        Check::Script => check_scripts(head, 1..head.arg_count.min(2), shown_max),
+        Check::LoadedScript if !head.is(1, "load") => CheckOutcome::Passes,
+        // FUNCTION LOAD may have options before its code.
+        Check::LoadedScript => check_scripts(head, 2..head.arg_count, shown_max),
     }
+}
+
+/// Returns those arguments in `positions` that the head shows.
+fn shown_args<'a>(head: &'a RequestHead, positions: &Range<usize>) -> &'a [Bytes] {
+    let end = positions.end.min(head.args.len());
+    head.args.get(positions.start..end).unwrap_or_default()
 }
 
 /// Judges the arguments in `positions` as scripts, as far as the head shows them.
 fn check_scripts(head: &RequestHead, positions: Range<usize>, shown_max: usize) -> CheckOutcome {
-    let shown = head
-        .args
-        .get(positions.start..positions.end.min(head.args.len()))
-        .unwrap_or_default();
+    let shown = shown_args(head, &positions);
     if shown.iter().any(|arg| names_set_repl(arg)) {
         CheckOutcome::Refused
     } else if shown.len() < positions.len() || shown.iter().any(|arg| arg.len() >= shown_max) {
@@ -436,8 +440,7 @@ fn check_users(head: &RequestHead, peers: &Peers) -> CheckOutcome {
         () if head.is(1, "deluser") => 2..head.arg_count,
         () => return CheckOutcome::Passes,
     };
-    let shown = head.args.get(names.start..names.end.min(head.args.len()));
-    let shown = shown.unwrap_or_default();
+    let shown = shown_args(head, &names);
     if shown.iter().any(|name| peers.guards(name)) {
         CheckOutcome::Refused
     } else if shown.len() < names.len() {

@@ -3,38 +3,36 @@
 //!
 //! A write passes these modules in order:
 //!
-//! 1. [`accept`] and [`upstream`] forward the command to the server.
-//! 2. [`capture`] reads its effects from the replication link.
-//! 3. [`append`] sends them to the journal.
-//! 4. [`hold`] keeps the reply until they are committed.
+//! 1. [`accept`] admits the client, and chooses the task that serves it.
+//! 2. [`inspect`] refuses the command if it would break a guarantee.
+//! 3. [`forward`] sends it to the server, over a connection that [`upstream`] has checked.
+//! 4. [`capture`] reads its effects from the replication link.
+//! 5. [`append`] sends them to the journal.
+//! 6. [`rewrite`] removes the proxy's own connections and commands from the reply.
+//! 7. [`hold`] keeps the reply until the effects are committed.
 //!
 //! [`takeover`] makes a server the master, which begins a [`session`]. [`adopt`] copies a running server into a new journal. [`standby`]
-//! tracks which cell serves, and so where a client is sent. `command_table` parses the server's command table. [`forward::backpressure`] limits how much
-//! clients may send, and [`inspect::pause`] implements `CLIENT PAUSE`.
+//! tracks which cell serves, relays clients to that cell, and serves the Sentinel and stale-reads ports.
 
 pub mod accept;
+pub mod inspect;
+
+pub mod forward;
 pub mod upstream;
 
 pub mod capture;
 
 pub mod append;
+pub mod rewrite;
 
 pub mod hold;
 
-pub mod takeover;
-
 pub mod adopt;
-
-pub mod standby;
-
-pub mod session;
-
 pub mod config;
-
-pub mod forward;
-pub mod inspect;
 mod metrics;
-pub mod rewrite;
+pub mod session;
+pub mod standby;
+pub mod takeover;
 mod watched;
 
 mod compat;
@@ -42,6 +40,8 @@ pub use compat::*;
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+#[cfg(test)]
+mod test_support;
 
 use accept::Options;
 use accept::client_limit::ClientLimit;
@@ -107,10 +107,8 @@ async fn run_until(
 ) -> Result<(), Error> {
     let env = env.with_threads("clients", config.threads()).await;
     let env = env.map_err(|e| Error::Config(format!("--threads: a thread can't be started: {e}")))?;
-    let (tls, upstream_net) = (
-        config.tls(&env).map_err(Error::Config)?,
-        config.upstream_net(&env).map_err(Error::Config)?,
-    );
+    let tls = config.tls(&env).map_err(Error::Config)?;
+    let upstream_net = config.upstream_net(&env).map_err(Error::Config)?;
     let upstream = config
         .upstream(&env, upstream_net.clone())
         .map_err(Error::Config)?;
@@ -129,13 +127,8 @@ async fn run_until(
         reloads,
     };
     // Limit only the connection rate here. `ClientLimit` limits the number of clients.
-    let listener = Limited::wrap(
-        &env,
-        listener,
-        "client",
-        Protocol::Resp,
-        ports.limits(usize::MAX, 0),
-    );
+    let limits = ports.limits(usize::MAX, 0);
+    let listener = Limited::wrap(&env, listener, "client", Protocol::Resp, limits);
     let address = listener.local_addr();
     tracing::info!(
         upstream = upstream.address(),
@@ -144,16 +137,14 @@ async fn run_until(
         threads = env.threads(),
         "in front of its server"
     );
-    let port = address
-        .rsplit(':')
-        .next()
-        .and_then(|port| port.parse().ok())
-        .unwrap_or(0);
+    let port = address.rsplit(':').next();
+    let port = port.and_then(|port| port.parse().ok()).unwrap_or(0);
     let (serving, current_session) = watch::channel(None);
-    let metric_sources = MetricSources {
+    let client_limit = ClientLimit::new(config.clients_max);
+    let sources = MetricSources {
         journal: config.journal.clone(),
         env: env.clone(),
-        places: ClientLimit::new(config.clients_max).with_reply_bytes_max(config.reply_bytes_max as usize),
+        client_limit: client_limit.with_reply_bytes_max(config.reply_bytes_max as usize),
         serving: current_session.clone(),
         sessions: Arc::default(),
     };
@@ -193,9 +184,9 @@ async fn run_until(
         upstream,
         (port, reached_at),
         serving,
-        metric_sources.sessions.clone(),
+        sources.sessions.clone(),
     );
-    let (_reporting, cells) = cell.start_reporting();
+    let (_reporting, cell_status) = cell.start_reporting();
     let _sentinel = (!readers.sentinel.is_empty()).then(|| {
         let sentinel = Sentinel {
             env: env.clone(),
@@ -205,7 +196,7 @@ async fn run_until(
             options: ports.clone(),
             name: sentinel_master,
             own_address: sentinel_at,
-            writer_location: cells.writer_location.clone(),
+            writer_location: cell_status.writer_location.clone(),
         };
         env.spawn(sentinel.run())
     });
@@ -219,7 +210,7 @@ async fn run_until(
             limits: ports.limits(stale_readers.unwrap_or_default(), 0),
             age_max,
             serving: current_session.clone(),
-            server: cells.server.clone(),
+            server: cell_status.server.clone(),
         };
         env.spawn(reads.run())
     });
@@ -228,23 +219,23 @@ async fn run_until(
         client: journal,
         name,
         serving: current_session.clone(),
-        cell_status: cells.clone(),
+        cell_status: cell_status.clone(),
         started: env.now(),
     };
     let _metrics = match &metrics {
         None => None,
-        Some(place) => Some(serve_metrics(&env, place, metric_sources.clone(), health).await?),
+        Some(port) => Some(serve_metrics(&env, port, sources.clone(), health).await?),
     };
     let (drain, draining) = watch::channel(false);
     let mut clients = env.spawn(accept::serve(
         listener,
-        (current_session, cells.writer_location),
+        (current_session, cell_status.writer_location),
         options,
-        metric_sources.places,
+        sources.client_limit,
         env.clone(),
         draining,
     ));
-    let _status_task = env.spawn(report_service_status(env.clone(), metric_sources.serving));
+    let _status_task = env.spawn(report_service_status(env.clone(), sources.serving));
     env.notify_service_manager(ServiceState::Ready);
     let drained = async {
         stop.await;
@@ -279,16 +270,16 @@ async fn report_service_status(env: Env, mut serving: watch::Receiver<Option<Arc
 
 async fn serve_metrics(
     env: &Env,
-    place: &MetricsPort,
-    metric_sources: MetricSources,
+    port: &MetricsPort,
+    sources: MetricSources,
     health: Health,
 ) -> Result<Task<()>, Error> {
-    let server_state = health.cell_status.server.clone();
-    let page = move || std::future::ready(metric_sources.page(&server_state.borrow().warnings));
+    let observation = health.cell_status.server.clone();
+    let page = move || std::future::ready(sources.page(&observation.borrow().warnings));
     let health_routes = move |path, query| health.clone().respond(path, query);
-    let serving = redoubt_metrics::serve_with(env, place.clone(), page, health_routes).await;
+    let serving = redoubt_metrics::serve_with(env, port.clone(), page, health_routes).await;
     serving.map_err(|source| Error::Listen {
-        address: place.address.clone(),
+        address: port.address.clone(),
         source,
     })
 }

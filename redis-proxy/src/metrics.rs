@@ -15,7 +15,7 @@ use tokio::sync::watch;
 pub(crate) struct MetricSources {
     pub(crate) env: Env,
     pub(crate) journal: JournalName,
-    pub(crate) places: ClientLimit,
+    pub(crate) client_limit: ClientLimit,
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// How many sessions have begun.
     pub(crate) sessions: Arc<AtomicU64>,
@@ -30,12 +30,12 @@ impl MetricSources {
         page.gauge(
             "clients",
             "Clients that are connected, served or not",
-            self.places.taken(),
+            self.client_limit.taken(),
         );
         page.gauge(
             "reply_bytes",
             "Replies in memory that count against --reply-bytes-max",
-            self.places.reply_bytes(),
+            self.client_limit.reply_bytes(),
         );
         let settings = warnings.settings();
         page.gauge(

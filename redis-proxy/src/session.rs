@@ -87,7 +87,7 @@ pub struct Session {
     /// The proxy's own connections to the server.
     pub peers: Peers,
     /// Counts the session's clients.
-    pub(crate) presence: ClientCount,
+    pub(crate) client_count: ClientCount,
     /// When the lease last lapsed.
     pub(crate) lapse: watch::Sender<Lapse>,
     /// Set for a handover. No new client is admitted, and connected ones get their replies and are closed.
@@ -143,7 +143,7 @@ impl Session {
             clean: CleanReads::new(hold.committed()),
             hold,
             pause: Pause::default(),
-            presence: ClientCount::default(),
+            client_count: ClientCount::default(),
             lapse: watch::Sender::default(),
             leaving: watch::Sender::new(false),
             ended: watch::Sender::new(None),
@@ -221,11 +221,8 @@ impl Session {
 
     /// Returns the bytes of replies that shared clients have not received yet.
     pub(crate) fn unsent_bytes(&self) -> u64 {
-        self.counters()
-            .unsent_bytes
-            .iter()
-            .map(|unsent_bytes| unsent_bytes.get() as u64)
-            .sum()
+        let counters = self.counters();
+        counters.unsent_bytes.iter().map(|owed| owed.get() as u64).sum()
     }
 
     /// Ends the session. If it is already over, the first reason stays.

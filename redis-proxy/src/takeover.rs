@@ -41,7 +41,7 @@ use redoubt_env::{Env, Task};
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, PROVE_DEADLINE, RPC_DEADLINE};
 use redoubt_types::{Epoch, HolderId};
 use server::Server;
-use std::future::{Future, pending};
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -109,7 +109,6 @@ impl Cell {
             holder,
             (port, reached_at.clone()),
         );
-        let waiting = String::new();
         Cell {
             env,
             config,
@@ -129,24 +128,20 @@ impl Cell {
             epoch_file: None,
             served: false,
             epoch: None,
-            logged_reason: waiting,
+            logged_reason: String::new(),
         }
     }
 
     /// Starts the tasks that follow the writer and report this cell to the leader. They run until they are dropped.
     pub(crate) fn start_reporting(&self) -> ([Task<()>; 3], CellStatus) {
-        let (writer_location, standby_reason) =
-            (self.writer_location.subscribe(), self.standby_reason.subscribe());
-        let (seen, server) = (
-            self.server_observation.clone(),
-            self.server_observation.subscribe(),
-        );
-        let follows = serving_cell::follow_writer(self.client.clone(), self.writer_location.clone());
-        let renewals = serving_cell::follow_renewals(
-            self.env.clone(),
-            self.client.clone(),
-            self.writer_location.clone(),
-        );
+        let (client, location) = (&self.client, &self.writer_location);
+        let status = CellStatus {
+            writer_location: location.subscribe(),
+            standby_reason: self.standby_reason.subscribe(),
+            server: self.server_observation.subscribe(),
+        };
+        let follows = serving_cell::follow_writer(client.clone(), location.clone());
+        let renewals = serving_cell::follow_renewals(self.env.clone(), client.clone(), location.clone());
         let reporter = Reporter {
             env: self.env.clone(),
             client: self.client.clone(),
@@ -166,22 +161,12 @@ impl Cell {
                 is_master: false,
             },
             writer_location: self.writer_location.clone(),
-            standby_reason: standby_reason.clone(),
+            standby_reason: status.standby_reason.clone(),
         };
-        let reports = reporter.run(seen, self.hand_over.clone());
-        let status = CellStatus {
-            writer_location,
-            standby_reason,
-            server,
-        };
-        (
-            [
-                self.env.spawn(follows),
-                self.env.spawn(renewals),
-                self.env.spawn(reports),
-            ],
-            status,
-        )
+        let reports = reporter.run(self.server_observation.clone(), self.hand_over.clone());
+        let env = &self.env;
+        let tasks = [env.spawn(follows), env.spawn(renewals), env.spawn(reports)];
+        (tasks, status)
     }
 
     /// Takes over, serves, and starts again when a session ends, until `stop` is ready. It then commits the captured bytes and releases the
@@ -205,11 +190,8 @@ impl Cell {
     async fn release_lease(&mut self, deadline: Duration) {
         let Some(epoch) = self.epoch else { return };
         let ended = self.served.then(|| self.env.wall());
-        match self
-            .client
-            .release_ended(epoch, self.holder, ended, deadline)
-            .await
-        {
+        let released = self.client.release_ended(epoch, self.holder, ended, deadline);
+        match released.await {
             Ok(()) => {
                 tracing::info!(%epoch, "the lease was given back");
                 self.epoch = None;
@@ -226,15 +208,9 @@ impl Cell {
             return;
         };
         self.epoch_file = Some(epoch_file);
-        let Some(PreviousEpoch {
-            epoch,
-            holder,
-            served,
-        }) = previous
-        else {
-            return;
-        };
-        let ended = served.then(|| self.env.wall());
+        let Some(previous) = previous else { return };
+        let (epoch, holder) = (previous.epoch, previous.holder);
+        let ended = previous.served.then(|| self.env.wall());
         let released = self
             .client
             .release_ended(epoch, holder, ended, RELEASE_LEASE_DEADLINE);
@@ -253,13 +229,8 @@ impl Cell {
         let mut writer_changes = self.writer_location.subscribe();
         while !*stopped.borrow() {
             let waits_for_lease = matches!(event, Event::LeaseHeld(..));
-            let action = core.step(
-                event,
-                Moment {
-                    now: self.env.now(),
-                    wall: self.env.wall(),
-                },
-            );
+            let (now, wall) = (self.env.now(), self.env.wall());
+            let action = core.step(event, Moment { now, wall });
             self.report_action(&action);
             if !core.holds_epoch() {
                 // Renewing the lease would keep others waiting for a cell that has started over.
@@ -270,12 +241,12 @@ impl Cell {
                 writer_changes.mark_unchanged();
             }
             event = match action {
-                Action::Serve(serving) => {
+                Action::Serve(start) => {
                     let stop = async move {
                         // An error means that the sender is gone, and the program with it.
                         let _ = stops.wait_for(|stops| *stops).await;
                     };
-                    self.serve(*serving, stop).await
+                    self.serve(*start, stop).await
                 }
                 action => tokio::select! {
                     biased;
@@ -301,14 +272,8 @@ impl Cell {
         let client = self.client.clone();
         self.epoch = Some(grant.epoch);
         self.write_epoch_file(false);
-        self.keeper = Some(LeaseKeeper::start(
-            &self.env,
-            client,
-            grant.epoch,
-            self.holder,
-            terms,
-            grant.sent_at,
-        ));
+        let keeper = LeaseKeeper::start(&self.env, client, grant.epoch, self.holder, terms, grant.sent_at);
+        self.keeper = Some(keeper);
     }
 
     /// Records the epoch, and whether it `served`, for the next process on this machine.
@@ -325,10 +290,10 @@ impl Cell {
     }
 
     /// Serves one session, from its beginning to its end.
-    async fn serve(&mut self, serving: SessionStart, stop: impl Future<Output = ()>) -> Event {
+    async fn serve(&mut self, start: SessionStart, stop: impl Future<Output = ()>) -> Event {
         let began = self.env.now();
         let reason = match (self.keeper.take(), self.performer.take_link()) {
-            (Some(keeper), Some(link)) => self.run_session(serving, keeper, link, stop).await,
+            (Some(keeper), Some(link)) => self.run_session(start, keeper, link, stop).await,
             // Only a bug can lead here. Starting over is harmless, and uses up one epoch.
             _ => EndReason::ServerChanged("there is no lease or no link to serve with".to_owned()),
         };
@@ -344,16 +309,12 @@ impl Cell {
 
     async fn run_session(
         &mut self,
-        serving: SessionStart,
+        start: SessionStart,
         keeper: LeaseKeeper,
         link: Link,
         stop: impl Future<Output = ()>,
     ) -> EndReason {
-        let SessionStart {
-            grant,
-            run_id,
-            replid,
-        } = serving;
+        let (grant, run_id, replid) = (start.grant, start.run_id, start.replid);
         let position = grant.position;
         let release_point = match self.config.reads {
             Reads::Lease => ReleasePoint::new(position.tail, keeper.until()),
@@ -387,11 +348,9 @@ impl Cell {
         };
         let buffer = DoubleBuffer::new(position.tail, position.db, bounds);
         let capture = Capture::new(self.env.clone(), Arc::clone(&session), terms, link, buffer);
-        let _barrier = self.env.spawn(barrier::run(
-            Arc::clone(&session),
-            self.env.clone(),
-            self.config.release_deadline(),
-        ));
+        let failing_max = self.config.release_deadline();
+        let barriers = barrier::run(Arc::clone(&session), self.env.clone(), failing_max);
+        let _barriers = self.env.spawn(barriers);
         let (client, holder) = (self.client.clone(), self.holder);
         let rounds = quorum_reads::run(Arc::clone(&session), self.env.clone(), client, holder);
         let _rounds = (self.config.reads == Reads::Quorum).then(|| self.env.spawn(rounds));
@@ -412,18 +371,15 @@ impl Cell {
         let mut hand_over = self.hand_over.subscribe();
         let (env, leaving) = (self.env.clone(), Arc::clone(&session));
         let handed_over = async {
-            if hand_over
-                .wait_for(|requested| *requested == Some(grant.epoch))
-                .await
-                .is_err()
-            {
+            let requested = hand_over.wait_for(|epoch| *epoch == Some(grant.epoch));
+            if requested.await.is_err() {
                 pending::<()>().await;
             }
             tracing::info!(epoch = %grant.epoch, "another cell is to take over");
             leaving.drain_clients();
             // Limit the wait. A client that has no reply by then is blocked on something that may never happen.
             let left = env
-                .timeout(HAND_OVER_CLIENTS_MAX, leaving.presence.wait_until_empty())
+                .timeout(HAND_OVER_CLIENTS_MAX, leaving.client_count.wait_until_empty())
                 .await;
             tracing::debug!(all = left.is_ok(), "clients have left");
             if let Err(error) = pause_writes::pause_writes(&leaving, &env).await {

@@ -1,4 +1,4 @@
-//! The proxy's connections to its server.
+//! Opens and checks the proxy's connections to its server.
 //!
 //! This module proves that a connection leads to the session's server *process* before any client's bytes pass over it (H9). It also sends
 //! the barriers. In data-path order, [`Upstream`] holds the address and credentials, [`Control`] carries the proxy's own commands,
@@ -14,9 +14,8 @@ pub(crate) mod pause_writes;
 pub(crate) mod stopped;
 
 pub use crate::compat::in_upstream::*;
-pub(crate) use check_identity::connect_unproven;
-pub(crate) use check_identity::reject_busy_replies;
 pub use check_identity::{ProveError, Proven, prove, prove_for_client};
+pub(crate) use check_identity::{connect_unproven, reject_busy_replies};
 pub use control::Control;
 pub use login::{DEFAULT_USER, Login, Upstream};
 

@@ -19,9 +19,9 @@ pub(crate) struct ClientPermit {
 }
 
 impl ClientPermit {
-    /// Counts the client in the session that owns `presence`.
-    pub(crate) fn enter(&mut self, presence: &ClientCount) {
-        self.session_guard.get_or_insert_with(|| presence.enter());
+    /// Counts the client in the session that owns `client_count`.
+    pub(crate) fn enter(&mut self, client_count: &ClientCount) {
+        self.session_guard.get_or_insert_with(|| client_count.enter());
     }
 }
 

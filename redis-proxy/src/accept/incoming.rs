@@ -1,4 +1,4 @@
-//! A client on its way to the task that serves it, and the refusal of a client that can't be served.
+//! Carries a client to the task that serves it, or refuses a client that can't be served.
 
 use super::client_limit::ClientPermit;
 use crate::forward::resp_version::Protocol;

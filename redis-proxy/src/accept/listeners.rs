@@ -22,29 +22,18 @@ pub async fn listen(
     env: &Env,
 ) -> Result<Box<dyn Listener>, (String, io::Error)> {
     let plain = config.listens_plainly().then_some((&config.listen, None));
-    let secure = config
-        .tls_listen
-        .as_ref()
-        .zip(tls)
-        .map(|(at, tls)| (at, Some(tls)));
+    let secure = config.tls_listen.as_ref().zip(tls);
+    let secure = secure.map(|(at, tls)| (at, Some(tls)));
     let mut listeners: Vec<Box<dyn Listener>> = Vec::new();
     for (at, tls) in plain.into_iter().chain(secure) {
         let listener = env.net().listen(at).await.map_err(|e| (at.clone(), e))?;
         tracing::info!(address = listener.local_addr(), tls = tls.is_some(), "listening");
         let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role);
         let roles = roles.map_err(|e| (at.clone(), e))?;
-        listeners.push(
-            match prepare(
-                env,
-                config.proxy_protocol,
-                // A client of this port can write.
-                tls.map(|tls| (tls.clone(), roles, Role::Writer)),
-                config.journal.clone(),
-            ) {
-                Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
-                None => listener,
-            },
-        );
+        // A client of this port can write.
+        let tls = tls.map(|tls| (tls.clone(), roles, Role::Writer));
+        let journal = config.journal.clone();
+        listeners.push(prepared(env, listener, config.proxy_protocol, tls, journal));
     }
     if let Some(port) = peer_port {
         let at = &port.address;
@@ -58,19 +47,20 @@ pub async fn listen(
     Ok(Box::new(Listeners::new(listeners)))
 }
 
-/// Returns the steps that precede a connection's first command, if there are any: the load balancer's PROXY header, and then the TLS
-/// handshake.
-pub(crate) fn prepare(
+/// Makes `listener` take the steps that precede a connection's first command, if there are any: the load balancer's PROXY header, and then
+/// the TLS handshake.
+pub(crate) fn prepared(
     env: &Env,
+    listener: Box<dyn Listener>,
     expects_proxy_header: bool,
     tls: Option<(TlsServer, PortRoles, Role)>,
     journal: JournalName,
-) -> Option<Prepare> {
+) -> Box<dyn Listener> {
     if !expects_proxy_header && tls.is_none() {
-        return None;
+        return listener;
     }
     let log = PacedLog::new(env);
-    Some(Box::new(move |mut conn, mut peer| {
+    let prepare: Prepare = Box::new(move |mut conn, mut peer| {
         let (tls, journal, log) = (tls.clone(), journal.clone(), log.clone());
         Box::pin(async move {
             if expects_proxy_header && let Some(client) = read_header(&mut conn).await? {
@@ -89,5 +79,6 @@ pub(crate) fn prepare(
             };
             Ok((conn, peer))
         })
-    }))
+    });
+    Box::new(Prepared::new(env.clone(), listener, prepare))
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: IncomingClient) {
     tokio::select! {
         biased; // what has arrived is still answered
-        heard = relay::confirm_introduction(&common, &mut arrival) => if heard.is_none() { return },
+        read = relay::confirm_introduction(&common, &mut arrival) => if read.is_none() { return },
         () = drain_requested(&common) => return,
     }
     let mut until = common.env.now().plus(common.options.release_deadline);
@@ -25,7 +25,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
             Ok(None) => return,
             Err(_) => break,
         };
-        let Some(other_serving_cell) = serving_location else {
+        let Some(cell) = serving_location else {
             match serve_here(&common, arrival).await {
                 Some(returned) => arrival = returned,
                 None => return,
@@ -36,7 +36,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
             let mut serving = common.serving.clone();
             has_first_bytes = tokio::select! {
                 biased;
-                heard = relay::read_first_bytes(&common, &mut arrival) => match heard {
+                read = relay::read_first_bytes(&common, &mut arrival) => match read {
                     Some(()) => true,
                     None => return,
                 },
@@ -47,7 +47,7 @@ pub(crate) async fn serve_client(common: Arc<ThreadContext>, mut arrival: Incomi
             until = common.env.now().plus(common.options.release_deadline);
             continue;
         }
-        match relay::relay_client(&common, arrival, &other_serving_cell).await {
+        match relay::relay_client(&common, arrival, &cell).await {
             relay::RelayOutcome::Ended => return,
             relay::RelayOutcome::NotRelayed(returned) => arrival = returned,
         }
@@ -61,7 +61,7 @@ async fn serving_location(common: &ThreadContext) -> Option<Option<ServingCell>>
     tokio::select! {
         biased;
         _ = wait_for_session(&mut serving) => Some(None),
-        other_serving_cell = other_serving_cell(common) => Some(Some(other_serving_cell)),
+        cell = other_serving_cell(common) => Some(Some(cell)),
         () = drain_requested(common) => None,
     }
 }
@@ -71,12 +71,9 @@ async fn serve_here(common: &ThreadContext, arrival: IncomingClient) -> Option<I
     if !common.options.shared {
         return serve_dedicated_only(common, arrival).await;
     }
-    let patience = common.options.release_deadline;
     let peer = arrival.peer.clone();
-    let sent = common
-        .env
-        .timeout(patience, send_to_worker(common, arrival))
-        .await;
+    let sending = send_to_worker(common, arrival);
+    let sent = common.env.timeout(common.options.release_deadline, sending).await;
     sent.unwrap_or_else(|_| {
         tracing::debug!(peer, "nothing was served up to the deadline");
         None

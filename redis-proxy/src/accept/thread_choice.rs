@@ -1,8 +1,9 @@
 //! Chooses the thread that serves a new client.
 //!
 //! Clients on one thread share pipeline batches. The first thread also captures and commits, so it releases replies without waking another
-//! thread. A small number of clients is therefore served fastest on that one thread. The threads are filled in order, up to `clients_per_thread` clients
-//! each. After that a new client goes to the thread with the least work. A client stays on its thread until it disconnects.
+//! thread. A small number of clients is therefore served fastest on that one thread. The threads are filled in order, up to
+//! `clients_per_thread` clients each. After that a new client goes to the thread with the least work. A client stays on its thread until it
+//! disconnects.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The settings and the state that the client connections of one thread share, and the events that those connections wait for.
+//! Holds the settings and the state that the clients of one thread share, and lets those clients wait for a session or a stop.
 
 use super::incoming::IncomingClient;
 use crate::config::Config;
@@ -59,7 +59,7 @@ impl From<&Config> for Options {
 pub(crate) struct ThreadContext {
     pub(crate) serving: watch::Receiver<Option<Arc<Session>>>,
     /// Which cell serves, if not this one.
-    pub(crate) whereabouts: watch::Receiver<WriterLocation>,
+    pub(crate) writer_location: watch::Receiver<WriterLocation>,
     pub(crate) options: Options,
     /// Whether the proxy is stopping. It then accepts no new clients and no new commands.
     pub(crate) draining: watch::Receiver<bool>,
@@ -138,11 +138,11 @@ pub(crate) async fn wait_for_session(
 
 /// Waits until another cell serves.
 pub(crate) async fn other_serving_cell(common: &ThreadContext) -> ServingCell {
-    let mut whereabouts = common.whereabouts.clone();
-    let known = whereabouts.wait_for(|known| known.other_serving_cell().is_some());
+    let mut writer_location = common.writer_location.clone();
+    let known = writer_location.wait_for(|known| known.other_serving_cell().is_some());
     let known = known.await.ok().and_then(|known| known.other_serving_cell());
     match known {
-        Some(other_serving_cell) => other_serving_cell,
+        Some(cell) => cell,
         None => std::future::pending().await,
     }
 }

@@ -12,7 +12,6 @@ use redoubt_client::{AppendError, Appender};
 use redoubt_env::Env;
 use redoubt_types::limits::{ENTRY_PAYLOAD_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use redoubt_types::{BootTime, Db, Offset, ReplId};
-use std::future::Future;
 use std::path::Path;
 use std::time::Duration;
 
@@ -135,7 +134,7 @@ impl Follower {
         goal.is_some_and(|goal| goal.advance(self.spool.len()) <= self.sent)
     }
 
-    /// Appends the stream until the journal has nearly caught up, and stops at the end of a transaction. Reports progress to `report_progress`.
+    /// Appends the stream until the journal has nearly caught up, and stops at the end of a transaction.
     pub(super) async fn catch_up_journal(
         &mut self,
         appender: &mut Appender,
@@ -196,10 +195,8 @@ async fn attach_with_retries(env: &Env, target: &Target) -> Result<Link, AdoptEr
         match Link::attach(env, target).await {
             Ok((link, replid)) if replid == target.under => return Ok(link),
             Ok((_, replid)) => {
-                return Err(AdoptError::Lost(format!(
-                    "it goes on under {replid}, not {}",
-                    target.under
-                )));
+                let why = format!("it goes on under {replid}, not {}", target.under);
+                return Err(AdoptError::Lost(why));
             }
             Err(e @ (AttachError::Other(_) | AttachError::NotContinued(_))) => {
                 return Err(AdoptError::Lost(e.to_string()));

@@ -32,7 +32,7 @@ pub(crate) struct Snapshot {
     pub(super) at: Offset,
 }
 
-fn snapshot_error(reason: impl std::fmt::Display) -> AdoptError {
+fn failed(reason: impl std::fmt::Display) -> AdoptError {
     AdoptError::Snapshot(reason.to_string())
 }
 
@@ -41,19 +41,17 @@ impl Snapshot {
     pub(crate) async fn request(env: &Env, upstream: &Upstream, run_id: RunId) -> Result<Self, AdoptError> {
         let mut control = Control::connect(env, upstream, SILENCE_MAX)
             .await
-            .map_err(snapshot_error)?;
+            .map_err(failed)?;
         let info = control
             .call(&[b"INFO", b"server", OWN], SILENCE_MAX)
             .await
-            .map_err(snapshot_error)?;
-        let server = parse_server(info.as_bytes().unwrap_or_default()).map_err(snapshot_error)?;
+            .map_err(failed)?;
+        let server = parse_server(info.as_bytes().unwrap_or_default()).map_err(failed)?;
         if server.run_id != run_id {
-            return Err(snapshot_error(format!(
-                "its run_id is {} now, it was {run_id}",
-                server.run_id
-            )));
+            let why = format!("its run_id is {} now, it was {run_id}", server.run_id);
+            return Err(failed(why));
         }
-        let (conn, input) = control.into_conn().map_err(snapshot_error)?;
+        let (conn, input) = control.into_conn().map_err(failed)?;
         let mut conn = Connection::new(conn, READ_BYTES);
         conn.input = input;
         // No server knows a random replid, so every server replies with a full sync.
@@ -68,19 +66,16 @@ impl Snapshot {
             rdb_only: true,
         };
         let handshake = conn.psync(env, identity, position, || REPLY_DEADLINE);
-        let outcome = env
-            .timeout(REPLY_DEADLINE, handshake)
-            .await
-            .map_err(snapshot_error)?;
-        match outcome.map_err(snapshot_error)? {
+        let outcome = env.timeout(REPLY_DEADLINE, handshake).await.map_err(failed)?;
+        match outcome.map_err(failed)? {
             HandshakeOutcome::FullResync { replid, offset } => Ok(Snapshot {
                 env: env.clone(),
                 conn,
                 replid,
                 at: offset,
             }),
-            HandshakeOutcome::Continue { .. } => Err(snapshot_error("it sends no RDB")),
-            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(snapshot_error(why)),
+            HandshakeOutcome::Continue { .. } => Err(failed("it sends no RDB")),
+            HandshakeOutcome::Retry(why) | HandshakeOutcome::Refused(why) => Err(failed(why)),
         }
     }
 
@@ -90,15 +85,12 @@ impl Snapshot {
         path: &Path,
         mut progress: impl FnMut(u64),
     ) -> Result<(Summary, u64), AdoptError> {
-        let file = self
-            .env
-            .files()
-            .open(path, Mode::CreateNew)
-            .map_err(AdoptError::Spool)?;
+        let file = self.env.files().open(path, Mode::CreateNew);
+        let file = file.map_err(AdoptError::Spool)?;
         let (mut transfer, mut written) = (Transfer::default(), 0);
         while !transfer.is_whole() {
             let rdb = self.conn.rdb_bytes(&self.env, &mut transfer, SILENCE_MAX, |_| {});
-            let rdb = rdb.await.map_err(snapshot_error)?;
+            let rdb = rdb.await.map_err(failed)?;
             if !rdb.is_empty() {
                 file.write_at(&[IoSlice::new(&rdb)], written)
                     .map_err(AdoptError::Spool)?;
@@ -106,15 +98,12 @@ impl Snapshot {
                 progress(written);
             }
         }
-        let (summary, checksum) = transfer.finish().map_err(snapshot_error)?;
+        let (summary, checksum) = transfer.finish().map_err(failed)?;
         // Check the replid and offset in the RDB, if it has them.
-        let rdb_position = (
-            summary.repl_id.unwrap_or(self.replid),
-            summary.repl_offset.unwrap_or(self.at),
-        );
-        if rdb_position != (self.replid, self.at) {
-            let (replid, at) = rdb_position;
-            return Err(snapshot_error(format!(
+        let replid = summary.repl_id.unwrap_or(self.replid);
+        let at = summary.repl_offset.unwrap_or(self.at);
+        if (replid, at) != (self.replid, self.at) {
+            return Err(failed(format!(
                 "the RDB is of {replid} at {at}, and {} at {} was promised",
                 self.replid, self.at
             )));

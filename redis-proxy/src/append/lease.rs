@@ -56,15 +56,8 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::at;
     use proptest::prelude::*;
-
-    fn ms(n: u64) -> Duration {
-        Duration::from_millis(n)
-    }
-
-    fn at(n: u64) -> BootTime {
-        BootTime::new(ms(n))
-    }
 
     const TERMS: LeaseTerms = LeaseTerms {
         duration: Duration::from_millis(3000),

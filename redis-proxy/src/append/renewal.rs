@@ -47,14 +47,9 @@ impl LeaseKeeper {
             fenced: watch::Sender::new(None),
             session: OnceLock::new(),
         });
-        let task = env.spawn(renew_until_fenced(
-            env.clone(),
-            client,
-            epoch,
-            holder,
-            Arc::clone(&shared),
-        ));
-        LeaseKeeper { shared, _task: task }
+        let renewing = renew_until_fenced(env.clone(), client, epoch, holder, Arc::clone(&shared));
+        let _task = env.spawn(renewing);
+        LeaseKeeper { shared, _task }
     }
 
     /// Returns the lease's timing parameters.

@@ -93,8 +93,8 @@ impl DoubleBuffer {
         &mut self.uncut
     }
 
-    /// Scans the bytes that were appended to [`DoubleBuffer::space`] at `now`. Calls `on_transaction` with the bytes and the end of each transaction
-    /// that they complete. The bytes are `None` if the transaction's start was already cut off as a fragment.
+    /// Scans the bytes that were appended to [`DoubleBuffer::space`] at `now`. Calls `on_transaction` with the bytes and the end of each
+    /// transaction that they complete. The bytes are `None` if the transaction's start was already cut off as a fragment.
     ///
     /// # Errors
     /// When the bytes are not a replication stream. Whole transactions before the error stay and can be appended. The rest is dropped, and
@@ -110,9 +110,9 @@ impl DoubleBuffer {
         let mut ends = std::mem::take(&mut self.transaction_ends);
         ends.clear();
         let from = self.scanned;
-        let scan = self.scanner.scan(&self.uncut[from..], |on_transaction| {
-            ends.push(from + on_transaction.end)
-        });
+        let scan = self
+            .scanner
+            .scan(&self.uncut[from..], |t| ends.push(from + t.end));
         self.scanned = self.uncut.len();
         let mut cut_before = 0;
         for end in &ends {
@@ -243,18 +243,20 @@ impl DoubleBuffer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_support::{command, encoded};
     use proptest::prelude::*;
-    use redoubt_resp::stream::encode_command;
 
     const BOUNDS: Bounds = Bounds {
         entry_max: 64,
         uncommitted_max: 1000,
     };
 
-    fn command(args: &[&[u8]]) -> Vec<u8> {
-        let mut out = BytesMut::new();
-        encode_command(args, &mut out);
-        out.to_vec()
+    fn empty_buffer() -> DoubleBuffer {
+        DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS)
+    }
+
+    fn lengths(entries: &[Bytes]) -> Vec<usize> {
+        entries.iter().map(Bytes::len).collect()
     }
 
     /// Captures `bytes`, and returns the transactions that the buffer reports.
@@ -275,7 +277,7 @@ mod tests {
     #[test]
     fn one_buffer_fills_while_the_other_is_in_flight() {
         let mut b = DoubleBuffer::new(Offset::new(100), Db::default(), BOUNDS);
-        let ping = command(&[b"PING"]);
+        let ping = encoded("PING");
         assert_eq!(drain(&mut b).len(), 0);
         push(&mut b, &ping);
         assert_eq!(drain(&mut b).concat(), ping);
@@ -283,11 +285,7 @@ mod tests {
         push(&mut b, &ping);
         assert_eq!(drain(&mut b).len(), 0, "the first is not committed");
         b.committed_to(Offset::new(100 + ping.len() as u64));
-        assert_eq!(
-            drain(&mut b),
-            [[ping.clone(), ping.clone()].concat()],
-            "both as one entry"
-        );
+        assert_eq!(drain(&mut b), [ping.repeat(2)], "both as one entry");
         assert!(!b.is_drained());
         b.committed_to(b.captured());
         assert!(b.is_drained());
@@ -295,8 +293,8 @@ mod tests {
 
     #[test]
     fn part_of_a_small_transaction_waits_for_the_rest() {
-        let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
-        let (ping, set) = (command(&[b"PING"]), command(&[b"SET", b"k", b"v"]));
+        let mut b = empty_buffer();
+        let (ping, set) = (encoded("PING"), encoded("SET k v"));
         push(&mut b, &[&ping[..], &set[..5]].concat());
         assert_eq!(drain(&mut b).concat(), ping);
         b.committed_to(Offset::new(ping.len() as u64));
@@ -308,30 +306,23 @@ mod tests {
 
     #[test]
     fn h03_large_transaction_is_sent_as_separate_fragments() {
-        let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
-        let (ping, big) = (command(&[b"PING"]), command(&[b"SET", b"k", &[b'x'; 150]]));
+        let mut b = empty_buffer();
+        let (ping, big) = (encoded("PING"), command(&[b"SET", b"k", &[b'x'; 150]]));
         push(&mut b, &[&ping[..], &big[..100]].concat());
         let mut out = drain(&mut b);
-        assert_eq!(
-            out.iter().map(Bytes::len).collect::<Vec<_>>(),
-            [ping.len(), 64],
-            "before it is complete"
-        );
+        assert_eq!(lengths(&out), [ping.len(), 64], "before it is complete");
         push(&mut b, &[&big[100..], &ping[..]].concat());
         b.committed_to(Offset::new(ping.len() as u64 + 64));
         out.extend(drain(&mut b));
         let rest = big.len() - 128;
-        assert_eq!(
-            out.iter().map(Bytes::len).collect::<Vec<_>>(),
-            [ping.len(), 64, 64, rest, ping.len()]
-        );
+        assert_eq!(lengths(&out), [ping.len(), 64, 64, rest, ping.len()]);
         assert_eq!(out.concat(), [&ping[..], &big[..], &ping[..]].concat());
     }
 
     #[test]
     fn reading_has_a_hard_bound() {
-        let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
-        let ping = command(&[b"PING"]);
+        let mut b = empty_buffer();
+        let ping = encoded("PING");
         let mut pushed = 0;
         while b.may_read() {
             push(&mut b, &ping);
@@ -344,8 +335,8 @@ mod tests {
 
     #[test]
     fn invalid_bytes_are_refused_and_earlier_transactions_stay() {
-        let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
-        let ping = command(&[b"PING"]);
+        let mut b = empty_buffer();
+        let ping = encoded("PING");
         b.space().extend_from_slice(&[&ping[..], b"+OK\r\n"].concat());
         assert_eq!(
             b.filled(WallTime::default(), |_, _| {}),
@@ -358,21 +349,21 @@ mod tests {
     fn transaction() -> impl Strategy<Value = Vec<u8>> {
         let set = (0usize..200).prop_map(|n| command(&[b"SET", b"key", &vec![b'v'; n]]));
         let multi = prop::collection::vec(0usize..60, 1..6).prop_map(|sizes| {
-            let mut out = command(&[b"MULTI"]);
-            sizes
-                .iter()
-                .for_each(|n| out.extend(command(&[b"APPEND", b"key", &vec![b'm'; *n]])));
-            out.extend(command(&[b"EXEC"]));
+            let mut out = encoded("MULTI");
+            for n in sizes {
+                out.extend(command(&[b"APPEND", b"key", &vec![b'm'; n]]));
+            }
+            out.extend(encoded("EXEC"));
             out
         });
-        prop_oneof![3 => Just(command(&[b"PING"])), 3 => set, 1 => multi]
+        prop_oneof![3 => Just(encoded("PING")), 3 => set, 1 => multi]
     }
 
     /// Whether `payload`, which follows the bytes that `scanner` has seen, is whole transactions or a fragment of one.
     fn is_valid_entry(scanner: &mut StreamScanner, payload: &[u8]) -> bool {
         let began_inside = !scanner.at_boundary();
         let mut ends = Vec::new();
-        scanner.scan(payload, |g| ends.push(g.end)).unwrap();
+        scanner.scan(payload, |t| ends.push(t.end)).unwrap();
         match (began_inside, ends.as_slice()) {
             (_, []) => true,
             (true, [only]) => *only == payload.len(),
@@ -389,7 +380,7 @@ mod tests {
             commits in prop::collection::vec(0usize..4, 1..40),
         ) {
             let stream = transactions.concat();
-            let mut b = DoubleBuffer::new(Offset::ZERO, Db::default(), BOUNDS);
+            let mut b = empty_buffer();
             let (mut sent, mut unanswered) = (Vec::new(), VecDeque::new());
             let (mut at, mut round, mut scanner) = (0, 0, StreamScanner::default());
             let mut reported = Vec::new();
@@ -410,8 +401,8 @@ mod tests {
                 round += 1;
             }
             prop_assert_eq!(sent, stream);
-            let ends = transactions.iter().scan(0, |end, g| {
-                *end += g.len() as u64;
+            let ends = transactions.iter().scan(0, |end, transaction| {
+                *end += transaction.len() as u64;
                 Some(Offset::new(*end))
             });
             prop_assert_eq!(reported.len(), transactions.len());

@@ -102,19 +102,15 @@ async fn connect_and_check_identity(env: &Env, target: &Target) -> Result<(Contr
     let server = parse_server(text).map_err(unreachable)?;
     let replication = parse_replication(text).map_err(unreachable)?;
     if server.run_id != target.run_id {
-        return Err(AttachError::Other(format!(
-            "its run_id is {}, not {}",
-            server.run_id, target.run_id
-        )));
+        let why = format!("its run_id is {}, not {}", server.run_id, target.run_id);
+        return Err(AttachError::Other(why));
     }
     if replication.role != Role::Master {
         return Err(AttachError::Other("it is a replica now".to_owned()));
     }
     let setting = |nth: usize, name| replies.get(nth)?.field(name)?.as_int();
-    let (wanted, lag) = (
-        setting(1, "min-replicas-to-write"),
-        setting(2, "min-replicas-max-lag"),
-    );
+    let wanted = setting(1, "min-replicas-to-write");
+    let lag = setting(2, "min-replicas-max-lag");
     // A 0 in either setting turns the check off.
     let seconds = lag.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
     let max_lag = seconds.filter(|_| wanted > Some(0)).map(Duration::from_secs);
@@ -133,12 +129,8 @@ async fn remove_replica_output_limit(control: &mut Control) -> io::Result<()> {
     if planted::on("replicas_output_is_limited") {
         return Ok(());
     }
-    let replies = control
-        .call_all(&[&[b"CONFIG", b"GET", NAME]], ATTACH_DEADLINE)
-        .await?;
-    let limits = replies
-        .first()
-        .and_then(|reply| reply.field("client-output-buffer-limit"));
+    let reply = control.call(&[b"CONFIG", b"GET", NAME], ATTACH_DEADLINE).await?;
+    let limits = reply.field("client-output-buffer-limit");
     if limits.and_then(Value::as_str).is_some_and(replicas_are_unlimited) {
         return Ok(());
     }
@@ -224,10 +216,8 @@ impl Link {
                 let why = format!("what follows {} is not in its backlog", target.from);
                 return Err(AttachError::NotContinued(why));
             }
-            if let Some(outcome) = handshake
-                .feed(&mut self.buffered, &mut out)
-                .map_err(unreachable)?
-            {
+            let fed = handshake.feed(&mut self.buffered, &mut out);
+            if let Some(outcome) = fed.map_err(unreachable)? {
                 break outcome;
             }
         };
@@ -290,14 +280,14 @@ mod tests {
 
     #[test]
     fn replica_output_limit_is_distinguished_from_other_classes() {
-        assert!(replicas_are_unlimited("normal 0 0 0 slave 0 0 0 pubsub 1 1 1"));
-        assert!(replicas_are_unlimited("normal 0 0 0 replica 0 0 60 pubsub 1 1 1"));
-        assert!(!replicas_are_unlimited(
-            "normal 0 0 0 slave 268435456 67108864 60 pubsub 1 1 1"
-        ));
-        assert!(!replicas_are_unlimited(
-            "normal 0 0 0 slave 0 67108864 60 pubsub 0 0 0"
-        ));
-        assert!(!replicas_are_unlimited(""));
+        for (limits, is_unlimited) in [
+            ("normal 0 0 0 slave 0 0 0 pubsub 1 1 1", true),
+            ("normal 0 0 0 replica 0 0 60 pubsub 1 1 1", true),
+            ("normal 0 0 0 slave 268435456 67108864 60 pubsub 1 1 1", false),
+            ("normal 0 0 0 slave 0 67108864 60 pubsub 0 0 0", false),
+            ("", false),
+        ] {
+            assert_eq!(replicas_are_unlimited(limits), is_unlimited, "{limits}");
+        }
     }
 }

@@ -98,9 +98,8 @@ async fn journal_bytes(client: &Client, mut from: Offset, to: Offset) -> Result<
     }
     if bytes.len() < len {
         let end = from.advance(bytes.len() as u64);
-        return Err(OverlapError::NotRead(format!(
-            "the journal's tail ended at {end}"
-        )));
+        let why = format!("the journal's tail ended at {end}");
+        return Err(OverlapError::NotRead(why));
     }
     bytes.truncate(len);
     Ok(bytes.freeze())

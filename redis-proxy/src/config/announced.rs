@@ -1,4 +1,4 @@
-//! The addresses that a cell reports for Sentinel clients. Plain ports and TLS ports have separate fields in a report.
+//! Works out the addresses that a cell reports for Sentinel clients. Plain ports and TLS ports have separate fields in a report.
 
 use super::{Config, is_wildcard};
 

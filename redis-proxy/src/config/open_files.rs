@@ -33,12 +33,9 @@ impl Config {
     /// Returns how many shared clients may move to a dedicated connection, given a limit of `files` open files. Enough files must remain
     /// for the journal, capture and barriers.
     pub fn own_that_fit(&self, files: Option<u64>) -> usize {
-        let left = files.map(|files| {
-            files
-                .saturating_sub(self.other_files())
-                .saturating_sub(self.clients_that_fit(Some(files)) as u64)
-        });
-        left.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX))
+        let Some(limit) = files else { return usize::MAX };
+        let taken = self.other_files() + self.clients_that_fit(files) as u64;
+        usize::try_from(limit.saturating_sub(taken)).unwrap_or(usize::MAX)
     }
 
     /// Reserves files for the stale-reads port, and returns its connection limit. Each of its connections takes two files from the budget

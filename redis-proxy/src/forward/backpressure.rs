@@ -110,9 +110,9 @@ impl Pressure {
         self.count_until(counted);
     }
 
-    /// Records that the server refused a barrier with `-BUSY`. `sent_at` is the mark that was taken before the barrier was sent. The requests
-    /// right before the barrier were refused too, and wrote nothing. Requests from just before the server became busy may have written, but
-    /// no more of them than may pass between two barriers.
+    /// Records that the server refused a barrier with `-BUSY`. `sent_at` is the mark that was taken before the barrier was sent. The
+    /// requests right before the barrier were refused too, and wrote nothing. Requests from just before the server became busy may have
+    /// written, but no more of them than may pass between two barriers.
     pub(crate) fn on_barrier_refused(&self, sent_at: Mark) {
         self.count_until(sent_at);
     }
@@ -148,10 +148,7 @@ impl Pressure {
     pub(crate) fn may_pass(&self) -> bool {
         // Load in this order, so that `passed` is never below the mark.
         let passed_at_barrier = self.passed_at_barrier.load(Ordering::Relaxed);
-        let since = self
-            .passed
-            .load(Ordering::Relaxed)
-            .saturating_sub(passed_at_barrier);
+        let since = self.mark().0.saturating_sub(passed_at_barrier);
         since < PASSED_BYTES_MAX || planted::on("passed_without_bound")
     }
 
@@ -182,10 +179,7 @@ impl Pressure {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn at(offset: u64) -> Offset {
-        Offset::new(offset)
-    }
+    use crate::test_support::offset;
 
     fn is_active(p: &Pressure) -> bool {
         *p.watch().borrow()
@@ -193,65 +187,64 @@ mod tests {
 
     #[test]
     fn clients_stop_above_the_limit_and_resume_below_half() {
-        let p = Pressure::new(1000, at(70));
-        p.capture(at(1070), at(70), false);
+        let p = Pressure::new(1000, offset(70));
+        p.capture(offset(1070), offset(70), false);
         assert!(!is_active(&p), "as much as is allowed");
-        p.capture(at(1071), at(70), false);
+        p.capture(offset(1071), offset(70), false);
         assert!(is_active(&p));
-        p.capture(at(1071), at(571), false);
+        p.capture(offset(1071), offset(571), false);
         assert!(is_active(&p), "half is not below half");
-        p.capture(at(1071), at(572), false);
+        p.capture(offset(1071), offset(572), false);
         assert!(!is_active(&p));
     }
 
     #[test]
     fn written_bytes_count_before_they_are_captured() {
-        let p = Pressure::new(1000, at(0));
-        p.on_barrier_offset(at(1000), p.mark());
+        let p = Pressure::new(1000, offset(0));
+        p.on_barrier_offset(offset(1000), p.mark());
         assert!(!is_active(&p));
-        p.on_barrier_offset(at(1001), p.mark());
+        p.on_barrier_offset(offset(1001), p.mark());
         assert!(is_active(&p));
-        p.capture(at(14), at(14), false);
+        p.capture(offset(14), offset(14), false);
         assert!(
             is_active(&p),
             "what is captured is committed, what is written is not"
         );
-        p.capture(at(600), at(502), false);
+        p.capture(offset(600), offset(502), false);
         assert!(!is_active(&p));
     }
 
     #[test]
     fn backpressure_is_on_while_capture_is_down() {
-        let p = Pressure::new(1000, at(0));
-        p.capture(at(0), at(0), true);
-        p.on_barrier_offset(at(1), p.mark());
+        let p = Pressure::new(1000, offset(0));
+        p.capture(offset(0), offset(0), true);
+        p.on_barrier_offset(offset(1), p.mark());
         assert!(is_active(&p), "a fence changes nothing about it");
-        p.capture(at(0), at(0), false);
+        p.capture(offset(0), offset(0), false);
         assert!(!is_active(&p));
     }
 
     #[test]
     fn a_barrier_stops_clients_before_it_lets_more_pass() {
-        let p = Pressure::new(1000, at(0));
+        let p = Pressure::new(1000, offset(0));
         p.passed(PASSED_BYTES_MAX as usize);
         assert!(!p.may_pass());
-        p.on_barrier_offset(at(5000), p.mark());
+        p.on_barrier_offset(offset(5000), p.mark());
         assert!(p.may_pass() && is_active(&p));
     }
 
     #[test]
     fn a_barrier_covers_only_the_requests_forwarded_before_it() {
-        let p = Pressure::new(u64::MAX, at(0));
+        let p = Pressure::new(u64::MAX, offset(0));
         p.passed(1);
-        let (older, newer) = (p.mark(), {
-            p.passed(PASSED_BYTES_MAX as usize);
-            p.mark()
-        });
-        p.on_barrier_offset(at(1), older);
+        let older = p.mark();
+        p.passed(PASSED_BYTES_MAX as usize);
+        let newer = p.mark();
+        p.on_barrier_offset(offset(1), older);
         assert!(!p.may_pass(), "all but one byte came behind it");
-        p.on_barrier_offset(at(2), newer);
+        p.on_barrier_offset(offset(2), newer);
         assert!(p.may_pass());
-        p.on_barrier_offset(at(1), older);
+        p.on_barrier_offset(offset(1), older);
         assert!(p.may_pass(), "an older one takes nothing back");
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A client that comes from a shared connection continues after its last command there, with the same names and RESP version. If no
 //! connection is available, the client gets an error, and none of its pending commands has been executed.
+//!
+//! `connection` moves the bytes. [`requests`] decides what the server gets for each command, and [`replies`] holds the replies. The client
+//! stays while it has `client_state` on the connection. `while_busy` serves it while a script keeps the server from proving a connection.
 
 mod client_state;
 pub(crate) mod connection;
@@ -156,13 +159,10 @@ async fn restore_names_and_protocol(
     let commands: Vec<&[&[u8]]> = commands.iter().map(Vec::as_slice).collect();
     let replies = proven.control.call_all(&commands, deadline).await?;
     // Only the reply to `HELLO` matters. Errors in setting the names are ignored.
-    let granted =
-        protocol == Protocol::Resp2 || replies.first().and_then(version_of) == Some(Protocol::Resp3);
-    if granted {
-        Ok(())
-    } else {
-        Err(io::Error::other("the server does not speak RESP3 any more"))
+    if protocol == Protocol::Resp3 && replies.first().and_then(version_of) != Some(protocol) {
+        return Err(io::Error::other("the server does not speak RESP3 any more"));
     }
+    Ok(())
 }
 
 /// Retries until it has a proven connection to this session's server.
@@ -203,7 +203,7 @@ async fn serve_proven(
         protocol,
         mut permit,
     } = arrival;
-    permit.enter(&session.presence);
+    permit.enter(&session.client_count);
     let leaves = leave_requested(common, &session);
     let connection = match build_connection(common, session, proven, (conn, input), moved, names) {
         Ok(connection) => connection,
@@ -247,7 +247,7 @@ fn build_connection(
     common: &ThreadContext,
     session: Arc<Session>,
     proven: Proven,
-    (client, input): (Box<dyn Conn>, BytesMut),
+    client: (Box<dyn Conn>, BytesMut),
     moved: RequestPosition,
     names: ClientNames,
 ) -> io::Result<Connection> {
@@ -260,14 +260,7 @@ fn build_connection(
     let replies = Replies::new(session.hold.waiter(), &common.marker_prefix);
     let mut replies = replies.with_unsent(moved.unsent_replies);
     moved.busy_state.resume(&mut requests, &mut replies);
-    let deadline = common.options.release_deadline;
     Ok(Connection::new(
-        common.env.clone(),
-        session,
-        deadline,
-        (client, input),
-        upstream,
-        requests,
-        replies,
+        common, session, client, upstream, requests, replies,
     ))
 }

@@ -58,13 +58,9 @@ struct Account {
 
 impl Account {
     fn counted(&self, now: BootTime) -> usize {
-        match self
-            .unread_since
-            .is_none_or(|since| now.since(since) < STALLED_AFTER)
-        {
-            true => self.bytes.saturating_sub(self.exempt),
-            false => self.bytes,
-        }
+        let is_stalled = self.unread_since.is_some_and(|at| now.since(at) >= STALLED_AFTER);
+        let exempt = if is_stalled { 0 } else { self.exempt };
+        self.bytes.saturating_sub(exempt)
     }
 }
 
@@ -91,11 +87,11 @@ impl Accounts {
     fn next_to_evict(&self, now: BootTime) -> Option<usize> {
         let counted: usize = self.accounts.iter().map(|(_, a)| a.counted(now)).sum();
         let is_exceeded = counted > self.bytes_max || self.total > self.bytes_max.max(OUTBOXES_BYTES_MAX);
-        let largest_account = self
+        let largest = self
             .accounts
             .iter()
             .max_by_key(|(_, a)| (a.counted(now), a.bytes));
-        largest_account.filter(|_| is_exceeded).map(|(key, _)| key)
+        largest.filter(|_| is_exceeded).map(|(key, _)| key)
     }
 }
 

@@ -64,15 +64,10 @@ pub(crate) fn version_of(reply: &Value) -> Option<Protocol> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
+    use crate::test_support::head;
 
     fn name_set_by(words: &str) -> Option<Option<String>> {
-        let args: Vec<Bytes> = words
-            .split(' ')
-            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-            .collect();
-        let arg_count = args.len();
-        match parse_hello(&RequestHead { args, arg_count })? {
+        match parse_hello(&head(words))? {
             Hello::Version(name) => Some(name.map(|n| String::from_utf8_lossy(n).into_owned())),
             Hello::OtherState => None,
         }

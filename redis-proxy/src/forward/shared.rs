@@ -7,8 +7,9 @@
 //! If a command needs a dedicated connection, its client moves there once it has all its replies, and returns when it no longer needs that
 //! connection. Each thread has one worker for each version of RESP.
 //!
-//! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`] decides which
-//! commands may go there, and `in_flight_limit` how many at once. `worker` moves the bytes, and [`crate::hold`] decides when replies may leave.
+//! `pipeline` matches replies to clients. `client` decides which of a client's bytes may go to the shared connection. [`shareable`] decides
+//! which commands may go there, and `in_flight_limit` how many at once. `worker` moves the bytes, and [`crate::hold`] decides when replies
+//! may leave.
 
 mod client;
 mod client_info;

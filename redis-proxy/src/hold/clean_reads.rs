@@ -13,7 +13,7 @@
 //! keys, so the read has the same result at both points. This also holds for several keys at once. A read never overtakes its client's
 //! earlier write, because replies leave in order.
 //!
-//! Each condition has a test that fails without it: `h21_…` in `client/shared` and `redis-proxy/tests`.
+//! Each condition has a test that fails without it: `h21_…` in `hold`, `forward/shared` and `redis-proxy/tests`.
 
 pub mod command_keys;
 pub(crate) mod dirty_keys;

@@ -70,6 +70,11 @@ pub fn runs_script(head: &RequestHead) -> bool {
     SCRIPTS.iter().any(|name| head.is(0, name))
 }
 
+/// Whether the command kills the running script. A busy server accepts such a command.
+pub(crate) fn kills_script(head: &RequestHead) -> bool {
+    (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
+}
+
 /// The commands whose replies come from the server itself, and not from a script or module.
 #[derive(Clone, Debug, Default)]
 pub struct ServerCommands {
@@ -97,13 +102,10 @@ impl ServerCommands {
             () if is("multi") => RequestKind::Multi,
             () if is("exec") => RequestKind::Exec,
             () if is("discard") || is("reset") => RequestKind::Discard,
-            () if ["auth", "hello", "quit", "unwatch", "watch"]
-                .iter()
-                .any(|w| is(w)) =>
-            {
+            () if is("auth") || is("hello") || is("quit") || is("unwatch") || is("watch") => {
                 RequestKind::NoData
             }
-            () if (is("script") || is("function")) && head.is(1, "kill") => RequestKind::NoData,
+            () if kills_script(head) => RequestKind::NoData,
             // This reply does show the functions, so `Replies` holds it while a change to the functions is uncommitted.
             () if is("function") && head.is(1, "stats") => RequestKind::NoData,
             () => match self.built_in.get(head.name(), None) {

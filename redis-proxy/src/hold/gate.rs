@@ -152,8 +152,8 @@ impl Gate {
         batch
     }
 
-    /// Gives `batch` its barrier offset, and also all earlier batches that have none. The caller MUST read the clock for `received_at`, and begin
-    /// `round`, after it has received the barrier's reply.
+    /// Gives `batch` its barrier offset, and also all earlier batches that have none. The caller MUST read the clock for `received_at`, and
+    /// begin `round`, after it has received the barrier's reply.
     ///
     /// # Errors
     /// When the offset is below an earlier one. The session must then end.
@@ -238,15 +238,10 @@ impl Gate {
 
     /// Returns the batches that would be released if all caching clients confirmed `round`.
     pub(super) fn released_after(&self, round: Round) -> Released {
-        let invalidated = self
-            .invalidated
-            .waiting
-            .iter()
-            .take_while(|(_, needs)| *needs <= round);
+        let waiting = self.invalidated.waiting.iter();
+        let last = waiting.take_while(|(_, needs)| *needs <= round).last();
         Released {
-            invalidated_end: invalidated
-                .last()
-                .map_or(self.invalidated.end, |(batch, _)| batch.0 + 1),
+            invalidated_end: last.map_or(self.invalidated.end, |(batch, _)| batch.0 + 1),
             ..self.released()
         }
     }

@@ -37,8 +37,8 @@ use tokio::sync::{Notify, watch};
 /// The wait before clients are asked to confirm a round. A timer fires only after the runtime has polled the network, so all bytes that
 /// arrived before the wait can then be read.
 const SETTLE_TIME: Duration = Duration::from_millis(1);
-/// The server needs about `SETTLE_TIME` to write to this many clients. While clients keep waking, the wait is repeated, at most once for every
-/// this many caching clients.
+/// The server needs about `SETTLE_TIME` to write to this many clients. While clients keep waking, the wait is repeated, at most once for
+/// every this many caching clients.
 const CLIENTS_PER_SETTLE_TIME: usize = 200;
 
 /// The number of a round of invalidations. Each barrier begins a new round, and 0 means that none has begun.
@@ -82,7 +82,8 @@ struct CachingClient {
 
 impl Wake for CachingClient {
     fn wake(self: Arc<Self>) {
-        // Set the flag before taking the lock. A concurrent `Cache::confirm_and_go_idle` then either sees the flag or finishes before we get the lock.
+        // Set the flag before taking the lock. A concurrent `Cache::confirm_and_go_idle` then either sees the flag or finishes before we
+        // get the lock.
         self.is_woken.store(true, Ordering::SeqCst);
         let mut state = self.caches.lock();
         if !self.is_gone.load(Ordering::SeqCst) && !state.active.contains_key(&self.id) {
@@ -229,8 +230,8 @@ impl Cache {
         self.report(round, false);
     }
 
-    /// Like [`Cache::confirm_round`], for a client that has no invalidation left and waits with [`Cache::waker`]. The client becomes idle, and
-    /// counts as confirming every round until it is woken.
+    /// Like [`Cache::confirm_round`], for a client that has no invalidation left and waits with [`Cache::waker`]. The client becomes idle,
+    /// and counts as confirming every round until it is woken.
     pub(crate) fn confirm_and_go_idle(&self, round: Round) {
         self.report(round, true);
     }

@@ -13,7 +13,7 @@
 //! | any | committed, current, invalidated | Everything that it shows is durable, and no other writer had taken over. |
 //! | changes nothing | committed, current | It has caused no invalidation. |
 //! | clean read | indexed, current | No uncommitted effect has touched its keys ([`CleanReads`](super::CleanReads)). |
-//! | reveals nothing | none while the server is busy | It depends on no data ([`Expected`](super::Expected)). |
+//! | reveals nothing | none while the server is busy | It depends on no data ([`ExpectedReplies`](super::ExpectedReplies)). |
 //! | invalidation | none | It shows no value ([`Cache`](super::Cache)). |
 //!
 //! The outbox must not know RESP, a socket or a clock.

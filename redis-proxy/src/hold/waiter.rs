@@ -119,11 +119,8 @@ impl Drop for Waiter {
             return;
         };
         let begin = state.waiting.partition_point(|(batch, _)| *batch < first);
-        for (_, wakers) in state
-            .waiting
-            .range_mut(begin..)
-            .take_while(|(batch, _)| *batch <= last)
-        {
+        let later = state.waiting.range_mut(begin..);
+        for (_, wakers) in later.take_while(|(batch, _)| *batch <= last) {
             wakers.retain(|w| !Arc::ptr_eq(w, &self.waker));
         }
         // Remove batches without clients too, or they would pile up in the same way.

@@ -4,6 +4,7 @@
 //! If the proxy does not know the property that a filter tests, it assumes a match. A malformed command closes nothing on any server, so it
 //! is forwarded and the server returns the error. A command with an unknown filter is forwarded too.
 
+use super::parse_number;
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose, SHARED_NAME};
 use bytes::Bytes;
 use std::net::SocketAddr;
@@ -56,25 +57,16 @@ fn parse_filters(mut args: &[Bytes]) -> Option<Vec<Filter<'_>>> {
             Some(name) => (name.to_vec(), true),
             None => (name, false),
         };
+        let one_if = |is_valid: fn(&[u8]) -> bool| usize::from(rest.first().is_some_and(|v| is_valid(v)));
         let count = match &*name {
             // Some servers accept several ids.
-            b"id" => rest
-                .iter()
-                .take_while(|value| parse_positive(value).is_some())
-                .count(),
+            b"id" => rest.iter().map_while(|id| parse_positive(id)).count(),
             b"addr" | b"laddr" | b"user" | b"name" | b"lib-name" | b"lib-ver" | b"capa" | b"ip"
             | b"flags" => 1,
-            b"type" => usize::from(rest.first().is_some_and(|value| is_type(value))),
-            b"skipme" => usize::from(rest.first().is_some_and(|value| {
-                value.eq_ignore_ascii_case(b"yes") || value.eq_ignore_ascii_case(b"no")
-            })),
-            b"maxage" | b"idle" => {
-                usize::from(rest.first().is_some_and(|value| parse_positive(value).is_some()))
-            }
-            b"db" => usize::from(
-                rest.first()
-                    .is_some_and(|value| value == "0" || parse_positive(value).is_some()),
-            ),
+            b"type" => one_if(is_type),
+            b"skipme" => one_if(|v| v.eq_ignore_ascii_case(b"yes") || v.eq_ignore_ascii_case(b"no")),
+            b"maxage" | b"idle" => one_if(|v| parse_positive(v).is_some()),
+            b"db" => one_if(|v| v == b"0" || parse_positive(v).is_some()),
             _ => 0,
         };
         if count == 0 || count > rest.len() {
@@ -138,10 +130,6 @@ fn has_value(name: &[u8], value: &[u8], own: &OwnConnection, peers: &Peers) -> O
     }
 }
 
-/// Parses a positive number as strictly as the server does.
 fn parse_positive(arg: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(arg).ok()?;
-    text.parse::<u64>()
-        .ok()
-        .filter(|n| *n > 0 && n.to_string() == text)
+    parse_number(arg).filter(|n| *n > 0)
 }

@@ -13,6 +13,7 @@ pub use watcher::Watcher;
 pub(crate) use watcher::propagate_pause;
 pub use writes::WriteCommands;
 
+use super::parse_number;
 use redoubt_env::Task;
 use redoubt_resp::request::RequestHead;
 use redoubt_types::BootTime;
@@ -70,10 +71,7 @@ pub fn classify_pause_command(head: &RequestHead) -> Option<PauseAction> {
         _ if args_are_cut_off => return Some(PauseAction::Odd),
         _ => {}
     }
-    let text = std::str::from_utf8(head.arg(2)).unwrap_or_default();
-    // Parse as strictly as the server does: no `+` and no leading zero.
-    let number = text.parse::<i64>().ok().filter(|n| n.to_string() == text);
-    let Some(ms) = number.and_then(|n| u64::try_from(n).ok()) else {
+    let Some(ms) = parse_number::<i64>(head.arg(2)).and_then(|n| u64::try_from(n).ok()) else {
         return Some(PauseAction::Wrong);
     };
     Some(match head.arg_count {
@@ -109,21 +107,11 @@ impl PauseRequest {
 }
 
 /// The pause state of a session's clients.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Pause {
     paused: watch::Sender<Option<ActivePause>>,
     writes: OnceLock<Arc<WriteCommands>>,
     load_task: OnceLock<Task<()>>,
-}
-
-impl Default for Pause {
-    fn default() -> Self {
-        Pause {
-            paused: watch::Sender::new(None),
-            writes: OnceLock::new(),
-            load_task: OnceLock::new(),
-        }
-    }
 }
 
 impl Pause {

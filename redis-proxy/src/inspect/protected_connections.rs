@@ -137,10 +137,8 @@ impl Peers {
     /// Whether the server's own table says that it rejects the command for its number of arguments.
     pub(crate) fn has_wrong_arity(&self, head: &RequestHead) -> bool {
         let subcommand = head.args.get(1).map(|word| &word[..]);
-        let (arity, count) = (
-            self.lock().arities.get(head.name(), subcommand),
-            head.arg_count as i64,
-        );
+        let arity = self.lock().arities.get(head.name(), subcommand);
+        let count = head.arg_count as i64;
         arity.is_some_and(|arity| if arity > 0 { count != arity } else { count < -arity })
     }
 

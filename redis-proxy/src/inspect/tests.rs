@@ -1,11 +1,12 @@
 use super::*;
 use crate::inspect::protected_connections::{OwnConnection, Purpose};
 use crate::inspect::server_bugs::Faults;
+use crate::test_support::command;
+use CommandAction::{Forward, Refuse};
 use bytes::BytesMut;
 use redoubt_resp::request::{RequestEvent, RequestScanner};
-use redoubt_resp::stream::encode_command;
 
-/// Returns the verdict on a command in wire format. The proxy has two connections of its own: 43 from `127.0.0.1:5001`, and the capture
+/// Returns the action for a command in wire format. The proxy has two connections of its own: 43 from `127.0.0.1:5001`, and the capture
 /// link, 44 from `127.0.0.1:5002`.
 fn inspect_bytes(bytes: &[u8], peers: &Peers) -> CommandAction {
     let own = |id, purpose| {
@@ -24,7 +25,7 @@ fn inspect_bytes(bytes: &[u8], peers: &Peers) -> CommandAction {
     }
 }
 
-/// Returns the verdict on a command whose arguments are the words of `line`.
+/// Returns the action for a command whose arguments are the words of `line`.
 fn inspect_line(line: &str) -> CommandAction {
     let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     inspect_args(&args)
@@ -34,13 +35,11 @@ fn inspect_args(args: &[&[u8]]) -> CommandAction {
     inspect_with_faults(args, Faults::default())
 }
 
-/// Returns the verdict on a command for a server with these faults.
+/// Returns the action for a command, on a server with these faults.
 fn inspect_with_faults(args: &[&[u8]], faults: Faults) -> CommandAction {
-    let mut bytes = BytesMut::new();
-    encode_command(args, &mut bytes);
     let peers = Peers::default();
     peers.set_faults(faults);
-    inspect_bytes(&bytes, &peers)
+    inspect_bytes(&command(args), &peers)
 }
 
 fn without_faults() -> Faults {
@@ -52,7 +51,7 @@ fn without_faults() -> Faults {
 }
 
 fn is_refused(line: &str) -> bool {
-    matches!(inspect_line(line), CommandAction::Refuse(_))
+    matches!(inspect_line(line), Refuse(_))
 }
 
 #[test]
@@ -131,12 +130,7 @@ fn unsafe_commands_are_refused_in_any_letter_case() {
 #[test]
 fn clients_may_change_users_that_the_proxy_does_not_use() {
     let peers = Peers::new("redoubt");
-    let refused = |line: &str| {
-        matches!(
-            inspect_bytes(format!("{line}\r\n").as_bytes(), &peers),
-            CommandAction::Refuse(_)
-        )
-    };
+    let refused = |line: &str| matches!(inspect_bytes(format!("{line}\r\n").as_bytes(), &peers), Refuse(_));
     let of_default = [
         "ACL SETUSER default on >x",
         "ACL DELUSER bob default",
@@ -247,7 +241,7 @@ fn safe_commands_are_forwarded() {
         "FUNCTION LIST",
         "REPLICAOFF x",
     ] {
-        assert_eq!(inspect_line(line), CommandAction::Forward, "{line}");
+        assert_eq!(inspect_line(line), Forward, "{line}");
     }
     assert_eq!(inspect_line("monitor"), CommandAction::ForwardMonitor);
 }
@@ -261,12 +255,9 @@ fn inline_commands_are_judged_as_the_server_reads_them() {
         "  config   Rewrite \r\n",
     ] {
         let action = inspect_bytes(line.as_bytes(), &Peers::default());
-        assert!(matches!(action, CommandAction::Refuse(_)), "{line:?}");
+        assert!(matches!(action, Refuse(_)), "{line:?}");
     }
-    assert_eq!(
-        inspect_bytes(b"get shutdown\r\n", &Peers::default()),
-        CommandAction::Forward
-    );
+    assert_eq!(inspect_bytes(b"get shutdown\r\n", &Peers::default()), Forward);
 }
 
 #[test]
@@ -274,12 +265,12 @@ fn a_script_is_judged_by_all_of_its_code_and_by_nothing_else() {
     let script = format!("{}redis.set_repl(redis.REPL_NONE)", "-- x\n".repeat(500));
     assert!(matches!(
         inspect_args(&[b"EVAL", script.as_bytes(), b"0"]),
-        CommandAction::Refuse(_)
+        Refuse(_)
     ));
     let long = "x".repeat(2000);
     assert_eq!(
         inspect_args(&[b"EVAL", long.as_bytes(), b"0", script.as_bytes()]),
-        CommandAction::Forward
+        Forward
     );
     // A script that is too large to hold is judged by its first bytes, as they arrive.
     let action = inspect_args(&[b"EVAL", script.repeat(50).as_bytes(), b"0"]);
@@ -295,24 +286,14 @@ fn a_script_is_judged_by_all_of_its_code_and_by_nothing_else() {
 fn command_is_refused_if_its_deciding_argument_is_not_visible() {
     let big = vec![b'x'; 70_000];
     let action = inspect_args(&[b"CONFIG", b"SET", b"maxmemory", &big, b"repl-backlog-size", b"1"]);
-    assert_eq!(action, CommandAction::Refuse(RefusalCode::UNSEEN));
+    assert_eq!(action, Refuse(RefusalCode::UNSEEN));
     // All parameter names are visible.
-    assert_eq!(
-        inspect_args(&[b"CONFIG", b"SET", b"save", &big]),
-        CommandAction::Forward
-    );
-    assert_eq!(inspect_args(&[b"SET", &big, b"v"]), CommandAction::Forward);
+    assert_eq!(inspect_args(&[b"CONFIG", b"SET", b"save", &big]), Forward);
+    assert_eq!(inspect_args(&[b"SET", &big, b"v"]), Forward);
     let add: [&[u8]; 5] = [b"XADD", &big, b"*", b"f", b"v"];
-    assert_eq!(inspect_args(&add), CommandAction::Refuse(RefusalCode::UNSEEN));
-    assert_eq!(
-        inspect_with_faults(&add, without_faults()),
-        CommandAction::Forward
-    );
-    assert_eq!(
-        inspect_args(&[&big, b"v"]),
-        CommandAction::Forward,
-        "no command has such a name"
-    );
+    assert_eq!(inspect_args(&add), Refuse(RefusalCode::UNSEEN));
+    assert_eq!(inspect_with_faults(&add, without_faults()), Forward);
+    assert_eq!(inspect_args(&[&big, b"v"]), Forward, "no command has such a name");
 }
 
 #[test]
@@ -324,7 +305,7 @@ fn refusal_names_the_command_and_reason_in_a_single_line() {
         assert!(!text.contains(['\r', '\n']), "{text}");
     }
     assert!(RefusalCode::new(RefusalCode::UNSEEN.get() + 1).is_none());
-    let CommandAction::Refuse(code) = inspect_line("shutdown") else {
+    let Refuse(code) = inspect_line("shutdown") else {
         panic!("refused")
     };
     assert!(
@@ -357,11 +338,7 @@ fn h23_effects_that_mean_something_else_later_are_refused() {
         assert!(is_refused(line), "{line}");
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let passes = inspect_with_faults(&args, without_faults());
-        assert_eq!(
-            passes,
-            CommandAction::Forward,
-            "a server without the fault: {line}"
-        );
+        assert_eq!(passes, Forward, "a server without the fault: {line}");
     }
     for line in [
         "XADD s * idmp v",
@@ -373,7 +350,7 @@ fn h23_effects_that_mean_something_else_later_are_refused() {
         "HGETEX h FIELDS 1 persist EX 10",
         "HGETEX h EX 10 FIELDS 1 f",
     ] {
-        assert_eq!(inspect_line(line), CommandAction::Forward, "{line}");
+        assert_eq!(inspect_line(line), Forward, "{line}");
     }
 }
 
@@ -388,6 +365,6 @@ fn proxy_handles_a_valid_pause_and_forwards_a_malformed_pause() {
         "CLIENT PAUSE 1 x",
         "CLIENT UNPAUSE 1",
     ] {
-        assert_eq!(inspect_line(line), CommandAction::Forward, "{line}");
+        assert_eq!(inspect_line(line), Forward, "{line}");
     }
 }

@@ -5,6 +5,7 @@
 //! This keeps the replies in order, and works inside MULTI and under CLIENT REPLY. If a client asks for more replicas than exist, the proxy
 //! first waits for the command's timeout. This module must not know a clock.
 
+use super::parse_number;
 use bytes::{Bytes, BytesMut};
 use redoubt_resp::request::RequestHead;
 use redoubt_resp::stream::encode_command;
@@ -51,11 +52,11 @@ pub fn replacement_for(head: &RequestHead) -> Option<Wait> {
     if head.arg_count != replicas_at + 2 {
         return None;
     }
-    if replicas_at == 2 && !(0..=1).contains(&parse_number(head.arg(1))?) {
+    if replicas_at == 2 && !(0..=1).contains(&parse_number::<i64>(head.arg(1))?) {
         return None;
     }
-    let replicas = parse_number(head.arg(replicas_at))?;
-    let ms = u64::try_from(parse_number(head.arg(replicas_at + 1))?).ok()?;
+    let replicas = parse_number::<i64>(head.arg(replicas_at))?;
+    let ms = u64::try_from(parse_number::<i64>(head.arg(replicas_at + 1))?).ok()?;
     if replicas_at == 2 && replicas < 0 {
         return None;
     }
@@ -71,31 +72,14 @@ pub fn replacement_for(head: &RequestHead) -> Option<Wait> {
     })
 }
 
-/// Parses a number as strictly as the server does: no `+` and no leading zero.
-fn parse_number(arg: &[u8]) -> Option<i64> {
-    let text = std::str::from_utf8(arg).ok()?;
-    text.parse::<i64>().ok().filter(|n| n.to_string() == text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
-
-    fn replacement_for_line(line: &str) -> Option<Wait> {
-        let args: Vec<Bytes> = line
-            .split(' ')
-            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-            .collect();
-        replacement_for(&RequestHead {
-            arg_count: args.len(),
-            args,
-        })
-    }
+    use crate::test_support::head;
 
     #[test]
     fn the_journal_counts_as_a_replica_and_as_the_fsync() {
-        let at_once = |line| replacement_for_line(line).map(|wait| (wait.script, wait.pause));
+        let at_once = |line| replacement_for(&head(line)).map(|wait| (wait.script, wait.pause));
         for line in ["WAIT 0 0", "wait 1 0", "WAIT 1 100", "WAIT -3 5"] {
             assert_eq!(at_once(line), Some((WAIT, None)), "{line}");
         }
@@ -106,7 +90,7 @@ mod tests {
 
     #[test]
     fn waiting_for_more_replicas_lasts_the_whole_timeout() {
-        let pause = |line| replacement_for_line(line).unwrap().pause;
+        let pause = |line| replacement_for(&head(line)).unwrap().pause;
         assert_eq!(pause("WAIT 2 250"), Some(Duration::from_millis(250)));
         assert_eq!(pause("WAITAOF 1 2 30"), Some(Duration::from_millis(30)));
         assert_eq!(pause("WAIT 2 0"), Some(Duration::MAX));
@@ -137,7 +121,7 @@ mod tests {
             "WAITAOF 1 1",
             "PING",
         ] {
-            assert_eq!(replacement_for_line(line), None, "{line}");
+            assert_eq!(replacement_for(&head(line)), None, "{line}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Hides the proxy's own commands from MONITOR.
 //!
-//! The filter decides from a line's text alone, by the rules in [`super::proxy_commands`]. AUTH is special, because the server shows none of
-//! its arguments. The proxy's AUTH always comes right before one of its marked commands, so an AUTH line is held back until the next line
-//! arrives.
+//! The filter decides from a line's text alone, by the rules in [`super::proxy_commands`]. AUTH is special, because the server shows none
+//! of its arguments. The proxy's AUTH always comes right before one of its marked commands, so an AUTH line is held back until the next
+//! line arrives.
 //!
 //! A client's line is shown as the server sent it, except that the script that replaces a WAIT is shown as that WAIT. This module must not
 //! know a connection.

@@ -1,11 +1,12 @@
 //! Hides the proxy's own connections and commands in replies that list the server's connections or their commands.
 //!
 //! For example, `ROLE` and `INFO` list replicas that clients may read from, but no client can connect to the capture link. Every other byte
-//! stays as the server sent it. This module must not know a connection: it asks [`crate::inspect::protected_connections`] which ones are the proxy's own.
+//! stays as the server sent it. This module must not know a connection: it asks [`crate::inspect::protected_connections`] which ones are
+//! the proxy's own.
 
 use super::proxy_commands::{OwnCommands, is_marked};
 use crate::inspect::protected_connections::{OwnConnection, Peers, Purpose};
-use crate::inspect::wait;
+use crate::inspect::{parse_number, wait};
 use bytes::{BufMut, Bytes, BytesMut};
 use redoubt_resp::reply::{FrameEnd, ReplyScanner};
 use redoubt_resp::request::RequestHead;
@@ -99,11 +100,7 @@ impl Redacted {
 
 /// Parses the count of `SLOWLOG GET`. Returns `None` for a count that the server refuses.
 fn entries(count: &[u8]) -> Option<Redacted> {
-    let text = std::str::from_utf8(count).ok()?;
-    let count: i32 = text
-        .parse()
-        .ok()
-        .filter(|n: &i32| n.to_string() == text && *n >= -1)?;
+    let count = parse_number::<i32>(count).filter(|n| *n >= -1)?;
     Some(Redacted::SlowLog(usize::try_from(count).ok()))
 }
 
@@ -156,10 +153,7 @@ impl Redactor {
             } else {
                 answered += 1;
                 self.is_too_large = false;
-                let is_awaited = self
-                    .awaited
-                    .front()
-                    .is_some_and(|(number, _)| *number <= answered);
+                let is_awaited = self.next_number().is_some_and(|number| number <= answered);
                 let awaited = is_awaited.then(|| self.awaited.pop_front()).flatten();
                 let shown = match awaited {
                     Some((_, redacted)) => redacted.show(&partial_reply, peers),
@@ -168,9 +162,8 @@ impl Redactor {
                     None => None,
                 };
                 // The awaited reply may be inside an EXEC's reply, after any number of `+QUEUED`.
-                self.replies_to_examine = self
-                    .replies_to_examine
-                    .saturating_sub(u32::from(partial_reply != b"+QUEUED\r\n"[..]));
+                let counts = partial_reply != b"+QUEUED\r\n"[..];
+                self.replies_to_examine = self.replies_to_examine.saturating_sub(u32::from(counts));
                 match shown {
                     Some(shown) => out.extend_from_slice(&shown),
                     None => out.put(partial_reply),
@@ -181,12 +174,13 @@ impl Redactor {
         self.buffer_or_pass(&bytes[start..], answered + 1, out);
     }
 
+    fn next_number(&self) -> Option<u64> {
+        self.awaited.front().map(|(number, _)| *number)
+    }
+
     /// Buffers the bytes of an awaited reply, and passes all others on.
     fn buffer_or_pass(&mut self, bytes: &[u8], number: u64, out: &mut BytesMut) {
-        let is_awaited = self
-            .awaited
-            .front()
-            .is_some_and(|(awaited, _)| *awaited == number);
+        let is_awaited = self.next_number() == Some(number);
         if !(is_awaited || self.replies_to_examine > 0) || self.is_too_large {
             return out.extend_from_slice(bytes);
         }
@@ -201,10 +195,8 @@ impl Redactor {
 /// Splits an array into its frames.
 fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let line_end = frame.windows(2).position(|w| w == b"\r\n")?;
-    let count: usize = std::str::from_utf8(frame[..line_end].strip_prefix(b"*")?)
-        .ok()?
-        .parse()
-        .ok()?;
+    let count = std::str::from_utf8(frame[..line_end].strip_prefix(b"*")?).ok()?;
+    let count: usize = count.parse().ok()?;
     let (mut all, mut rest) = (Vec::new(), &frame[line_end + 2..]);
     for _ in 0..count {
         let end = ReplyScanner::new().next_frame(rest).ok()??.end;
@@ -217,9 +209,9 @@ fn elements(frame: &[u8]) -> Option<Vec<&[u8]>> {
 
 fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", elements.len()).into_bytes();
-    elements
-        .iter()
-        .for_each(|element| out.extend_from_slice(element.as_ref()));
+    for element in elements {
+        out.extend_from_slice(element.as_ref());
+    }
     out
 }
 

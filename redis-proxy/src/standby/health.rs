@@ -105,13 +105,8 @@ impl Health {
             }
             _ => return None,
         };
-        let primary = self
-            .cell_status
-            .writer_location
-            .borrow()
-            .writer()
-            .cloned()
-            .filter(|w| !w.released);
+        let writer = self.cell_status.writer_location.borrow().writer().cloned();
+        let primary = writer.filter(|w| !w.released);
         let (status, reason) = match outcome {
             Ok(reason) => (200, reason),
             Err(reason) => (503, reason),
@@ -203,11 +198,8 @@ impl Health {
         }
         // Ask a quorum. A node that is cut off could make a lagging replica look up to date.
         let described = self.client.describe(RPC_DEADLINE).await;
-        let tail = described
-            .map_err(|e| format!("how far the journal is is not known: {e}"))?
-            .position
-            .tail;
-        match tail.get().saturating_sub(seen.offset.get()) {
+        let journal = described.map_err(|e| format!("how far the journal is is not known: {e}"))?;
+        match journal.position.tail.get().saturating_sub(seen.offset.get()) {
             missing if missing <= lag && !seen.has_caught_up => Err("its server is catching up".to_owned()),
             missing if missing <= lag => Ok(format!("lacks {missing} bytes at most")),
             missing => Err(format!("lacks {missing} bytes, more than {lag}")),

@@ -1,10 +1,9 @@
-//! The accept loop for a cell's additional ports.
+//! Accepts the connections of a cell's additional ports.
 
 use redoubt_env::net::{Conn, Listener};
 use redoubt_env::{Env, Task};
 use redoubt_security::limits::{Limited, PortLimits, Protocol};
 use redoubt_types::limits::ACCEPT_PAUSE;
-use std::future::Future;
 use std::io;
 
 /// Runs `serve_connection` on each connection that `limits` admit, for ever. `port` names the port in the log.

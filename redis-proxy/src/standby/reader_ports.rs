@@ -2,11 +2,11 @@
 
 use super::sentinel::PortKind;
 use crate::Error;
-use crate::accept::listeners::prepare;
+use crate::accept::listeners::prepared;
 use crate::config::Config;
 use redoubt_env::Env;
 use redoubt_env::net::tls::TlsServer;
-use redoubt_env::net::{Listener, Listeners, Prepared};
+use redoubt_env::net::{Listener, Listeners};
 use redoubt_security::{PortRoles, Role};
 
 /// The listeners whose clients can't write.
@@ -61,8 +61,5 @@ async fn listen(
     let listener = env.net().listen(address).await.map_err(failed)?;
     let roles = PortRoles::new(env, &config.cluster_tls, config.tls_client_role).map_err(failed)?;
     let tls = tls.map(|tls| (tls.clone(), roles, Role::Reader));
-    Ok(match prepare(env, false, tls, config.journal.clone()) {
-        Some(prepare) => Box::new(Prepared::new(env.clone(), listener, prepare)),
-        None => listener,
-    })
+    Ok(prepared(env, listener, false, tls, config.journal.clone()))
 }

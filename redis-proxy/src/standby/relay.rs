@@ -135,7 +135,7 @@ pub(crate) async fn relay_client(
     mut arrival: IncomingClient,
     to: &ServingCell,
 ) -> RelayOutcome {
-    if common.whereabouts.borrow().may_be_gone(common.env.now()) {
+    if common.writer_location.borrow().may_be_gone(common.env.now()) {
         common.env.sleep(RETRY_PAUSE).await;
         return RelayOutcome::NotRelayed(arrival);
     }
@@ -144,7 +144,7 @@ pub(crate) async fn relay_client(
         reject_client(&common.env, arrival.conn, TOO_MANY_CLIENTS).await;
         return RelayOutcome::Ended;
     };
-    let mut location = common.whereabouts.clone();
+    let mut location = common.writer_location.clone();
     let reached = tokio::select! {
         biased;
         reached = connect_to_cell(common, &arrival.peer, to) => reached.inspect_err(|error| {
@@ -196,7 +196,8 @@ async fn wait_until_replaced(location: &mut watch::Receiver<WriterLocation>, to:
     }
 }
 
-/// Connects to the cell `to` and waits for its reply to `FORWARD_MARKER`. Returns the connection and the bytes that the client must get first.
+/// Connects to the cell `to` and waits for its reply to `FORWARD_MARKER`. Returns the connection and the bytes that the client must get
+/// first.
 async fn connect_to_cell(
     common: &ThreadContext,
     peer: &str,

@@ -111,8 +111,8 @@ impl StreamCheck {
 }
 
 impl Reporter {
-    /// Inspects the server and reports to the leader, for ever. Publishes each observation in `observations`. When the leader requests a handover,
-    /// publishes the epoch that must end in `hand_over`.
+    /// Inspects the server and reports to the leader, for ever. Publishes each observation in `observations`. When the leader requests a
+    /// handover, publishes the epoch that must end in `hand_over`.
     pub(crate) async fn run(
         mut self,
         observations: watch::Sender<ServerObservation>,
@@ -165,15 +165,12 @@ impl Reporter {
                     (observation, fitness_of(&server_state).to_string())
                 }
                 Err(error) => {
-                    let unfit = error.to_string();
-                    (
-                        ServerObservation {
-                            unfit,
-                            warnings,
-                            ..ServerObservation::default()
-                        },
-                        String::new(),
-                    )
+                    let observation = ServerObservation {
+                        unfit: error.to_string(),
+                        warnings,
+                        ..ServerObservation::default()
+                    };
+                    (observation, String::new())
                 }
             };
             let before = observations.borrow().clone();

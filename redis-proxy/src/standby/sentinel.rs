@@ -1,4 +1,4 @@
-//! The ports that speak Sentinel's protocol, so that a Sentinel client finds the serving cell and the standbys.
+//! Serves the ports that speak Sentinel's protocol, so that a Sentinel client finds the serving cell and the standbys.
 //!
 //! `poll` asks the journal's leader in the background, and `topology` keeps the result. No request waits for a node. A connection reads
 //! a `view` of the topology with the ports for its kind of client. Its `session` answers commands from that view, and `events` are the

@@ -12,7 +12,8 @@ use super::port;
 use super::report::ServerObservation;
 use crate::session::Session;
 use crate::upstream::Upstream;
-use freshness::{Freshness, RecentTails, SubscriberStatus};
+use commands::fetch_read_commands;
+use freshness::{Freshness, RecentTails, SubscriberStatus, check_for_subscribers, follow_tails};
 use redoubt_client::Client;
 use redoubt_env::Env;
 use redoubt_env::net::Listener;
@@ -74,18 +75,9 @@ impl StaleReads {
             marker: format!("REDOUBT-END-{:016x}", env.random_nonzero()),
         });
         let _tasks = [
-            env.spawn(freshness::follow_tails(
-                env.clone(),
-                self.client,
-                age_max,
-                tails_sender,
-            )),
-            env.spawn(commands::fetch_read_commands(
-                env.clone(),
-                self.upstream,
-                reads_sender,
-            )),
-            env.spawn(freshness::check_for_subscribers(Arc::clone(&common))),
+            env.spawn(follow_tails(env.clone(), self.client, age_max, tails_sender)),
+            env.spawn(fetch_read_commands(env.clone(), self.upstream, reads_sender)),
+            env.spawn(check_for_subscribers(Arc::clone(&common))),
         ];
         let serve_connection = |conn| connection::serve(Arc::clone(&common), conn);
         port::serve(env, self.listener, self.limits, "stale reads", serve_connection).await;

@@ -1,4 +1,4 @@
-//! The actions and events that pass between the takeover's core and its driver.
+//! Defines the actions and events that pass between the takeover's core and its driver.
 
 use super::server_state::{LastWriter, Promotion, ServerState};
 use crate::session::EndReason;
@@ -20,7 +20,7 @@ pub enum Action {
     Acquire,
     /// Commit the session record.
     RecordSession(SessionRecord),
-    /// Inspect the server again and, if [`Look::promotable`] still holds, send REPLICAOF NO ONE on the same connection.
+    /// Inspect the server again and, if [`ServerState::promotable`] still holds, send REPLICAOF NO ONE on the same connection.
     Promote(Promotion),
     /// Attach to the master as its replica.
     Capture(CaptureStart),

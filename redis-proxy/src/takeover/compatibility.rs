@@ -21,11 +21,8 @@ pub struct Settings {
 
 /// Returns the version, databases and modules of the server in `state`.
 pub fn fitness_of(state: &ServerState) -> ServerCapabilities {
-    ServerCapabilities::new(
-        &state.server,
-        state.settings.databases,
-        state.settings.modules.clone(),
-    )
+    let settings = &state.settings;
+    ServerCapabilities::new(&state.server, settings.databases, settings.modules.clone())
 }
 
 /// Returns why no base can be made of a server's data. `dump` is the server's reply to `FUNCTION DUMP`, which contains its RDB version.

@@ -140,68 +140,54 @@ impl Takeover {
                 let why = format!("{STANDBY_REASON}: {holder_text}");
                 self.wait(after.clamp(INSPECT_EVERY, LEASE_EVERY), why)
             }
-            (Phase::Beginning(held_epoch), Event::Looked(state)) => {
-                self.on_inspected_after_grant(held_epoch, state, moment)
+            (Phase::Beginning(held), Event::Looked(state)) => {
+                self.on_inspected_after_grant(held, state, moment)
             }
-            (Phase::Preparing(held_epoch, state), Event::Done) => {
+            (Phase::Preparing(held, state), Event::Done) => {
                 self.prepared = Some(state.server.run_id);
-                self.check_feed_progress(
-                    held_epoch,
-                    state.server.run_id,
-                    FeedProgress {
-                        at: None,
-                        since: moment.now,
-                    },
-                    state,
-                    moment,
-                )
+                let progress = FeedProgress::starting(moment.now);
+                self.check_feed_progress(held, state.server.run_id, progress, state, moment)
             }
-            (Phase::Feeding(held_epoch, run_id, progress), Event::Done) => {
-                self.phase = Phase::Feeding(held_epoch, run_id, progress);
+            (Phase::Feeding(held, run_id, progress), Event::Done) => {
+                self.phase = Phase::Feeding(held, run_id, progress);
                 Action::Look
             }
-            (Phase::Feeding(held_epoch, run_id, progress), Event::Looked(state)) => {
-                self.check_feed_progress(held_epoch, run_id, progress, state, moment)
+            (Phase::Feeding(held, run_id, progress), Event::Looked(state)) => {
+                self.check_feed_progress(held, run_id, progress, state, moment)
             }
-            (Phase::Feeding(held_epoch, run_id, progress), Event::Failed(why)) => {
-                self.keep_feeding(held_epoch, run_id, progress, why, moment)
+            (Phase::Feeding(held, run_id, progress), Event::Failed(why)) => {
+                self.keep_feeding(held, run_id, progress, why, moment)
             }
-            (Phase::RecordingSession(held_epoch, state), Event::Done) => {
-                self.on_session_recorded(held_epoch, state, moment)
+            (Phase::RecordingSession(held, state), Event::Done) => {
+                self.on_session_recorded(held, state, moment)
             }
-            (Phase::Promoting(held_epoch, promotion), Event::Promoted(state)) => {
-                self.on_promoted(held_epoch, promotion, state)
+            (Phase::Promoting(held, promotion), Event::Promoted(state)) => {
+                self.on_promoted(held, promotion, state)
             }
             (Phase::Promoting(..), Event::NotPromoted(why)) => self.start_over(why),
-            (Phase::Capturing(held_epoch, state, resumes), Event::Captured(replid)) => {
-                self.on_captured(held_epoch, state, resumes, replid, moment)
+            (Phase::Capturing(held, state, resumes), Event::Captured(replid)) => {
+                self.on_captured(held, state, resumes, replid, moment)
             }
             (Phase::Capturing(_, state, _), Event::CaptureRefused(why)) => {
                 self.unresumable = Some(state.server.run_id);
                 self.start_over(why)
             }
-            (Phase::Capturing(held_epoch, state, _), Event::CaptureDiffers(why)) => {
-                self.refuse_diverged(held_epoch.grant.epoch, state.server.run_id, &why)
+            (Phase::Capturing(held, state, _), Event::CaptureDiffers(why)) => {
+                self.refuse_diverged(held.grant.epoch, state.server.run_id, &why)
             }
-            (Phase::RecordingLineage(held_epoch, run_id, replid), Event::Done) => {
-                self.await_wall_clock(held_epoch, run_id, replid, moment)
+            (Phase::RecordingLineage(held, run_id, replid), Event::Done) => {
+                self.await_wall_clock(held, run_id, replid, moment)
             }
-            (Phase::AwaitingWallClock(held_epoch, run_id, replid), _) => {
-                self.serve(held_epoch, run_id, replid)
-            }
-            (Phase::RecordingSession(held_epoch, _), Event::Failed(why))
-                if held_epoch.last_writer.is_unserved() =>
-            {
+            (Phase::AwaitingWallClock(held, run_id, replid), _) => self.serve(held, run_id, replid),
+            (Phase::RecordingSession(held, _), Event::Failed(why)) if held.last_writer.is_unserved() => {
                 // Don't retry the record, because the capture link may be gone by then. Once the record exists, the adopted server can be
                 // demoted, even if it has writes that the journal lacks.
                 self.start_over(why)
             }
             // The record may or may not exist. Repeating it is safe, because the journal accepts the same record twice.
-            (Phase::RecordingSession(held_epoch, state), Event::Failed(_)) => {
-                self.record_session(held_epoch, state)
-            }
-            (Phase::RecordingLineage(held_epoch, run_id, replid), Event::Failed(_)) => {
-                self.record_lineage(held_epoch, run_id, replid)
+            (Phase::RecordingSession(held, state), Event::Failed(_)) => self.record_session(held, state),
+            (Phase::RecordingLineage(held, run_id, replid), Event::Failed(_)) => {
+                self.record_lineage(held, run_id, replid)
             }
             (Phase::Inspecting | Phase::Describing(_) | Phase::Acquiring(_), Event::Failed(why)) => {
                 self.wait(NO_REPLY_PAUSE, why)
@@ -280,10 +266,8 @@ impl Takeover {
         }
         if !state.replication.link_up {
             // Don't acquire the epoch yet. A cell that holds the epoch but has no data to serve keeps every other cell waiting.
-            return self.wait(
-                INSPECT_EVERY,
-                format!("the server waits for its replay {}", self.replay),
-            );
+            let why = format!("the server waits for its replay {}", self.replay);
+            return self.wait(INSPECT_EVERY, why);
         }
         self.acquire(None)
     }
@@ -338,10 +322,9 @@ impl Takeover {
 
     /// Makes the server a replica of this cell's replay, if its data belongs to the journal's history.
     fn demote(&mut self, state: &ServerState, last_writer: &LastWriter) -> Action {
-        if let (true, Some(why)) = (
-            state.is_known(last_writer),
-            state.not_to_be_fed(last_writer.session.as_ref()),
-        ) {
+        if state.is_known(last_writer)
+            && let Some(why) = state.not_to_be_fed(last_writer.session.as_ref())
+        {
             return self.refuse(why);
         }
         // Demote no server during an adoption, not even a replica of the adopted server. If that server is gone, its replicas may hold its
@@ -380,91 +363,74 @@ impl Takeover {
 
     fn on_inspected_after_grant(
         &mut self,
-        held_epoch: HeldEpoch,
+        held: HeldEpoch,
         state: Box<ServerState>,
         moment: Moment,
     ) -> Action {
-        let resumable = self.can_resume(&state, &held_epoch.last_writer);
-        if held_epoch.last_writer.is_unserved() && !resumable {
+        let resumable = self.can_resume(&state, &held.last_writer);
+        if held.last_writer.is_unserved() && !resumable {
             // The adopted server is still running, and this one does not have all its writes.
-            return self.release(held_epoch.grant.epoch, unserved_adoption_reason(&state), true);
+            return self.release(held.grant.epoch, unserved_adoption_reason(&state), true);
         }
         if !state.is_master() {
             let run_id = state.server.run_id;
             if self.prepared == Some(run_id) || planted::on("h13_no_backlog") {
-                return self.check_feed_progress(
-                    held_epoch,
-                    run_id,
-                    FeedProgress {
-                        at: None,
-                        since: moment.now,
-                    },
-                    state,
-                    moment,
-                );
+                let progress = FeedProgress::starting(moment.now);
+                return self.check_feed_progress(held, run_id, progress, state, moment);
             }
-            self.phase = Phase::Preparing(held_epoch, state);
+            self.phase = Phase::Preparing(held, state);
             return Action::Prepare(run_id);
         }
         if resumable {
-            return self.capture(held_epoch, state, true);
+            return self.capture(held, state, true);
         }
-        if state.is_known(&held_epoch.last_writer) {
-            return self.demote(&state, &held_epoch.last_writer);
+        if state.is_known(&held.last_writer) {
+            return self.demote(&state, &held.last_writer);
         }
         let why = foreign_server_reason(&state, &self.replay);
-        self.release(held_epoch.grant.epoch, why, true)
+        self.release(held.grant.epoch, why, true)
     }
 
     /// Checks whether the replica holds exactly the journal's bytes (H16).
     fn check_feed_progress(
         &mut self,
-        held_epoch: HeldEpoch,
+        held: HeldEpoch,
         run_id: RunId,
         progress: FeedProgress,
         state: Box<ServerState>,
         moment: Moment,
     ) -> Action {
-        if state.why_stream_is_foreign(&held_epoch.last_writer).is_some() {
+        if state.why_stream_is_foreign(&held.last_writer).is_some() {
             // Either the replay feeds another journal, or this epoch is fenced and the server has the next epoch's bytes. The next
             // description of the journal shows which.
             self.feed_failure = Some(FeedFailure::Foreign);
             let why = format!("the server holds bytes that the journal lacked at the grant: it is {state}");
-            return self.release(held_epoch.grant.epoch, why, false);
+            return self.release(held.grant.epoch, why, false);
         }
-        match state.promotable(&held_epoch.promotion(run_id)) {
-            Ok(()) => match state.not_to_be_promoted(held_epoch.last_writer.session.as_ref()) {
+        match state.promotable(&held.promotion(run_id)) {
+            Ok(()) => match state.not_to_be_promoted(held.last_writer.session.as_ref()) {
                 Some(why) => {
                     self.poisoned = Some((run_id, why.clone()));
-                    self.release(held_epoch.grant.epoch, why, true)
+                    self.release(held.grant.epoch, why, true)
                 }
-                None if planted::on("record_after_noone") => self.promote(held_epoch, run_id),
-                None => self.record_session(held_epoch, state),
+                None if planted::on("record_after_noone") => self.promote(held, run_id),
+                None => self.record_session(held, state),
             },
             Err(NotPromotable::Changed(why)) => self.start_over(why),
             Err(NotPromotable::Feeding(why)) => {
-                let at = (
-                    state.replication.link_up,
-                    state.replication.offset,
-                    state.replication.replid,
-                );
-                let moved = progress.at != Some(at);
-                let progress = if moved {
-                    FeedProgress {
-                        at: Some(at),
-                        since: moment.now,
-                    }
-                } else {
-                    progress
-                };
-                self.keep_feeding(held_epoch, run_id, progress, why, moment)
+                let replication = &state.replication;
+                let at = Some((replication.link_up, replication.offset, replication.replid));
+                let moved = progress.at != at;
+                let since = if moved { moment.now } else { progress.since };
+                let progress = FeedProgress { at, since };
+                self.keep_feeding(held, run_id, progress, why, moment)
             }
         }
     }
 
     fn keep_feeding(
         &mut self,
-        held_epoch: HeldEpoch,
+        held: HeldEpoch,
         run_id: RunId,
         progress: FeedProgress,
         why: String,
@@ -475,10 +441,10 @@ impl Takeover {
                 .at
                 .map(|(_, offset, replid)| FeedFailure::StalledAt(offset, replid));
             let why = format!("the server was not fed to the tail: {why}");
-            return self.release(held_epoch.grant.epoch, why, false);
+            return self.release(held.grant.epoch, why, false);
         }
         let is_first = moment.now.since(progress.since) < FAST_INSPECT_FOR;
-        self.phase = Phase::Feeding(held_epoch, run_id, progress);
+        self.phase = Phase::Feeding(held, run_id, progress);
         Action::Wait {
             pause: if is_first {
                 FAST_INSPECT_EVERY
@@ -490,54 +456,44 @@ impl Takeover {
         }
     }
 
-    fn record_session(&mut self, held_epoch: HeldEpoch, state: Box<ServerState>) -> Action {
+    fn record_session(&mut self, held: HeldEpoch, state: Box<ServerState>) -> Action {
         let record = SessionRecord {
-            epoch: held_epoch.grant.epoch,
+            epoch: held.grant.epoch,
             run_id: state.server.run_id,
-            at: held_epoch.last_writer.tail,
+            at: held.last_writer.tail,
             server: fitness_of(&state).to_string(),
         };
-        self.phase = Phase::RecordingSession(held_epoch, state);
+        self.phase = Phase::RecordingSession(held, state);
         Action::RecordSession(record)
     }
 
-    fn on_session_recorded(
-        &mut self,
-        held_epoch: HeldEpoch,
-        state: Box<ServerState>,
-        moment: Moment,
-    ) -> Action {
+    fn on_session_recorded(&mut self, held: HeldEpoch, state: Box<ServerState>, moment: Moment) -> Action {
         if planted::on("record_after_noone") {
-            return self.capture(held_epoch, state, false);
+            return self.capture(held, state, false);
         }
         if state.is_master() {
-            return self.ensure_lineage(held_epoch, state.server.run_id, state.replication.replid, moment);
+            return self.ensure_lineage(held, state.server.run_id, state.replication.replid, moment);
         }
-        self.promote(held_epoch, state.server.run_id)
+        self.promote(held, state.server.run_id)
     }
 
-    fn promote(&mut self, held_epoch: HeldEpoch, run_id: RunId) -> Action {
-        let promotion = held_epoch.promotion(run_id);
-        self.phase = Phase::Promoting(held_epoch, promotion);
+    fn promote(&mut self, held: HeldEpoch, run_id: RunId) -> Action {
+        let promotion = held.promotion(run_id);
+        self.phase = Phase::Promoting(held, promotion);
         Action::Promote(promotion)
     }
 
-    fn on_promoted(
-        &mut self,
-        held_epoch: HeldEpoch,
-        promotion: Promotion,
-        state: Box<ServerState>,
-    ) -> Action {
+    fn on_promoted(&mut self, held: HeldEpoch, promotion: Promotion, state: Box<ServerState>) -> Action {
         match state.was_promoted(&promotion) {
-            Ok(()) if planted::on("record_after_noone") => self.record_session(held_epoch, state),
-            Ok(()) => self.capture(held_epoch, state, false),
+            Ok(()) if planted::on("record_after_noone") => self.record_session(held, state),
+            Ok(()) => self.capture(held, state, false),
             Err(why) => self.start_over(why),
         }
     }
 
-    fn capture(&mut self, held_epoch: HeldEpoch, state: Box<ServerState>, resumes: bool) -> Action {
-        let attach = held_epoch.attach(&state);
-        self.phase = Phase::Capturing(held_epoch, state, resumes);
+    fn capture(&mut self, held: HeldEpoch, state: Box<ServerState>, resumes: bool) -> Action {
+        let attach = held.attach(&state);
+        self.phase = Phase::Capturing(held, state, resumes);
         Action::Capture(attach)
     }
 
@@ -554,7 +510,7 @@ impl Takeover {
 
     fn on_captured(
         &mut self,
-        held_epoch: HeldEpoch,
+        held: HeldEpoch,
         state: Box<ServerState>,
         resumes: bool,
         replid: ReplId,
@@ -567,59 +523,47 @@ impl Takeover {
             ));
         }
         if resumes {
-            return self.record_session(held_epoch, state);
+            return self.record_session(held, state);
         }
-        self.ensure_lineage(held_epoch, run_id, replid, moment)
+        self.ensure_lineage(held, run_id, replid, moment)
     }
 
     /// Records the server's replid in the lineage, unless it is already there. Serving must wait for that.
-    fn ensure_lineage(
-        &mut self,
-        held_epoch: HeldEpoch,
-        run_id: RunId,
-        replid: ReplId,
-        moment: Moment,
-    ) -> Action {
+    fn ensure_lineage(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId, moment: Moment) -> Action {
         if planted::on("serve_before_lineage") {
-            return self.serve(held_epoch, run_id, replid);
+            return self.serve(held, run_id, replid);
         }
-        if replid == held_epoch.last_writer.lineage.last().replid {
+        if replid == held.last_writer.lineage.last().replid {
             // Still wait for the wall clock. The proxy that recorded the replid may have died before its clock had reached the previous
             // writer's.
-            return self.await_wall_clock(held_epoch, run_id, replid, moment);
+            return self.await_wall_clock(held, run_id, replid, moment);
         }
-        self.record_lineage(held_epoch, run_id, replid)
+        self.record_lineage(held, run_id, replid)
     }
 
-    fn record_lineage(&mut self, held_epoch: HeldEpoch, run_id: RunId, replid: ReplId) -> Action {
+    fn record_lineage(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId) -> Action {
         let step = LineageStep {
             replid,
-            from: held_epoch.last_writer.tail,
-            epoch: Some(held_epoch.grant.epoch),
+            from: held.last_writer.tail,
+            epoch: Some(held.grant.epoch),
         };
-        self.phase = Phase::RecordingLineage(held_epoch, run_id, replid);
+        self.phase = Phase::RecordingLineage(held, run_id, replid);
         Action::RecordLineage(step)
     }
 
     /// Waits until the wall clock has passed the previous writer's, and then serves. Keys expire by the master's clock, so a new cell with
     /// a slow clock would show keys that the previous cell had shown as expired (H10).
-    fn await_wall_clock(
-        &mut self,
-        held_epoch: HeldEpoch,
-        run_id: RunId,
-        replid: ReplId,
-        moment: Moment,
-    ) -> Action {
-        let lease_ms = u64::try_from(held_epoch.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
-        let passed_at = held_epoch.grant.previous_wall.ms().saturating_add(lease_ms);
+    fn await_wall_clock(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId, moment: Moment) -> Action {
+        let lease_ms = u64::try_from(held.grant.previous_lease.as_millis()).unwrap_or(u64::MAX);
+        let passed_at = held.grant.previous_wall.ms().saturating_add(lease_ms);
         let missing = Duration::from_millis(passed_at.saturating_sub(moment.wall.ms()));
         if !self.other_writer_may_have_served || missing.is_zero() {
-            return self.serve(held_epoch, run_id, replid);
+            return self.serve(held, run_id, replid);
         }
         let pause = missing.min(WALL_WAIT_MAX);
         let why =
             format!("the last writer's wall clock was {missing:?} ahead of this one's, its lease included");
-        self.phase = Phase::AwaitingWallClock(held_epoch, run_id, replid);
+        self.phase = Phase::AwaitingWallClock(held, run_id, replid);
         Action::Wait {
             pause,
             why,
@@ -627,11 +571,11 @@ impl Takeover {
         }
     }
 
-    fn serve(&mut self, held_epoch: HeldEpoch, run_id: RunId, replid: ReplId) -> Action {
+    fn serve(&mut self, held: HeldEpoch, run_id: RunId, replid: ReplId) -> Action {
         self.phase = Phase::Serving(run_id);
         self.other_writer_may_have_served = false;
         Action::Serve(Box::new(SessionStart {
-            grant: held_epoch.grant,
+            grant: held.grant,
             run_id,
             replid,
         }))

@@ -91,16 +91,11 @@ impl Performer {
             },
             Action::Prepare(run_id) => server_result_event(self.server.prepare(run_id).await),
             Action::Acquire => {
+                let cell = (self.name.as_str(), self.reached_at.as_str());
                 let acquired = self
                     .client
-                    .acquire_at(
-                        self.holder,
-                        (&self.name, &self.reached_at),
-                        self.lease,
-                        JOURNAL_DEADLINE,
-                    )
-                    .await;
-                match acquired {
+                    .acquire_at(self.holder, cell, self.lease, JOURNAL_DEADLINE);
+                match acquired.await {
                     Ok(grant) => Event::Granted(Box::new(grant)),
                     Err(e) => journal_error_event(e),
                 }
@@ -205,10 +200,7 @@ impl Performer {
 }
 
 fn server_result_event(result: Result<(), impl ToString>) -> Event {
-    match result {
-        Ok(()) => Event::Done,
-        Err(e) => Event::Failed(e.to_string()),
-    }
+    result.map_or_else(|e| Event::Failed(e.to_string()), |()| Event::Done)
 }
 
 fn journal_result_event(result: Result<(), WriterError>) -> Event {

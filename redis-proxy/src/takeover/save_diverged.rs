@@ -1,8 +1,8 @@
 //! Saves a former master's dataset to a file if it holds writes that the journal lacks. This happens before the server becomes a replica.
 //!
 //! Usually these writes were never acknowledged, but an administrator may still want them. After most of the journal's nodes were lost
-//! (docs/run/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is not
-//! saved if the extra bytes are only commands that every master writes by itself, such as PING. That is the case after each handover.
+//! (docs/run/recovery.md), they may even be the last copy of acknowledged writes. So the dataset is saved whenever there is doubt. It is
+//! not saved if the extra bytes are only commands that every master writes by itself, such as PING. That is the case after each handover.
 
 use super::server_state::{LastWriter, ServerState};
 use crate::adopt::snapshot::Snapshot;
@@ -46,11 +46,7 @@ impl FormerMaster<'_> {
     pub(super) async fn save_if_diverged(&self, dir: &Path) -> Result<Option<(PathBuf, u64)>, String> {
         let (run_id, offset) = (self.state.server.run_id, self.state.replication.offset);
         let extra_bytes = match self.client.describe(RPC_DEADLINE).await {
-            Ok(journal) => self.state.beyond(&LastWriter {
-                session: journal.writer.session,
-                lineage: journal.lineage,
-                tail: journal.position.tail,
-            }),
+            Ok(journal) => self.state.beyond(&LastWriter::from(journal)),
             // The journal does not respond, so assume that it has none of the server's bytes.
             Err(_) => offset.get(),
         };
@@ -119,8 +115,8 @@ impl FormerMaster<'_> {
             return false;
         };
         let mut parsed = commands(&bytes);
-        let extra_bytes =
+        let is_housekeeping =
             parsed.all(|c| c.is_ok_and(|c| HOUSEKEEPING_COMMANDS.iter().any(|name| c.is(name))));
-        extra_bytes && parsed.rest().is_empty()
+        is_housekeeping && parsed.rest().is_empty()
     }
 }

@@ -72,10 +72,8 @@ impl Server {
             asked: "INFO",
             answer: e.to_string(),
         };
-        let (server, replication) = (
-            parse_server(text).map_err(invalid_info)?,
-            parse_replication(text).map_err(invalid_info)?,
-        );
+        let server = parse_server(text).map_err(invalid_info)?;
+        let replication = parse_replication(text).map_err(invalid_info)?;
         let modules = parse_info(text).fields().filter(|(name, _)| *name == b"module");
         let settings = Settings {
             modules: modules.filter_map(|(_, fields)| parse_module(fields)).collect(),
@@ -189,10 +187,8 @@ impl Server {
                 advice(error)
             );
         }
-        expect_ok(
-            "REPLICAOF NO ONE",
-            &reject_error_reply("REPLICAOF NO ONE", promoted)?,
-        )
+        let asked = "REPLICAOF NO ONE";
+        expect_ok(asked, &reject_error_reply(asked, promoted)?)
     }
 
     /// Makes the server a replica of the replay, unless it already is one.
@@ -214,19 +210,15 @@ impl Server {
         let state = self.inspect().await?;
         if state.server.run_id != run_id {
             let found = state.server.run_id;
-            return Err(ServerError::Changed(format!(
-                "its run_id is {found} now, it was {run_id}"
-            )));
+            let why = format!("its run_id is {found} now, it was {run_id}");
+            return Err(ServerError::Changed(why));
         }
         Ok(state)
     }
 
     async fn config_set(&mut self, name: &str, value: &str) -> Result<(), ServerError> {
-        self.call_expecting_ok(
-            "CONFIG SET",
-            &[b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()],
-        )
-        .await
+        let args: [&[u8]; 4] = [b"CONFIG", b"SET", name.as_bytes(), value.as_bytes()];
+        self.call_expecting_ok("CONFIG SET", &args).await
     }
 
     async fn call_expecting_ok(&mut self, asked: &'static str, args: &[&[u8]]) -> Result<(), ServerError> {
@@ -248,23 +240,23 @@ impl Server {
 }
 
 /// Returns the reply, unless it is an error.
-fn reject_error_reply(asked: &'static str, answer: Value) -> Result<Value, ServerError> {
-    match answer.as_error() {
+fn reject_error_reply(asked: &'static str, reply: Value) -> Result<Value, ServerError> {
+    match reply.as_error() {
         Some(error) => Err(ServerError::Answer {
             asked,
             answer: format!("{error}{}", advice(error)),
         }),
-        None => Ok(answer),
+        None => Ok(reply),
     }
 }
 
-fn expect_ok(asked: &'static str, answer: &Value) -> Result<(), ServerError> {
-    if answer.as_str().is_some_and(|text| text.starts_with("OK")) {
+fn expect_ok(asked: &'static str, reply: &Value) -> Result<(), ServerError> {
+    if reply.as_str().is_some_and(|text| text.starts_with("OK")) {
         return Ok(());
     }
     Err(ServerError::Answer {
         asked,
-        answer: format!("{answer:?}"),
+        answer: format!("{reply:?}"),
     })
 }
 

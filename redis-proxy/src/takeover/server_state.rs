@@ -99,12 +99,8 @@ impl ServerState {
 
     /// Returns the `host:port` of a replica's master.
     pub fn master_address(&self) -> Option<String> {
-        let replication = &self.replication;
-        Some(format!(
-            "{}:{}",
-            replication.master_host.as_ref()?,
-            replication.master_port?
-        ))
+        let host = self.replication.master_host.as_ref()?;
+        Some(format!("{host}:{}", self.replication.master_port?))
     }
 
     /// Returns why this server can't be served at all, whatever data it holds.
@@ -155,7 +151,8 @@ impl ServerState {
             || (previous_replid.is_some_and(known) && !planted::on("stale_is_foreign"))
     }
 
-    /// Returns why this replica's stream is not the journal's (H26). `last_writer` must be newer than the server's state, or have a final tail.
+    /// Returns why this replica's stream is not the journal's (H26). `last_writer` must be newer than the server's state, or have a final
+    /// tail.
     pub(crate) fn why_stream_is_foreign(&self, last_writer: &LastWriter) -> Option<String> {
         let replication = &self.replication;
         let end = last_writer.lineage.end_of(&replication.replid, last_writer.tail);
@@ -179,10 +176,8 @@ impl ServerState {
         let end_under_previous_replid =
             || Some(end_of(replication.replid2.as_ref()?)?.min(replication.second_offset?));
         let shared = end_of(&replication.replid).or_else(end_under_previous_replid);
-        replication
-            .offset
-            .since(shared.unwrap_or(Offset::ZERO))
-            .unwrap_or(0)
+        let shared = shared.unwrap_or(Offset::ZERO);
+        replication.offset.since(shared).unwrap_or(0)
     }
 
     /// Returns how many bytes before `at` the server can send again, to be compared with the journal's (H16).
@@ -202,10 +197,8 @@ impl ServerState {
     pub fn promotable(&self, promotion: &Promotion) -> Result<(), NotPromotable> {
         let replication = &self.replication;
         if self.server.run_id != promotion.run_id {
-            return Err(NotPromotable::Changed(format!(
-                "its run_id is {}, not {}",
-                self.server.run_id, promotion.run_id
-            )));
+            let why = format!("its run_id is {}, not {}", self.server.run_id, promotion.run_id);
+            return Err(NotPromotable::Changed(why));
         }
         if self.is_master() {
             return Err(NotPromotable::Changed(
@@ -224,10 +217,8 @@ impl ServerState {
             ));
         }
         if replication.replid != promotion.replid {
-            return Err(NotPromotable::Feeding(format!(
-                "it is not fed under {} yet",
-                promotion.replid
-            )));
+            let why = format!("it is not fed under {} yet", promotion.replid);
+            return Err(NotPromotable::Feeding(why));
         }
         if replication.offset > promotion.at {
             return Err(NotPromotable::Changed(format!(
@@ -236,10 +227,8 @@ impl ServerState {
             )));
         }
         if replication.offset < promotion.at {
-            return Err(NotPromotable::Feeding(format!(
-                "it is not fed to the tail {} yet",
-                promotion.at
-            )));
+            let why = format!("it is not fed to the tail {} yet", promotion.at);
+            return Err(NotPromotable::Feeding(why));
         }
         Ok(())
     }
@@ -269,23 +258,14 @@ impl fmt::Display for ServerState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replication = &self.replication;
         let role = if self.is_master() { "master" } else { "replica" };
-        write!(
-            f,
-            "{} {} (replid {}, offset {}",
-            self.name(),
-            role,
-            replication.replid,
-            replication.offset
-        )?;
+        let (replid, offset) = (replication.replid, replication.offset);
+        write!(f, "{} {role} (replid {replid}, offset {offset}", self.name())?;
         if let (Some(id), Some(end)) = (&replication.replid2, replication.second_offset) {
             write!(f, ", before {end} also {id}")?;
         }
         if let (false, Some(address)) = (self.is_master(), self.master_address()) {
-            write!(
-                f,
-                ", of {address}, link {}",
-                if replication.link_up { "up" } else { "down" }
-            )?;
+            let link = if replication.link_up { "up" } else { "down" };
+            write!(f, ", of {address}, link {link}")?;
         }
         f.write_str(")")
     }

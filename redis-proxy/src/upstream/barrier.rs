@@ -10,7 +10,7 @@
 //!
 //! One barrier is in flight at a time, and the next batch fills meanwhile. So more clients mean more replies per barrier.
 //!
-//! The same task runs the rounds of invalidations for caching clients ([`Hold::run_invalidation_rounds`](crate::hold::Hold::run_invalidation_rounds)).
+//! The same task runs the rounds of invalidations for caching clients ([`crate::hold::Hold::run_invalidation_rounds`]).
 
 use super::{Control, OWN, ProveError, prove, reject_busy_replies};
 use crate::hold::{BatchId, ServerCommands};
@@ -174,9 +174,8 @@ impl BarrierTask<'_> {
         let barrier_silence = now.since(self.session.deadline_start(since));
         let total_silence = barrier_silence.min(now.since(self.session.hold.free_at()));
         if total_silence > self.failing_max || barrier_silence / SLOW_SERVER_FACTOR > self.failing_max {
-            return Err(EndReason::ServerChanged(format!(
-                "it has not answered for {barrier_silence:.1?}"
-            )));
+            let why = format!("it has not answered for {barrier_silence:.1?}");
+            return Err(EndReason::ServerChanged(why));
         }
         Ok(())
     }
@@ -275,14 +274,8 @@ mod tests {
     fn session() -> Session {
         let env = Env::real();
         let hold = Hold::new(Offset::ZERO, env.now(), env);
-        Session::new(
-            Epoch::FIRST,
-            id(1),
-            RunId::from_random([2; 20]),
-            "127.0.0.1:1".to_owned().into(),
-            hold,
-            u64::MAX,
-        )
+        let (run_id, upstream) = (RunId::from_random([2; 20]), "127.0.0.1:1".to_owned().into());
+        Session::new(Epoch::FIRST, id(1), run_id, upstream, hold, u64::MAX)
     }
 
     fn info(role: &str, replid: ReplId, offset: u64) -> Value {
@@ -299,18 +292,10 @@ mod tests {
     #[tokio::test]
     async fn h09_a_barrier_needs_the_sessions_role_and_replid() {
         let session = session();
-        assert_eq!(
-            barrier_result_of(&session, &info("master", id(1), 42)),
-            BarrierResult::Offset(Offset::new(42))
-        );
-        assert!(matches!(
-            barrier_result_of(&session, &info("master", id(3), 42)),
-            BarrierResult::Changed(_)
-        ));
-        assert!(matches!(
-            barrier_result_of(&session, &info("slave", id(1), 42)),
-            BarrierResult::Changed(_)
-        ));
+        let result = |role, n| barrier_result_of(&session, &info(role, id(n), 42));
+        assert_eq!(result("master", 1), BarrierResult::Offset(Offset::new(42)));
+        assert!(matches!(result("master", 3), BarrierResult::Changed(_)));
+        assert!(matches!(result("slave", 1), BarrierResult::Changed(_)));
     }
 
     #[tokio::test]
@@ -324,12 +309,9 @@ mod tests {
     #[tokio::test]
     async fn h11_a_busy_reply_only_delays_the_barrier() {
         let session = session();
-        let busy = Value::Error("BUSY Redis is busy running a script.".into());
-        let result = barrier_result_of(&session, &busy);
-        assert_eq!(
-            result,
-            BarrierResult::Busy("BUSY Redis is busy running a script.".to_owned())
-        );
+        let error = "BUSY Redis is busy running a script.";
+        let result = barrier_result_of(&session, &Value::Error(error.into()));
+        assert_eq!(result, BarrierResult::Busy(error.to_owned()));
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! A connection for the proxy's own commands. Each call waits for its replies, with a deadline.
+//! Sends the proxy's own commands to the server. Each call waits for its replies, with a deadline.
 
 use super::OWN;
 use super::login::{Login, Upstream};
@@ -9,7 +9,6 @@ use redoubt_env::net::Conn;
 use redoubt_resp::reply::{ReplyScanner, Value};
 use redoubt_resp::stream::encode_command;
 use redoubt_resp_client::{Connection, Error};
-use std::future::Future;
 use std::io;
 use std::pin::pin;
 use std::task::Context;

@@ -1,6 +1,6 @@
 //! Decides when a client's requests may be forwarded to the server.
 //!
-//! The session's [pressure](crate::forward::backpressure) has two limits, and both must allow more requests. This module must not know a socket.
+//! The session's [backpressure](super) has two limits, and both must allow more requests. This module must not know a socket.
 
 use crate::session::Session;
 use crate::watched::Watched;
@@ -44,8 +44,6 @@ impl SendPermit {
 }
 
 async fn next_barrier(session: Arc<Session>) {
-    session
-        .pressure
-        .wait_for_barrier(|| session.hold.request_barrier())
-        .await;
+    let request = || session.hold.request_barrier();
+    session.pressure.wait_for_barrier(request).await;
 }

@@ -3,6 +3,7 @@
 //! The client may share again when its commands have left no state on the connection, and it has sent only *plain* commands for a while.
 //! Those are commands that a shared connection accepts. This module must not know a connection.
 
+use super::requests::command_kind::{debugs_scripts, is_any, may_block};
 use crate::forward::resp_version::{Hello, parse_hello};
 use redoubt_resp::request::RequestHead;
 
@@ -10,19 +11,12 @@ use redoubt_resp::request::RequestHead;
 /// then would move with every command.
 pub(crate) const PLAIN_STREAK: u32 = 16;
 
-/// Commands that need a dedicated connection while they run, but leave no state on it. MULTI and WATCH are tracked separately.
+/// Commands that need a dedicated connection while they run, but leave no state on it. The same holds for the blocking commands. MULTI and
+/// WATCH are tracked separately.
 const STATELESS_COMMANDS: &[&str] = &[
     "acl",
     "bgrewriteaof",
     "bgsave",
-    "blmove",
-    "blmpop",
-    "blpop",
-    "brpop",
-    "brpoplpush",
-    "bzmpop",
-    "bzpopmax",
-    "bzpopmin",
     "cluster",
     "command",
     "config",
@@ -43,10 +37,6 @@ const STATELESS_COMMANDS: &[&str] = &[
     "save",
     "script",
     "slowlog",
-    "wait",
-    "waitaof",
-    "xread",
-    "xreadgroup",
 ];
 
 /// The state that a client has on its dedicated connection.
@@ -73,26 +63,26 @@ impl ClientState {
         if is_plain {
             return;
         }
-        let is = |word: &&str| head.is(0, word);
+        let is = |word| head.is(0, word);
         let has_no_arguments = head.arg_count == 1;
         match () {
             // MULTI with arguments is an error, and changes nothing.
-            () if is(&"multi") && has_no_arguments => self.multi = true,
-            () if is(&"watch") => self.watching = true,
+            () if is("multi") && has_no_arguments => self.multi = true,
+            () if is("watch") => self.watching = true,
             // Inside a MULTI, EXEC and DISCARD clear the queue and the watches, even if they fail. Outside a MULTI they are errors.
-            () if is(&"exec") || (is(&"discard") && has_no_arguments) => {
+            () if is("exec") || (is("discard") && has_no_arguments) => {
                 self.watching &= !self.multi;
                 self.multi = false;
             }
             // Inside a MULTI, UNWATCH is only queued.
-            () if is(&"unwatch") && has_no_arguments => self.watching &= self.multi,
-            () if is(&"multi") || is(&"discard") || is(&"unwatch") => {}
-            () if is(&"script") && head.is(1, "debug") => self.has_untracked_state = true,
+            () if is("unwatch") && has_no_arguments => self.watching &= self.multi,
+            () if is("multi") || is("discard") || is("unwatch") => {}
+            () if debugs_scripts(head) => self.has_untracked_state = true,
             // Inside a MULTI, HELLO might never be executed.
             () if matches!(parse_hello(head), Some(Hello::Version(_))) && !self.multi => {
                 self.sent_hello = true
             }
-            () if STATELESS_COMMANDS.iter().any(is) => {}
+            () if may_block(head) || is_any(head, 0, STATELESS_COMMANDS) => {}
             () => self.has_untracked_state = true,
         }
     }
@@ -116,16 +106,11 @@ impl ClientState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
+    use crate::test_support::head;
 
     fn pass(state: &mut ClientState, words: &str) {
-        let args: Vec<Bytes> = words
-            .split(' ')
-            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-            .collect();
-        let arg_count = args.len();
         let is_plain = matches!(words, "GET k");
-        state.record_command(&RequestHead { args, arg_count }, is_plain, true);
+        state.record_command(&head(words), is_plain, true);
     }
 
     fn may_share_after(words: &[&str]) -> bool {
@@ -176,10 +161,7 @@ mod tests {
 
     #[test]
     fn inline_plain_commands_neither_count_nor_prevent_sharing() {
-        let head = RequestHead {
-            args: vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")],
-            arg_count: 2,
-        };
+        let head = head("GET k");
         let mut state = ClientState::default();
         for _ in 0..100 {
             state.record_command(&head, true, false);

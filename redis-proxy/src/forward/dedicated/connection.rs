@@ -13,6 +13,7 @@ mod waiting;
 use super::client_state::PLAIN_STREAK;
 use super::replies::Replies;
 use super::requests::Requests;
+use crate::accept::thread_state::ThreadContext;
 use crate::forward::backpressure::permit::SendPermit;
 use crate::forward::reply_budget::BudgetShare;
 use crate::forward::shared::ClientNames;
@@ -25,7 +26,7 @@ use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_env::{Env, Timer, planted};
 use redoubt_types::BootTime;
 use redoubt_types::limits::{CLIENT_LINGER, CLIENT_READ_BYTES_MAX, CLIENT_READ_BYTES_MIN, CLIENT_ROUNDS_MAX};
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -121,7 +122,7 @@ enum ClientRead {
     Requests,
     /// The client made a protocol error, and is read only to detect when it closes. A blocked command must not outlive its client.
     EndOnly,
-    ConnectionEnd,
+    Ended,
 }
 
 /// Whether the server can be written to.
@@ -149,14 +150,14 @@ impl ReadSize {
 impl Connection {
     /// Creates a connection. The caller must have checked that `upstream` reaches the session's server process.
     pub(crate) fn new(
-        env: Env,
+        common: &ThreadContext,
         session: Arc<Session>,
-        release_deadline: Duration,
         (client, input): (Box<dyn Conn>, BytesMut),
         upstream: Box<dyn Conn>,
         requests: Requests,
         replies: Replies,
     ) -> Self {
+        let env = common.env.clone();
         Connection {
             send_permit: SendPermit::new(Arc::clone(&session)),
             paused: pause::Watcher::new(Arc::clone(&session), env.clone()),
@@ -168,7 +169,7 @@ impl Connection {
             last_read_at: env.now(),
             env,
             session,
-            release_deadline,
+            release_deadline: common.options.release_deadline,
             client,
             upstream,
             requests,
@@ -387,24 +388,20 @@ impl Connection {
             return Step::Idle;
         }
         let tail = self.replies.tail(self.upstream_read.0);
-        let read = poll_read(&mut self.upstream, tail, cx);
-        match read {
+        match poll_read(&mut self.upstream, tail, cx) {
             Poll::Ready(Ok(n)) if n > 0 => {
                 self.upstream_read.adapt(n);
                 let now = self.env.now();
-                match self.replies.received(n, now) {
-                    Ok(()) => {
-                        for pause_request in self.replies.take_asked() {
-                            self.session.pause.apply(pause_request, now);
-                            let propagation =
-                                pause::propagate_pause(Arc::clone(&self.session), self.env.clone());
-                            self.pause_propagation = Some(Box::pin(propagation));
-                            self.pause = None;
-                        }
-                        Step::Progress
-                    }
-                    Err(_) => Step::Close(ConnectionEnd::Dropped("the server's answers can't be read")),
+                if self.replies.received(n, now).is_err() {
+                    return Step::Close(ConnectionEnd::Dropped("the server's answers can't be read"));
                 }
+                for pause_request in self.replies.take_asked() {
+                    self.session.pause.apply(pause_request, now);
+                    let propagation = pause::propagate_pause(Arc::clone(&self.session), self.env.clone());
+                    self.pause_propagation = Some(Box::pin(propagation));
+                    self.pause = None;
+                }
+                Step::Progress
             }
             // Treat an error like a close: the replies before it stay valid.
             Poll::Ready(_) => {

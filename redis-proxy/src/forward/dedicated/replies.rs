@@ -4,9 +4,7 @@
 //! command that the proxy sent in place of a refused one. This module replaces the marker's error with the refusal's text. It decides
 //! nothing about release, and must not know a socket or a clock.
 
-use crate::hold::{
-    ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind as AskedFor, Round, Waiter,
-};
+use crate::hold::{ExpectedReplies, Invalidates, Outbox, ReplyClass, ReplyKind, RequestKind, Round, Waiter};
 use crate::inspect::RefusalCode;
 use crate::inspect::pause::PauseRequest;
 use crate::inspect::protected_connections::Peers;
@@ -77,9 +75,9 @@ impl Replies {
     }
 
     /// Records commands that were sent. `None` means that replies can no longer be matched to commands.
-    pub fn expect(&mut self, kinds: Option<impl Iterator<Item = AskedFor>>) {
+    pub fn expect(&mut self, kinds: Option<impl Iterator<Item = RequestKind>>) {
         match kinds {
-            Some(kinds) => kinds.for_each(|kinds| self.expected.ask(kinds)),
+            Some(kinds) => kinds.for_each(|kind| self.expected.ask(kind)),
             None => self.expected.lose_count(),
         }
     }
@@ -327,11 +325,8 @@ impl Replies {
 /// Recognizes the reply to `FUNCTION STATS`, which names the running function and counts the libraries. Returns the type byte of that
 /// function's entry.
 fn running_function(reply: &[u8]) -> Option<u8> {
-    reply
-        .get(4..)?
-        .strip_prefix(b"$14\r\nrunning_script\r\n")?
-        .first()
-        .copied()
+    let entry = reply.get(4..)?.strip_prefix(b"$14\r\nrunning_script\r\n")?;
+    entry.first().copied()
 }
 
 /// Whether a frame that begins with these bytes is an invalidation.

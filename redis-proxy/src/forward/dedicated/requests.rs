@@ -7,7 +7,7 @@
 //!
 //! No byte of a command is forwarded before its *head* (its name and first arguments) was inspected. This module must not know a socket.
 
-mod command_kind;
+pub(super) mod command_kind;
 
 use super::client_state::ClientState;
 use crate::forward::resp_version::{Hello, parse_hello};
@@ -118,8 +118,8 @@ pub struct Requests {
     /// Whether the next command is held back because it may write.
     stalled: bool,
     /// Whether a script keeps the server busy.
-    server_is: BusyState,
-    /// Why the next command is not forwarded, if that depends on `server_is`.
+    busy_state: BusyState,
+    /// Why the next command is not forwarded, if that depends on `busy_state`.
     not_forwarded: Option<NotForwarded>,
     /// Whether the proxy has answered the next command, which is therefore dropped.
     drops_next: bool,
@@ -136,9 +136,8 @@ pub struct Requests {
 impl Requests {
     /// Creates the request path of a new connection.
     pub fn new(peers: Peers, marker_prefix: Arc<str>) -> Self {
-        let scanner = RequestScanner::new();
         Requests {
-            scanner,
+            scanner: RequestScanner::new(),
             peers,
             marker_prefix,
             route: Route::Forward,
@@ -159,7 +158,7 @@ impl Requests {
             queued: Default::default(),
             held_writes: None,
             stalled: false,
-            server_is: BusyState::Free,
+            busy_state: BusyState::Free,
             not_forwarded: None,
             drops_next: false,
             server: None,
@@ -233,8 +232,8 @@ impl Requests {
     /// Records whether a script keeps the server busy. A busy server refuses other scripts, but a script that did run could return the same
     /// error. So scripts are forwarded only to a free server. While it is busy, the proxy refuses them itself and so knows that they did
     /// not run.
-    pub fn server_is(&mut self, server_is: BusyState) {
-        self.server_is = server_is;
+    pub fn server_is(&mut self, busy_state: BusyState) {
+        self.busy_state = busy_state;
     }
 
     /// Returns why the next command is not forwarded, if that depends on whether the server is busy.
@@ -286,7 +285,7 @@ impl Requests {
     }
 
     /// Takes the commands that can be decided from `input`, and appends the server's bytes to `output`. It stops when `output` has
-    /// `output_bytes_max`, which bounds the memory for a client that sends faster than the server reads. It forwards nothing after an
+    /// `output_bytes_max`, which bounds the memory for a client that sends faster than the server reads. It forwards nothing after a
     /// [`ProtocolError`]. If it returns a pause, call it again when the pause is over, and not before.
     pub fn pass(&mut self, input: &mut BytesMut, output: &mut BytesMut, output_bytes_max: usize) -> Passed {
         let mut passed = Passed::default();
@@ -417,7 +416,7 @@ impl Requests {
     /// Returns why this command must not be forwarded now, if a busy server's refusal could be confused with the command's own replies. For
     /// example, a script can return any reply, and MONITOR any number of replies.
     fn why_not_forwarded(&self, head: &RequestHead) -> Option<NotForwarded> {
-        let reason = match self.server_is {
+        let reason = match self.busy_state {
             BusyState::Free => return None,
             BusyState::Busy => NotForwarded::Refusable,
             BusyState::Unasked => NotForwarded::Unasked,
@@ -481,10 +480,8 @@ impl Requests {
         } else if let Some(may_write) = &mut self.multi {
             // WATCH is never queued.
             self.queued.0 += usize::from(!is("watch"));
-            *may_write |= self
-                .held_writes
-                .as_ref()
-                .is_none_or(|writes| writes.may_write(head));
+            let writes = self.held_writes.as_ref();
+            *may_write |= writes.is_none_or(|writes| writes.may_write(head));
         }
     }
 

@@ -16,11 +16,12 @@
 
 use super::replies::Replies;
 use super::requests::Requests;
+use super::requests::command_kind::is_any;
 use super::{MovingClient, prove_until_session_ends};
 use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::{ThreadContext, leave_requested};
 use crate::forward::resp_version::Protocol;
-use crate::hold::Busy;
+use crate::hold::{Busy, kills_script};
 use crate::session::Session;
 use crate::upstream::{Control, OWN, Proven, connect_unproven};
 use bytes::{Bytes, BytesMut};
@@ -59,12 +60,10 @@ enum Forwarding {
 
 impl Forwarding {
     fn for_command(head: &RequestHead, in_multi: bool) -> Self {
-        let is = |word: &&str| head.is(0, word);
-        let kills = (is(&"script") || is(&"function")) && head.is(1, "kill");
-        let transacts = ["multi", "exec", "discard", "reset", "quit"].iter().any(is);
+        let transacts = is_any(head, 0, &["multi", "exec", "discard", "reset", "quit"]);
         // Inside a transaction, the server would only queue these commands.
-        let connects = ["hello", "auth", "unwatch"].iter().any(is) && !in_multi;
-        if transacts || connects || (kills && !in_multi) {
+        let connects = is_any(head, 0, &["hello", "auth", "unwatch"]);
+        if transacts || (!in_multi && (connects || kills_script(head))) {
             Forwarding::Same
         } else {
             Forwarding::Ping
@@ -115,12 +114,8 @@ pub(crate) async fn wait_for_proven_connection(
             () = leave_requested(common, session) => return Err(None),
             received = client.read_head() => received.ok_or(None)?,
         }
-        match moved
-            .busy_state
-            .serve_command(&mut client, &mut server)
-            .await
-            .ok_or(None)?
-        {
+        let served = moved.busy_state.serve_command(&mut client, &mut server);
+        match served.await.ok_or(None)? {
             BusyOutcome::Replied => waiting_since = None,
             BusyOutcome::Deferred => {
                 let since = *waiting_since.get_or_insert(common.env.now());
@@ -231,11 +226,8 @@ impl Client<'_> {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Option<()> {
-        let written = self
-            .env
-            .timeout(self.write_timeout, self.arrival.conn.write_all(bytes))
-            .await;
-        written.ok()?.ok()
+        let write = self.arrival.conn.write_all(bytes);
+        self.env.timeout(self.write_timeout, write).await.ok()?.ok()
     }
 }
 
@@ -323,12 +315,8 @@ impl BusyClientState {
     /// When the connection fails, or the server refuses a command that it accepted before.
     pub(crate) async fn restore_on(&self, control: &mut Control) -> io::Result<()> {
         let multi = self.multi.map(|_| encoded(&[b"MULTI"]));
-        let commands = self
-            .setup_commands
-            .iter()
-            .map(|(_, command)| command)
-            .chain(&multi);
-        for command in commands {
+        let setup = self.setup_commands.iter().map(|(_, command)| command);
+        for command in setup.chain(&multi) {
             if control.pass(command, PROVE_DEADLINE).await?.starts_with(b"-") {
                 return Err(io::Error::other(
                     "the server does not take again what it took before",
@@ -365,18 +353,11 @@ fn encoded(args: &[&[u8]]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn head(words: &str) -> RequestHead {
-        let args: Vec<Bytes> = words
-            .split(' ')
-            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-            .collect();
-        let arg_count = args.len();
-        RequestHead { args, arg_count }
-    }
+    use crate::test_support::head;
 
     #[test]
     fn h09_no_data_command_uses_an_unproven_connection() {
+        let forwarding = |words| Forwarding::for_command(&head(words), false);
         for words in [
             "GET k",
             "SET k v",
@@ -387,11 +368,7 @@ mod tests {
             "INFO",
             "x",
         ] {
-            assert_eq!(
-                Forwarding::for_command(&head(words), false),
-                Forwarding::Ping,
-                "{words}"
-            );
+            assert_eq!(forwarding(words), Forwarding::Ping, "{words}");
         }
         for words in [
             "HELLO 3",
@@ -402,11 +379,7 @@ mod tests {
             "EXEC",
             "QUIT",
         ] {
-            assert_eq!(
-                Forwarding::for_command(&head(words), false),
-                Forwarding::Same,
-                "{words}"
-            );
+            assert_eq!(forwarding(words), Forwarding::Same, "{words}");
         }
         assert_eq!(Forwarding::for_command(&head("AUTH p"), true), Forwarding::Ping);
     }

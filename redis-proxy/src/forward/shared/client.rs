@@ -7,9 +7,10 @@
 use super::client_info::ClientNames;
 use super::in_flight_limit::InFlightLimit;
 use super::pipeline::{ClientKey, Piece};
-use super::ready::ClientWaker;
+use super::ready::{ClientWaker, ReadyList};
 use super::shareable::{ConnectionNeed, ShareableCommands};
 use crate::accept::client_limit::ClientPermit;
+use crate::accept::incoming::IncomingClient;
 use crate::hold::clean_reads::command_keys::KeyedCommands;
 use crate::hold::{Outbox, ReadKeys, runs_script};
 use crate::inspect::pause::WriteCommands;
@@ -90,7 +91,30 @@ pub(super) struct SharedClient {
 }
 
 impl SharedClient {
-    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write that is `held_writes` moves the client to a
+    /// Creates the state of a client that has just arrived, and puts it on the `ready` list.
+    pub(super) fn new(slot: ClientKey, arrival: IncomingClient, ready: Arc<ReadyList>) -> Self {
+        SharedClient {
+            slot,
+            conn: arrival.conn,
+            peer: arrival.peer,
+            waker_state: ClientWaker::new(slot.key, ready),
+            input: arrival.input,
+            outbox: Outbox::default(),
+            unanswered: 0,
+            in_flight_limit: InFlightLimit::default(),
+            is_full: false,
+            next: None,
+            after_replies: AfterReplies::Stays,
+            deferred: false,
+            waiting_since: None,
+            last_read_at: None,
+            names: arrival.names,
+            permit: arrival.permit,
+            scanner: RequestScanner::new(),
+        }
+    }
+
+    /// Takes the client's next command. A read comes with its keys if `keyed` knows them. A write in `held_writes` moves the client to a
     /// dedicated connection.
     pub(super) fn take_command(
         &mut self,
@@ -118,9 +142,8 @@ impl SharedClient {
             self.after_replies = AfterReplies::Moves(Some(head));
             return ParseOutcome::Stopped;
         }
-        let bytes = match self.scanner.next(&mut self.input) {
-            Ok(Some(RequestEvent::Body { bytes, .. })) => bytes,
-            _ => return ParseOutcome::Incomplete,
+        let Ok(Some(RequestEvent::Body { bytes, .. })) = self.scanner.next(&mut self.input) else {
+            return ParseOutcome::Incomplete;
         };
         match need {
             ConnectionNeed::Names => {
@@ -168,12 +191,9 @@ impl SharedClient {
                 break;
             }
             // The command is whole, since a partial one needs a dedicated connection.
-            if !matches!(
-                self.scanner.next(&mut self.input),
-                Ok(Some(RequestEvent::Body { .. }))
-            ) {
+            let Ok(Some(RequestEvent::Body { .. })) = self.scanner.next(&mut self.input) else {
                 return ParseOutcome::Incomplete;
-            }
+            };
             if need == ConnectionNeed::Quits {
                 self.after_replies = AfterReplies::Ends;
                 self.outbox.refuse(b"+OK\r\n");
@@ -250,6 +270,11 @@ impl SharedClient {
         self.permit
             .charge
             .set(&self.outbox, self.in_flight_limit.largest(), env, waker);
+    }
+
+    /// Returns the waker that puts the client on the ready list.
+    pub(super) fn waker(&self) -> Waker {
+        Waker::from(Arc::clone(&self.waker_state))
     }
 
     /// Whether one more of the client's commands may be sent.

@@ -47,15 +47,7 @@ impl ClientNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn head(words: &str) -> RequestHead {
-        let args: Vec<Bytes> = words
-            .split(' ')
-            .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-            .collect();
-        let arg_count = args.len();
-        RequestHead { args, arg_count }
-    }
+    use crate::test_support::head;
 
     #[test]
     fn last_name_of_each_kind_is_restored() {

@@ -9,7 +9,7 @@ use redoubt_types::limits::{
     SHARED_CLIENT_REPLY_BYTES_MAX,
 };
 
-/// Each further reply reduces the remembered largest size by `1 / FORGET`.
+/// Each further reply reduces the remembered largest size by `1 / DECAY_DIVISOR`.
 const DECAY_DIVISOR: usize = 16;
 
 /// The limit on one client's commands in flight.

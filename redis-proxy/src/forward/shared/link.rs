@@ -12,11 +12,10 @@ use crate::session::Session;
 use crate::upstream::barrier::BARRIER;
 use crate::upstream::{OWN, ProveError, prove, reject_busy_replies};
 use redoubt_env::Env;
-use redoubt_env::net::Conn;
+use redoubt_env::net::{BoxFuture, Conn};
 use redoubt_resp::reply::Value;
 use redoubt_types::limits::{PROVE_DEADLINE, UPSTREAM_RETRY_PAUSE};
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -33,14 +32,12 @@ pub(super) struct NewConnection {
     pub(super) keyed: KeyedCommands,
 }
 
-type Connecting = Pin<Box<dyn Future<Output = Option<NewConnection>> + Send>>;
-
 /// The state of the shared connection.
 pub(super) enum Link {
     /// No client has needed it yet.
     Unopened,
     /// It is being opened, with unlimited retries.
-    Connecting(Connecting),
+    Connecting(BoxFuture<'static, Option<NewConnection>>),
     /// It is open.
     Up(Box<dyn Conn>),
     /// It can't be written to, and its remaining replies must still be read.
@@ -126,20 +123,14 @@ async fn try_open(session: &Session, protocol: Protocol, env: &Env) -> Result<Ne
     ];
     let replies = control.call_all(setup_commands, PROVE_DEADLINE).await?;
     reject_busy_replies(&commands)?;
-    let mut plain = commands
-        .get(1)
-        .map(ShareableCommands::from_command_reply)
-        .unwrap_or_default();
-    let mut keyed = commands.get(1).map(KeyedCommands::of).unwrap_or_default();
+    let table = commands.get(1).unwrap_or(&Value::Null);
+    let mut plain = ShareableCommands::from_command_reply(table);
+    let mut keyed = KeyedCommands::of(table);
     if plain.is_empty() {
         tracing::warn!("COMMAND does not tell what may share a connection: every client gets one of its own");
     }
-    if let Some(error) = replies
-        .iter()
-        .take(2)
-        .filter_map(Value::as_error)
-        .find(is_permission_error)
-    {
+    let mut errors = replies.iter().take(2).filter_map(Value::as_error);
+    if let Some(error) = errors.find(is_permission_error) {
         tracing::info!(
             error,
             "clients don't share a connection: the server's default user may not ask for fences"

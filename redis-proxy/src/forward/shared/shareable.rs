@@ -70,11 +70,8 @@ impl ShareableCommands {
     /// Returns what this command needs from its connection.
     pub fn connection_need(&self, head: &RequestHead) -> ConnectionNeed {
         let subcommand = (head.arg_count > 1).then(|| head.arg(1));
-        let need = self
-            .commands
-            .get(head.name(), subcommand)
-            .unwrap_or(ConnectionNeed::Needs);
-        match need {
+        let need = self.commands.get(head.name(), subcommand);
+        match need.unwrap_or(ConnectionNeed::Needs) {
             ConnectionNeed::Names if !is_valid_name_command(head) => ConnectionNeed::Needs,
             // A shared connection is always in database 0.
             ConnectionNeed::Needs if head.is(0, "select") && head.arg_count == 2 && head.is(1, "0") => {

@@ -57,13 +57,8 @@ pub(crate) async fn run_workers(common: Arc<ThreadContext>) {
         ];
         // Each worker is its own task, so that the next session has workers even if one of these fails.
         let workers = workers.map(|(protocol, arrivals, other_worker)| {
-            let worker = Worker::new(
-                Arc::clone(&common),
-                Arc::clone(&session),
-                protocol,
-                arrivals,
-                other_worker,
-            );
+            let (context, session) = (Arc::clone(&common), Arc::clone(&session));
+            let worker = Worker::new(context, session, protocol, arrivals, other_worker);
             common.env.spawn(worker.run())
         });
         let ended = async {
@@ -96,7 +91,7 @@ struct Worker {
     server: SharedConnection,
     releaser: ReplyReleaser,
     sender: BatchSender,
-    total: OwedBytes,
+    owed_bytes: OwedBytes,
     deadline: Option<Timer>,
     /// Becomes ready when the clients must leave.
     drain: BoxFuture<'static, ()>,
@@ -111,25 +106,21 @@ impl Worker {
         arrivals: mpsc::Receiver<IncomingClient>,
         other_worker: mpsc::Sender<IncomingClient>,
     ) -> Self {
-        let total = OwedBytes::default();
-        session.register_unsent_bytes(total.clone());
+        let owed_bytes = OwedBytes::default();
+        session.register_unsent_bytes(owed_bytes.clone());
         let mut releaser = ReplyReleaser::new(&session, common.env.clone());
+        let release_point = releaser.release_point.get();
         let departures = Departures::new(Arc::clone(&common), Arc::clone(&session), protocol, other_worker);
         Worker {
             drain: Box::pin(leave_requested(&common, &session)),
             clients: ClientTable::new(Arc::clone(&common), Arc::clone(&session), departures),
-            server: SharedConnection::new(
-                &common,
-                Arc::clone(&session),
-                protocol,
-                releaser.release_point.get(),
-            ),
+            server: SharedConnection::new(&common, Arc::clone(&session), protocol, release_point),
             sender: BatchSender::new(Arc::clone(&common), Arc::clone(&session)),
             releaser,
             common,
             session,
             arrivals,
-            total,
+            owed_bytes,
             deadline: None,
         }
     }
@@ -157,7 +148,7 @@ impl Worker {
             Poll::Pending
         });
         tokio::task::unconstrained(serve).await;
-        self.total.set(0);
+        self.owed_bytes.set(0);
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) {
@@ -189,7 +180,7 @@ impl Worker {
             "{} bytes are owed to nobody",
             self.clients.owed
         );
-        self.total.set(self.clients.owed);
+        self.owed_bytes.set(self.clients.owed);
     }
 
     /// Admits new and returning clients.
@@ -212,7 +203,7 @@ impl Worker {
     }
 
     fn admit(&mut self, mut arrival: IncomingClient) {
-        arrival.permit.enter(&self.session.presence);
+        arrival.permit.enter(&self.session.client_count);
         if matches!(self.server.link, Link::Unopened) {
             // Connect only now, since not every session has clients of both RESP versions.
             self.server.open_link();

@@ -95,14 +95,8 @@ fn is_inexact_key_spec(spec: &Value) -> bool {
     let fields = spec.as_array().unwrap_or_default();
     let at = fields.iter().position(|f| f.as_str() == Some("flags"));
     let flags = at.and_then(|at| fields.get(at + 1)).and_then(Value::as_array);
-    flags
-        .unwrap_or_default()
-        .iter()
-        .filter_map(Value::as_str)
-        .any(|flag| {
-            let flag = flag.to_ascii_lowercase();
-            flag == "not_key" || flag == "incomplete"
-        })
+    let mut flags = flags.unwrap_or_default().iter().filter_map(Value::as_str);
+    flags.any(|flag| flag.eq_ignore_ascii_case("not_key") || flag.eq_ignore_ascii_case("incomplete"))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Indexes the keys that effects have touched, to decide whether a read can have seen uncommitted data.
 //!
-//! A key is *dirty* if an uncommitted effect up to [`DirtyKeys::indexed`] may have touched it. The index never reports a dirty key as clean.
-//! An effect whose keys are unclear counts as touching every key (H21). This module must not know a reply, a client or a connection.
+//! A key is *dirty* if an uncommitted effect up to [`DirtyKeys::indexed`] may have touched it. The index never reports a dirty key as
+//! clean. An effect whose keys are unclear counts as touching every key (H21). This module must not know a reply, a client or a connection.
 //!
 //! Every argument of an effect counts as a key, in every database. That needs no knowledge of key positions, and can only add keys (H21:
 //! `MOVE` and `COPY` name databases that no key specification shows). Keys are hashed into *slots*, and each slot stores where its last

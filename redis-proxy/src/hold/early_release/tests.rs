@@ -1,33 +1,18 @@
 use super::*;
-use bytes::Bytes;
+use crate::test_support::{head, short_entry};
+use RequestKind::{Anything, Command, Discard, Exec, Multi, NoData, Read};
 use proptest::prelude::*;
 
 const BUSY: &str =
     "-BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.\r\n";
 
-fn head(words: &str) -> RequestHead {
-    let args: Vec<Bytes> = words
-        .split(' ')
-        .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-        .collect();
-    let arg_count = args.len();
-    RequestHead { args, arg_count }
-}
-
 fn commands() -> ServerCommands {
-    let command = |name: &'static str, flag: &'static str| {
-        Value::Array(vec![
-            Value::Bulk(name.into()),
-            Value::Int(2),
-            Value::Array(vec![Value::Simple(flag.into())]),
-        ])
-    };
     ServerCommands::of(&Value::Array(vec![
-        command("get", "readonly"),
-        command("set", "write"),
-        command("eval", "noscript"),
-        command("fcall", "noscript"),
-        command("bf.add", "module"),
+        short_entry("get", "readonly"),
+        short_entry("set", "write"),
+        short_entry("eval", "noscript"),
+        short_entry("fcall", "noscript"),
+        short_entry("bf.add", "module"),
     ]))
 }
 
@@ -35,32 +20,29 @@ fn commands() -> ServerCommands {
 fn only_built_in_commands_have_trusted_replies() {
     let commands = commands();
     for (words, kind) in [
-        ("GET k", RequestKind::Read),
-        ("SET k v", RequestKind::Command),
-        ("EVAL x 0", RequestKind::Anything),
-        ("fcall f 0", RequestKind::Anything),
-        ("BF.ADD k v", RequestKind::Anything),
-        ("NOSUCH", RequestKind::Anything),
-        ("script kill", RequestKind::NoData),
-        ("SCRIPT FLUSH", RequestKind::Anything),
-        ("FUNCTION STATS", RequestKind::NoData),
-        ("FUNCTION LIST", RequestKind::Anything),
-        ("HELLO 3", RequestKind::NoData),
-        ("RESET", RequestKind::Discard),
+        ("GET k", Read),
+        ("SET k v", Command),
+        ("EVAL x 0", Anything),
+        ("fcall f 0", Anything),
+        ("BF.ADD k v", Anything),
+        ("NOSUCH", Anything),
+        ("script kill", NoData),
+        ("SCRIPT FLUSH", Anything),
+        ("FUNCTION STATS", NoData),
+        ("FUNCTION LIST", Anything),
+        ("HELLO 3", NoData),
+        ("RESET", Discard),
     ] {
         assert_eq!(commands.kind_of(&head(words)), kind, "{words}");
     }
-    assert_eq!(
-        ServerCommands::default().kind_of(&head("GET k")),
-        RequestKind::Anything
-    );
+    assert_eq!(ServerCommands::default().kind_of(&head("GET k")), Anything);
 }
 
 #[test]
 fn h25_a_script_that_says_busy_is_not_believed() {
     let mut expected = ExpectedReplies::default();
-    expected.ask(RequestKind::Anything);
-    expected.ask(RequestKind::Command);
+    expected.ask(Anything);
+    expected.ask(Command);
     assert!(!expected.classify_reply(BUSY.as_bytes()).reveals_nothing);
     assert!(expected.classify_reply(BUSY.as_bytes()).reveals_nothing);
     let unexpected = expected.classify_reply(BUSY.as_bytes());
@@ -89,40 +71,37 @@ impl Server {
     /// Returns the reply, and whether anything was executed.
     fn execute(&mut self, kind: RequestKind, script_reply: &'static str) -> (String, bool) {
         match kind {
-            RequestKind::NoData => ("+OK\r\n".to_owned(), false),
-            RequestKind::Multi if !self.may_multi => ("-NOPERM no\r\n".to_owned(), false),
-            RequestKind::Multi if self.queued.is_some() => {
-                ("-ERR MULTI calls can not be nested\r\n".to_owned(), false)
-            }
-            RequestKind::Multi => {
+            NoData => ("+OK\r\n".to_owned(), false),
+            Multi if !self.may_multi => ("-NOPERM no\r\n".to_owned(), false),
+            Multi if self.queued.is_some() => ("-ERR MULTI calls can not be nested\r\n".to_owned(), false),
+            Multi => {
                 (self.queued, self.dirty) = (Some(0), false);
                 ("+OK\r\n".to_owned(), false)
             }
-            RequestKind::Discard => {
-                let was = self.queued.take();
-                (
-                    was.map_or("-ERR DISCARD without MULTI\r\n", |_| "+OK\r\n")
-                        .to_owned(),
-                    false,
-                )
+            Discard => {
+                let reply = self
+                    .queued
+                    .take()
+                    .map_or("-ERR DISCARD without MULTI\r\n", |_| "+OK\r\n");
+                (reply.to_owned(), false)
             }
-            RequestKind::Exec => match self.queued.take() {
+            Exec => match self.queued.take() {
                 None => ("-ERR EXEC without MULTI\r\n".to_owned(), false),
                 Some(_) if self.busy || self.dirty => {
                     (format!("-EXECABORT because of: {}", &BUSY[1..]), false)
                 }
                 Some(n) => (format!("*{n}\r\n{}", script_reply.repeat(n)), true),
             },
-            RequestKind::Read | RequestKind::Command | RequestKind::Anything if self.busy => {
+            Read | Command | Anything if self.busy => {
                 self.dirty = true;
                 (BUSY.to_owned(), false)
             }
-            RequestKind::Read | RequestKind::Command | RequestKind::Anything => match &mut self.queued {
+            Read | Command | Anything => match &mut self.queued {
                 Some(n) => {
                     *n += 1;
                     ("+QUEUED\r\n".to_owned(), false)
                 }
-                None if kind == RequestKind::Command => ("$1\r\nv\r\n".to_owned(), true),
+                None if kind == Command => ("$1\r\nv\r\n".to_owned(), true),
                 None => (script_reply.to_owned(), true),
             },
         }
@@ -130,14 +109,7 @@ impl Server {
 }
 
 fn kind() -> impl Strategy<Value = RequestKind> {
-    prop_oneof![
-        Just(RequestKind::NoData),
-        Just(RequestKind::Command),
-        Just(RequestKind::Anything),
-        Just(RequestKind::Multi),
-        Just(RequestKind::Exec),
-        Just(RequestKind::Discard),
-    ]
+    prop::sample::select(vec![NoData, Command, Anything, Multi, Exec, Discard])
 }
 
 proptest! {
@@ -154,7 +126,7 @@ proptest! {
             expected.ask(kind);
             let was_in_multi = server.queued.is_some();
             let (reply, executed) = server.execute(kind, script_reply[script_reply_index]);
-            unread.push_back((reply, executed, busy && (kind != RequestKind::Anything || was_in_multi)));
+            unread.push_back((reply, executed, busy && (kind != Anything || was_in_multi)));
             for (reply, executed, must_reveal_nothing) in unread.drain(..read.min(unread.len())) {
                 let ReplyClass { reveals_nothing, changes } = expected.classify_reply(reply.as_bytes());
                 prop_assert!(!(reveals_nothing && executed), "{reply}");

@@ -1,22 +1,20 @@
 use super::*;
+use crate::test_support::{at, offset};
 use proptest::prelude::*;
-
-fn at(ms: u64) -> BootTime {
-    BootTime::new(Duration::from_millis(ms))
-}
-
-fn offset(n: u64) -> Offset {
-    Offset::new(n)
-}
 
 /// Returns a gate with one batch, whose barrier returned `point` at `ms`.
 fn gate_with(committed: u64, lease_until: u64, point: u64, ms: u64) -> (Gate, BatchId) {
     let mut gate = Gate::before(ReleasePoint::new(offset(committed), at(lease_until)));
     let batch = gate.join().batch();
     assert_eq!(gate.seal(), Some(batch));
-    gate.on_barrier_reply(batch, offset(point), at(ms), Round::default())
-        .unwrap();
+    answer(&mut gate, batch, point, ms);
     (gate, batch)
+}
+
+/// Records that the barrier of `batch` returned the offset `end` at `ms`.
+fn answer(gate: &mut Gate, batch: BatchId, end: u64, ms: u64) {
+    let recorded = gate.on_barrier_reply(batch, offset(end), at(ms), Round::default());
+    recorded.unwrap();
 }
 
 fn is_released(gate: &Gate, batch: BatchId) -> bool {
@@ -54,8 +52,7 @@ fn replies_after_a_sent_barrier_wait_for_the_next_barrier() {
     let second = gate.join().batch();
     assert_ne!(first, second);
     assert_eq!(gate.seal(), None, "one fence is outstanding at most");
-    gate.on_barrier_reply(first, offset(100), at(1), Round::default())
-        .unwrap();
+    answer(&mut gate, first, 100, 1);
     assert!(is_released(&gate, first));
     assert!(!is_released(&gate, second));
     assert_eq!(gate.seal(), Some(second));
@@ -72,13 +69,9 @@ fn a_barrier_offset_that_goes_back_is_an_error() {
     let (mut gate, _) = gate_with(0, 1000, 100, 1);
     let batch = gate.join().batch();
     gate.seal().unwrap();
-    assert_eq!(
-        gate.on_barrier_reply(batch, offset(99), at(2), Round::default()),
-        Err(BarrierWentBack {
-            last: offset(100),
-            now: offset(99)
-        })
-    );
+    let recorded = gate.on_barrier_reply(batch, offset(99), at(2), Round::default());
+    let (last, now) = (offset(100), offset(99));
+    assert_eq!(recorded, Err(BarrierWentBack { last, now }));
 }
 
 #[test]
@@ -134,8 +127,7 @@ fn a_long_outage_costs_bounded_memory_and_delays_nothing_but_the_newest() {
     for n in 1..=batches {
         let batch = gate.join().batch();
         gate.seal().unwrap();
-        gate.on_barrier_reply(batch, offset(n), at(1), Round::default())
-            .unwrap();
+        answer(&mut gate, batch, n, 1);
     }
     assert_eq!(gate.committed.waiting.len(), HOLD_BATCHES_MAX);
     gate.committed(offset(100));
@@ -152,15 +144,11 @@ fn a_long_outage_delays_no_clean_read() {
     let mut previous = None;
     for n in 1..=2 * HOLD_BATCHES_MAX as u64 {
         let (ticket, batch) = (gate.join(), gate.seal_now());
-        gate.on_barrier_reply(batch, offset(n), at(1), Round::default())
-            .unwrap();
+        answer(&mut gate, batch, n, 1);
         gate.follow(gate.release_point(), offset(n - 1), Round::default());
         assert!(!gate.released().clean_reads(ticket));
-        assert!(
-            previous
-                .replace(ticket)
-                .is_none_or(|read| gate.released().clean_reads(read))
-        );
+        assert!(previous.is_none_or(|read| gate.released().clean_reads(read)));
+        previous = Some(ticket);
     }
 }
 
@@ -240,8 +228,7 @@ fn without_a_trusted_lease_a_read_leaves_after_the_next_round() {
     gate.lease(at(5000));
     let batch = gate.join().batch();
     gate.seal().unwrap();
-    gate.on_barrier_reply(batch, offset(0), at(10), Round::default())
-        .unwrap();
+    answer(&mut gate, batch, 0, 10);
     assert!(!is_released(&gate, batch), "the lease says nothing");
     gate.round(at(10));
     assert!(!is_released(&gate, batch), "it may have been asked first");

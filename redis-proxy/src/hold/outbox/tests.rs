@@ -1,11 +1,11 @@
 use super::*;
 use crate::hold::invalidations::Caches;
 use crate::hold::{BatchId, Gate, ReleasePoint, Round};
+use crate::test_support::{at, offset};
 use bytes::Bytes;
 use proptest::prelude::*;
 use redoubt_resp::request::RequestHead;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// A stand-in for the session that an outbox queries.
 #[derive(Default)]
@@ -21,17 +21,9 @@ impl EarlyRelease for FakeSession {
     }
 
     fn are_clean(&self, keys: &ReadKeys, committed: Offset) -> bool {
-        let mut uncommitted = self.effects.iter().filter(|(_, end)| to_offset(*end) > committed);
+        let mut uncommitted = self.effects.iter().filter(|(_, end)| offset(*end) > committed);
         uncommitted.all(|(key, _)| Reply::Read(*key).kind().reads != Some(*keys))
     }
-}
-
-fn at(ms: u64) -> BootTime {
-    BootTime::new(Duration::from_millis(ms))
-}
-
-fn to_offset(n: u64) -> Offset {
-    Offset::new(n)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,10 +60,8 @@ impl Reply {
 
 #[test]
 fn h21_a_clean_read_leaves_early_but_in_order() {
-    let (mut gate, mut outbox) = (
-        Gate::before(ReleasePoint::new(to_offset(0), at(100))),
-        Outbox::default(),
-    );
+    let mut gate = Gate::before(ReleasePoint::new(offset(0), at(100)));
+    let mut outbox = Outbox::default();
     let early = FakeSession {
         is_busy: false,
         effects: vec![(1, 5), (2, 10)],
@@ -82,16 +72,16 @@ fn h21_a_clean_read_leaves_early_but_in_order() {
     let first = gate.seal_now();
     Reply::Read(0).hold(b'C', &mut gate, &mut outbox);
     let second = gate.seal_now();
-    gate.follow(gate.release_point(), to_offset(20), Round::default());
+    gate.follow(gate.release_point(), offset(20), Round::default());
     assert_eq!(outbox.release(&gate.released(), &early), b"", "it has no fence");
-    gate.on_barrier_reply(first, to_offset(10), at(1), Round::default())
+    gate.on_barrier_reply(first, offset(10), at(1), Round::default())
         .unwrap();
-    gate.on_barrier_reply(second, to_offset(20), at(1), Round::default())
+    gate.on_barrier_reply(second, offset(20), at(1), Round::default())
         .unwrap();
     assert_eq!(outbox.release(&gate.released(), &early), b"A", "B is not clean");
-    gate.committed(to_offset(5));
+    gate.committed(offset(5));
     assert_eq!(outbox.release(&gate.released(), &early), b"AB", "a write waits");
-    gate.committed(to_offset(10));
+    gate.committed(offset(10));
     assert_eq!(outbox.release(&gate.released(), &early), b"ABwC");
     outbox.written(1);
     assert_eq!(&outbox.take_released()[..], b"BwC");
@@ -217,7 +207,7 @@ proptest! {
 
     #[test]
     fn the_outbox_releases_exactly_the_replies_that_the_rule_allows(by_lease: bool, events in prop::collection::vec(event(), 0..200)) {
-        let release_point = if by_lease { ReleasePoint::new(to_offset(0), at(0)) } else { ReleasePoint::by_rounds(to_offset(0)) };
+        let release_point = if by_lease { ReleasePoint::new(offset(0), at(0)) } else { ReleasePoint::by_rounds(offset(0)) };
         let (mut gate, mut model) = (Gate::before(release_point), Model::default());
         let mut clients: [(Outbox, VecDeque<usize>); CLIENTS] = Default::default();
         let caches = Arc::<Caches>::default();
@@ -225,11 +215,11 @@ proptest! {
         // Unanswered barriers: the batch, the number of replies before the barrier, and its offset.
         let mut sent = VecDeque::<(BatchId, usize, u64)>::new();
         for event in events {
-            let offset = model.stream.len() as u64;
+            let written = model.stream.len() as u64;
             match event {
                 Event::Reply(client, reply) => {
                     if let Reply::Write(key) = reply {
-                        model.stream.push((key, offset + 1));
+                        model.stream.push((key, written + 1));
                     }
                     let (outbox, pending_replies) = &mut clients[client];
                     reply.hold(model.replies.len() as u8, &mut gate, outbox);
@@ -238,22 +228,22 @@ proptest! {
                 }
                 Event::Seal(is_shared) => {
                     let batch = if is_shared { Some(gate.seal_now()) } else { gate.seal() };
-                    sent.extend(batch.map(|batch| (batch, model.replies.len(), offset)));
+                    sent.extend(batch.map(|batch| (batch, model.replies.len(), written)));
                 }
                 Event::BarrierReply(has_caches) => if let Some((batch, replies, point)) = sent.pop_front() {
                     let round = has_caches.then(|| caches.begin_round());
                     rounds.extend(round);
                     model.barriers.resize(replies, (point, model.now, *rounds.back().unwrap_or(&model.confirmed_round)));
-                    gate.on_barrier_reply(batch, to_offset(point), at(model.now), round.unwrap_or_default()).unwrap();
+                    gate.on_barrier_reply(batch, offset(point), at(model.now), round.unwrap_or_default()).unwrap();
                 },
                 Event::BarrierLost => drop(sent.pop_front()),
                 Event::Commit(more) => {
                     model.committed = model.indexed.min(model.committed + more);
-                    gate.committed(to_offset(model.committed));
+                    gate.committed(offset(model.committed));
                 }
                 Event::Index(more) => {
-                    model.indexed = offset.min(model.indexed + more);
-                    gate.follow(gate.release_point(), to_offset(model.indexed), model.confirmed_round);
+                    model.indexed = written.min(model.indexed + more);
+                    gate.follow(gate.release_point(), offset(model.indexed), model.confirmed_round);
                 }
                 Event::Lease(lasts) => {
                     model.sole_until.extend(by_lease.then_some(model.now + lasts));
@@ -288,7 +278,7 @@ proptest! {
         (end, invalidated_end, reads_end) in (0u64..2, 0u64..2, 0u64..2),
         is_busy: bool,
     ) {
-        let mut gate = Gate::before(ReleasePoint::by_rounds(to_offset(0)));
+        let mut gate = Gate::before(ReleasePoint::by_rounds(offset(0)));
         let (mut crowded, mut uncrowded) = (Outbox::default(), Outbox::default());
         let crowd = CLIENT_HELD_PIECES_MAX / 2 - 1;
         for n in 0..crowd {
@@ -303,7 +293,7 @@ proptest! {
             reply.hold(0, &mut gate, &mut uncrowded);
         }
         prop_assert_eq!(crowded.pieces(), crowd + 1);
-        let (released, early) = (Released { end, invalidated_end, reads_end, committed: to_offset(0) }, FakeSession { is_busy, effects: vec![(0, 1)] });
+        let (released, early) = (Released { end, invalidated_end, reads_end, committed: offset(0) }, FakeSession { is_busy, effects: vec![(0, 1)] });
         prop_assert!(crowded.release(&released, &early).len() - crowd <= uncrowded.release(&released, &early).len());
         prop_assert!(crowded.has_invalidations() || !uncrowded.has_invalidations());
         crowded.release(&Released { end: 1, invalidated_end: 1, ..released }, &early);

@@ -1,42 +1,17 @@
 use super::*;
-use bytes::Bytes;
+use crate::test_support::{at, entry, head};
 use redoubt_resp::reply::Value;
-
-fn head(line: &str) -> RequestHead {
-    let args: Vec<Bytes> = line
-        .split(' ')
-        .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-        .collect();
-    RequestHead {
-        arg_count: args.len(),
-        args,
-    }
-}
-
-fn at(ms: u64) -> BootTime {
-    BootTime::new(Duration::from_millis(ms))
-}
 
 #[test]
 fn pause_commands_are_parsed_as_the_server_parses_them() {
     use PauseAction::{Asks, Odd, Wrong};
+    use PauseKind::{All, Write};
+    let pauses = |kind, ms| Some(Asks(PauseRequest::Pause(kind, ms)));
     for (line, want) in [
-        (
-            "CLIENT PAUSE 100",
-            Some(Asks(PauseRequest::Pause(PauseKind::All, 100))),
-        ),
-        (
-            "client pause 0 all",
-            Some(Asks(PauseRequest::Pause(PauseKind::All, 0))),
-        ),
-        (
-            "CLIENT Pause 7 Write",
-            Some(Asks(PauseRequest::Pause(PauseKind::Write, 7))),
-        ),
-        (
-            "CLIENT PAUSE 9223372036854775807",
-            Some(Asks(PauseRequest::Pause(PauseKind::All, i64::MAX as u64))),
-        ),
+        ("CLIENT PAUSE 100", pauses(All, 100)),
+        ("client pause 0 all", pauses(All, 0)),
+        ("CLIENT Pause 7 Write", pauses(Write, 7)),
+        ("CLIENT PAUSE 9223372036854775807", pauses(All, i64::MAX as u64)),
         ("CLIENT UNPAUSE", Some(Asks(PauseRequest::Unpause))),
         ("CLIENT UNPAUSE x", Some(Wrong)),
         ("CLIENT PAUSE", Some(Wrong)),
@@ -95,25 +70,14 @@ fn the_latest_end_and_the_stronger_kind_win() {
 
 #[test]
 fn the_command_table_decides_which_commands_may_write() {
-    let word = |w: &str| Value::Bulk(Bytes::copy_from_slice(w.as_bytes()));
-    let command = |name: &str, flags: &[&str], subcommands: Vec<Value>| {
-        let mut fields = vec![Value::Int(0); 9];
-        fields[0] = word(name);
-        fields[2] = Value::Array(flags.iter().map(|f| word(f)).collect());
-        fields.push(Value::Array(subcommands));
-        Value::Array(fields)
-    };
+    let function = [
+        entry("function|load", "write", 0, &[]),
+        entry("function|list", "", 0, &[]),
+    ];
     let writes = WriteCommands::of(&Value::Array(vec![
-        command("set", &["write", "denyoom"], vec![]),
-        command("get", &["readonly", "fast"], vec![]),
-        command(
-            "function",
-            &[],
-            vec![
-                command("function|load", &["write"], vec![]),
-                command("function|list", &[], vec![]),
-            ],
-        ),
+        entry("set", "write denyoom", 0, &[]),
+        entry("get", "readonly fast", 0, &[]),
+        entry("function", "", 0, &function),
     ]));
     for line in ["SET k v", "Function Load x", "EVAL x 0", "pfcount x"] {
         assert!(writes.may_write(&head(line)), "{line}");

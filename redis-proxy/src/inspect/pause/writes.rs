@@ -19,10 +19,7 @@ pub struct WriteCommands {
 impl WriteCommands {
     /// Builds the list from the reply to `COMMAND`.
     pub fn of(reply: &Value) -> Self {
-        let mut names: BTreeSet<Box<[u8]>> = IMPLICIT_WRITES
-            .iter()
-            .map(|name| name.as_bytes().into())
-            .collect();
+        let mut names = BTreeSet::from(IMPLICIT_WRITES.map(|name| Box::from(name.as_bytes())));
         let writing = commands(reply).filter(|command| command.has_any_flag(&["write"]));
         names.extend(writing.map(|command| command.name.into_bytes().into()));
         WriteCommands { names }

@@ -1,5 +1,5 @@
 use super::*;
-use redoubt_resp::stream::encode_command;
+use crate::test_support::{command, head};
 
 /// Registers three connections of the proxy: one for barriers, a shared one and the capture link.
 fn peers() -> (Peers, [crate::inspect::protected_connections::Registered; 3]) {
@@ -18,10 +18,6 @@ fn peers() -> (Peers, [crate::inspect::protected_connections::Registered; 3]) {
         own(3, Purpose::Captures(7001)),
     ];
     (peers, own)
-}
-
-fn head(line: &str) -> RequestHead {
-    RequestHead::whole(&Bytes::from(format!("{line}\r\n"))).unwrap()
 }
 
 /// Returns the redacted `reply` to `line`. It arrives between other replies, and is split in several ways.
@@ -57,24 +53,16 @@ fn bulk(text: &str) -> String {
 }
 
 fn words(words: &[&str]) -> String {
-    let mut out = BytesMut::new();
     let args: Vec<&[u8]> = words.iter().map(|w| w.as_bytes()).collect();
-    encode_command(&args, &mut out);
-    String::from_utf8(out.to_vec()).unwrap()
+    String::from_utf8(command(&args)).unwrap()
 }
 
 #[test]
 fn only_replicas_that_clients_can_use_are_named() {
-    let (own, other) = (
-        words(&["127.0.0.1", "7001", "9"]),
-        words(&["127.0.0.1", "7002", "9"]),
-    );
+    let [own, other] = ["7001", "7002"].map(|port| words(&["127.0.0.1", port, "9"]));
     let role = |replicas: &[&str]| {
-        format!(
-            "*3\r\n$6\r\nmaster\r\n:9\r\n*{}\r\n{}",
-            replicas.len(),
-            replicas.concat()
-        )
+        let (count, replicas) = (replicas.len(), replicas.concat());
+        format!("*3\r\n$6\r\nmaster\r\n:9\r\n*{count}\r\n{replicas}")
     };
     assert_eq!(shown("ROLE", &role(&[&own, &other])), role(&[&other]));
     assert_eq!(shown("ROLE", &role(&[&own])), role(&[]));
@@ -104,13 +92,8 @@ fn client_list_hides_the_proxys_unshared_connections() {
 
 /// An entry of the slow log.
 fn entry(n: u64, port: u16, command: &[&str]) -> String {
-    let from = format!("127.0.0.1:{port}");
-    format!(
-        "*6\r\n:{n}\r\n:1700000000\r\n:5\r\n{}{}{}",
-        words(command),
-        bulk(&from),
-        bulk("")
-    )
+    let fields = [words(command), bulk(&format!("127.0.0.1:{port}")), bulk("")].concat();
+    format!("*6\r\n:{n}\r\n:1700000000\r\n:5\r\n{fields}")
 }
 
 #[test]

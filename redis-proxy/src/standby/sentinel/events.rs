@@ -1,4 +1,4 @@
-//! The messages that a stock Sentinel publishes for a change, in its format and order. Pure.
+//! Builds the messages that a stock Sentinel publishes for a change, in its format and order. This module does no I/O.
 //!
 //! The events are the difference between two views. So a slow subscriber needs no queue: it skips the states in between.
 
@@ -42,18 +42,12 @@ pub(super) fn between(name: &str, old: &View, new: &View) -> Vec<Event> {
     events.add_master_events(describe(master), old_flags, flags(new));
     let master_suffix = format!("@ {name} {}", master.address.host_and_port());
     events.add_peer_events("+slave", old_replicas, &new.replicas, |replica| {
-        format!(
-            "slave {} {} {master_suffix}",
-            replica.address,
-            replica.address.host_and_port()
-        )
+        let address = &replica.address;
+        format!("slave {address} {} {master_suffix}", address.host_and_port())
     });
     events.add_peer_events("+sentinel", old_sentinels, &new.sentinels, |sentinel| {
-        format!(
-            "sentinel {} {} {master_suffix}",
-            sentinel.run_id,
-            sentinel.address.host_and_port()
-        )
+        let address = sentinel.address.host_and_port();
+        format!("sentinel {} {address} {master_suffix}", sentinel.run_id)
     });
     events.0
 }
@@ -93,11 +87,8 @@ impl Events {
             if before.is_none() {
                 self.add(added, describe(peer));
             }
-            self.add_sdown(
-                describe(peer),
-                before.is_some_and(Instance::is_down),
-                peer.is_down(),
-            );
+            let was_down = before.is_some_and(Instance::is_down);
+            self.add_sdown(describe(peer), was_down, peer.is_down());
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The patterns of `PSUBSCRIBE`: `*`, `?`, `[a-z]`, `[^a]` and `\`, as Redis reads them. node-redis subscribes to `[-+]sdown`.
+//! Matches the patterns of `PSUBSCRIBE` as Redis does: `*`, `?`, `[a-z]`, `[^a]` and `\`. node-redis subscribes to `[-+]sdown`.
 
 /// Whether `pattern` matches all of `text`. The time is at most the product of both lengths.
 pub(super) fn matches(mut pattern: &[u8], mut text: &[u8]) -> bool {

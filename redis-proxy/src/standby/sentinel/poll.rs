@@ -39,7 +39,7 @@ pub(super) async fn run(common: Arc<SharedState>, client: Client, config: Client
         let (since, why) = failure
             .take()
             .unwrap_or_else(|| (started_at, NO_LEADER.to_owned()));
-        // A poll waits for each silent node in turn, so its end may come long after `DOWN_AFTER`.
+        // A poll waits for the silent nodes one after the other, so its end may come long after `DOWN_AFTER`.
         let timeout = DOWN_AFTER.saturating_sub(started_at.since(since)).max(PAUSE);
         let mut poll = pin!(poller.poll());
         let in_time = env.timeout(timeout, &mut poll).await;
@@ -51,7 +51,7 @@ pub(super) async fn run(common: Arc<SharedState>, client: Client, config: Client
             }
         };
         match outcome {
-            Ok(census) => common.update(|topology, now| topology.apply_report(&census, now)),
+            Ok(report) => common.update(|topology, now| topology.apply_report(&report, now)),
             Err(why) => {
                 failure = Some((since, why.clone()));
                 common.update(|topology, now| topology.record_failed_poll(why, started_at, now));
@@ -91,9 +91,9 @@ impl Poller {
         let last = self.leader.take();
         let tried = last.as_ref().map(|(endpoint, _)| endpoint.clone());
         if let Some(last) = last
-            && let Some(census) = self.poll_node(last, cluster).await
+            && let Some(report) = self.poll_node(last, cluster).await
         {
-            return Ok(census);
+            return Ok(report);
         }
         for _ in 0..self.config.endpoints.len() {
             self.endpoint_index = (self.endpoint_index + 1) % self.config.endpoints.len();
@@ -104,8 +104,8 @@ impl Poller {
                 continue;
             }
             let node = self.single_node_client(endpoint);
-            if let Some(census) = self.poll_node(node, cluster).await {
-                return Ok(census);
+            if let Some(report) = self.poll_node(node, cluster).await {
+                return Ok(report);
             }
         }
         Err(NO_LEADER.to_owned())
@@ -125,9 +125,9 @@ impl Poller {
             true => (endpoint, client),
             false => self.single_node_client(responder),
         };
-        let census = confirmed_report(&leader.1, status, cluster).await?;
+        let report = confirmed_report(&leader.1, status, cluster).await?;
         self.leader = Some(leader);
-        Some(census)
+        Some(report)
     }
 
     fn single_node_client(&self, endpoint: String) -> (String, Client) {

@@ -39,12 +39,7 @@ impl Context<'_> {
             "masters" => Reply::Array(master().into_iter().collect()),
             _ if !is_ours => return Err("ERR No such master with that name".to_owned()),
             "master" => master().ok_or("ERR No cell has served yet")?,
-            "sentinels" => Reply::Array(
-                view.sentinels
-                    .iter()
-                    .map(|other| self.sentinel_entry(other))
-                    .collect(),
-            ),
+            "sentinels" => Reply::Array(view.sentinels.iter().map(|s| self.sentinel_entry(s)).collect()),
             "ckquorum" => {
                 if let Some(why) = &view.no_quorum {
                     return Err(format!("NOQUORUM {why}"));
@@ -54,12 +49,7 @@ impl Context<'_> {
                     "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
                 ))
             }
-            _ => Reply::Array(
-                view.replicas
-                    .iter()
-                    .map(|replica| self.replica_entry(replica))
-                    .collect(),
-            ),
+            _ => Reply::Array(view.replicas.iter().map(|r| self.replica_entry(r)).collect()),
         })
     }
 

@@ -1,4 +1,4 @@
-//! One client's state, and its commands. Pure: a command and a view go in, and bytes come out.
+//! Executes one client's commands and keeps its state. This module does no I/O: a command and a view go in, and bytes come out.
 
 #[cfg(test)]
 mod tests;

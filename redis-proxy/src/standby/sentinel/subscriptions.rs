@@ -1,4 +1,4 @@
-//! One client's channels and patterns. Pure.
+//! Tracks the channels and patterns that one client subscribes to. This module does no I/O.
 
 use super::events::Event;
 use super::glob;

@@ -245,12 +245,8 @@ impl Topology {
     /// port.
     pub(super) fn sentinel_ports(&self) -> Vec<(Address, bool)> {
         let [plain, tls] = &self.sentinels;
-        let has_plain = |cell: &str| {
-            plain
-                .0
-                .values()
-                .any(|peer| peer.cell == cell && !peer.instance.is_down())
-        };
+        let works = |peer: &&Peer| !peer.instance.is_down();
+        let has_plain = |cell: &str| plain.0.values().filter(works).any(|peer| peer.cell == cell);
         let only_tls = tls.0.iter().filter(|(_, peer)| !has_plain(&peer.cell));
         let ports = plain.0.iter().chain(only_tls);
         ports

@@ -1,4 +1,4 @@
-//! The master, the replicas and the other Sentinels, with the addresses that are announced to one client.
+//! Describes the master, the replicas and the other Sentinels, with the addresses that are announced to one client.
 
 use fnv::FnvHasher;
 use redoubt_client::Cell;

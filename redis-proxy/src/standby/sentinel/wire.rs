@@ -1,4 +1,4 @@
-//! Reads commands and writes replies, in RESP2 and RESP3. Pure.
+//! Parses commands and encodes replies, in RESP2 and RESP3. This module does no I/O.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use redoubt_resp::reply::parse_frame;

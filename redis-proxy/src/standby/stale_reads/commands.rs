@@ -1,5 +1,6 @@
 //! Decides which commands the stale-reads port forwards.
 
+use crate::upstream::command_table::commands;
 use crate::upstream::{Control, Upstream};
 use redoubt_env::Env;
 use redoubt_resp::reply::Value;
@@ -69,56 +70,36 @@ pub(super) async fn fetch_read_commands(
 ) {
     loop {
         if let Ok(mut control) = Control::connect(&env, &upstream, PROVE_DEADLINE).await
-            && let Ok(Value::Array(commands)) = control.call(&[b"COMMAND"], PROVE_DEADLINE).await
+            && let Ok(reply @ Value::Array(_)) = control.call(&[b"COMMAND"], PROVE_DEADLINE).await
         {
-            let mut reads = BTreeSet::new();
-            commands.iter().for_each(|command| add_reads(command, &mut reads));
-            sender.send_replace(reads);
+            sender.send_replace(read_commands(&reply));
             return;
         }
         env.sleep(ACCEPT_PAUSE).await;
     }
 }
 
-/// Adds `command`, one entry of COMMAND's reply, to `reads` if it is read-only. Does the same for its subcommands (`object|encoding`).
-fn add_reads(command: &Value, reads: &mut BTreeSet<String>) {
-    let parts = command.as_array().unwrap_or_default();
-    let name = parts.first().and_then(Value::as_str).map(str::to_ascii_lowercase);
-    let flags = parts.get(2).and_then(Value::as_array).unwrap_or_default();
-    if let Some(name) = name
-        && flags.iter().any(|flag| flag.as_str() == Some("readonly"))
-        && !SCRIPTS.contains(&&*name)
-    {
-        reads.insert(name);
-    }
-    let subcommands = parts.get(9).and_then(Value::as_array).unwrap_or_default();
-    subcommands.iter().for_each(|command| add_reads(command, reads));
+/// Returns the read-only commands and subcommands (`object|encoding`) in the reply to `COMMAND`, except scripts.
+fn read_commands(reply: &Value) -> BTreeSet<String> {
+    let reads = commands(reply).filter(|command| command.has_any_flag(&["readonly"]));
+    let names = reads.map(|command| command.name);
+    names.filter(|name| !SCRIPTS.contains(&name.as_str())).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bytes::Bytes;
+    use crate::test_support::entry;
 
     #[test]
     fn readonly_commands_count_as_reads_except_scripts() {
-        let text = |text: &str| Value::Bulk(Bytes::copy_from_slice(text.as_bytes()));
-        let command = |name: &str, flag: &str, more: Vec<Value>| {
-            let mut parts = vec![text(name), Value::Int(2), Value::Array(vec![text(flag)])];
-            parts.extend((3..9).map(|_| Value::Null));
-            parts.push(Value::Array(more));
-            Value::Array(parts)
-        };
-        let encoding = command("object|encoding", "readonly", Vec::new());
-        let mut reads = BTreeSet::new();
-        for command in [
-            command("GET", "readonly", Vec::new()),
-            command("set", "write", Vec::new()),
-            command("eval_ro", "readonly", Vec::new()),
-            command("object", "noscript", vec![encoding]),
-        ] {
-            add_reads(&command, &mut reads);
-        }
+        let encoding = entry("object|encoding", "readonly", 0, &[]);
+        let reads = read_commands(&Value::Array(vec![
+            entry("GET", "readonly", 0, &[]),
+            entry("set", "write", 0, &[]),
+            entry("eval_ro", "readonly", 0, &[]),
+            entry("object", "noscript", 0, &[encoding]),
+        ]));
         assert_eq!(reads.into_iter().collect::<Vec<_>>(), ["get", "object|encoding"]);
     }
 }

@@ -72,10 +72,8 @@ impl Freshness {
         if replication.role == Role::Master {
             return Some(IS_MASTER.to_owned());
         }
-        let master = replication
-            .master_host
-            .zip(replication.master_port)
-            .map(|(host, port)| format!("{host}:{port}"));
+        let master = replication.master_host.zip(replication.master_port);
+        let master = master.map(|(host, port)| format!("{host}:{port}"));
         if !replication.link_up || master.as_ref() != Some(&self.replay) {
             return Some("STALE the server is not fed by this cell's replay now".to_owned());
         }
@@ -91,18 +89,10 @@ impl Freshness {
         if tails.lineage.as_ref().is_some_and(is_foreign) {
             return Some("STALE the journal does not know the server's replid".to_owned());
         }
-        let reached = tails
-            .recent
-            .iter()
-            .rev()
-            .find(|(_, tail)| *tail <= replication.offset);
+        let reached = tails.recent.iter().rfind(|(_, tail)| *tail <= replication.offset);
         let is_recent = reached.is_some_and(|(asked_at, _)| self.env.now().since(*asked_at) <= self.age_max);
-        (!is_recent).then(|| {
-            format!(
-                "STALE this replica may lack what was written more than {:?} ago",
-                self.age_max
-            )
-        })
+        let age = self.age_max;
+        (!is_recent).then(|| format!("STALE this replica may lack what was written more than {age:?} ago"))
     }
 }
 

@@ -60,7 +60,8 @@ impl Replies {
         self.awaited == Awaited::Nothing && self.partial_frame_is_awaited.is_none()
     }
 
-    /// Moves the client's part of `input` to `output`. `refusal_reason` gets the reply to `INFO`, and returns an error if the server is stale.
+    /// Moves the client's part of `input` to `output`. `refusal_reason` gets the reply to `INFO`, and returns an error if the server is
+    /// stale.
     pub(super) fn filter(
         &mut self,
         input: &mut BytesMut,
@@ -128,36 +129,24 @@ mod tests {
     fn the_client_gets_its_replies_and_messages_however_the_bytes_are_split() {
         let (message, push) = ("*1\r\n$1\r\nm\r\n", ">1\r\n$1\r\nm\r\n");
         for (awaited, sent, shown) in [
+            (Awaited::Info, "$3\r\nnew\r\n*1\r\n:1\r\n", "*1\r\n:1\r\n"),
             (
                 Awaited::Info,
-                "$3\r\nnew\r\n*1\r\n:1\r\n".to_owned(),
-                "*1\r\n:1\r\n".to_owned(),
-            ),
-            (
-                Awaited::Info,
-                format!("{push}$3\r\nold\r\n{push}*1\r\n:1\r\n{push}"),
-                format!("{push}-STALE\r\n{push}{push}"),
+                &format!("{push}$3\r\nold\r\n{push}*1\r\n:1\r\n{push}"),
+                &format!("{push}-STALE\r\n{push}{push}"),
             ),
             (
                 Awaited::Info,
-                format!("{message}-{IS_SUBSCRIBED}\r\n{message}-ERR get\r\n"),
-                format!("{message}{message}-ERR get\r\n"),
+                &format!("{message}-{IS_SUBSCRIBED}\r\n{message}-ERR get\r\n"),
+                &format!("{message}{message}-ERR get\r\n"),
             ),
             (
                 Awaited::Marker,
-                format!("{message}-NOPERM\r\n-ERR unknown command 'END'\r\n{message}"),
-                format!("{message}-NOPERM\r\n{message}"),
+                &format!("{message}-NOPERM\r\n-ERR unknown command 'END'\r\n{message}"),
+                &format!("{message}-NOPERM\r\n{message}"),
             ),
-            (
-                Awaited::Marker,
-                "-NOAUTH\r\n-NOAUTH\r\n".to_owned(),
-                "-NOAUTH\r\n".to_owned(),
-            ),
-            (
-                Awaited::Marker,
-                "+RESET\r\n-NOAUTH\r\n".to_owned(),
-                "+RESET\r\n".to_owned(),
-            ),
+            (Awaited::Marker, "-NOAUTH\r\n-NOAUTH\r\n", "-NOAUTH\r\n"),
+            (Awaited::Marker, "+RESET\r\n-NOAUTH\r\n", "+RESET\r\n"),
         ] {
             for size in 1..=sent.len() {
                 let mut replies = Replies::new("END".to_owned());

@@ -1,4 +1,4 @@
-//! The takeover's pending step, and the state that passes from step to step.
+//! Defines the takeover's pending step, and the state that passes from step to step.
 
 use crate::takeover::actions::CaptureStart;
 use crate::takeover::server_state::{LastWriter, Promotion, ServerState};
@@ -37,6 +37,13 @@ impl HeldEpoch {
 pub(super) struct FeedProgress {
     pub(super) at: Option<(bool, Offset, ReplId)>,
     pub(super) since: BootTime,
+}
+
+impl FeedProgress {
+    /// Returns the progress of feeding that begins at `since`.
+    pub(super) fn starting(since: BootTime) -> Self {
+        FeedProgress { at: None, since }
+    }
 }
 
 /// The pending step.

@@ -106,6 +106,19 @@ fn last_writer(session: Option<SessionRecord>, steps: &[(u8, u64)], tail: u64) -
     }
 }
 
+/// Returns a journal whose epoch 1 was served by process `run`, under replid 2 and up to the tail 500.
+fn served_by(run: u8) -> LastWriter {
+    last_writer(record(1, run, 0), &[(1, 0), (2, 0)], 500)
+}
+
+fn promoted(state: ServerState) -> Event {
+    Event::Promoted(Box::new(state))
+}
+
+fn lease_held(ms: u64, holder: &str) -> Event {
+    Event::LeaseHeld(Duration::from_millis(ms), holder.into())
+}
+
 fn described(last_writer: LastWriter) -> Event {
     Event::Described(Box::new(last_writer))
 }
@@ -157,16 +170,29 @@ fn summarize(action: &Action) -> String {
     }
 }
 
-/// Plays a table with a frozen clock. Each "wait" and "begin again" needs a `Done` line after it.
-fn run_table(core: &mut Takeover, table: Vec<(Event, &str)>) {
-    let t = Moment {
-        now: BootTime::default(),
-        wall: WallTime::from_ms(1_000_000),
-    };
-    for (n, (event, want)) in table.into_iter().enumerate() {
-        let shown = format!("{event:?}");
-        let action = core.step(event, t);
-        assert_eq!(summarize(&action), want, "line {n}: {shown:.300} -> {action}");
+impl Takeover {
+    /// Plays a table with a frozen clock. Each "wait" and "begin again" needs a `Done` line after it.
+    fn play(&mut self, table: &[(Event, &str)]) {
+        let wall = WallTime::from_ms(1_000_000);
+        for (n, (event, want)) in table.iter().enumerate() {
+            let shown = format!("{event:?}");
+            let action = self.step(event.clone(), Moment { wall, ..second(0) });
+            assert_eq!(summarize(&action), *want, "line {n}: {shown:.300} -> {action}");
+        }
+    }
+}
+
+/// Returns the moment `s` seconds after the boot.
+fn second(s: u64) -> Moment {
+    let (now, wall) = (BootTime::new(Duration::from_secs(s)), WallTime::default());
+    Moment { now, wall }
+}
+
+/// Returns the reason of an action that must be a refusal.
+fn refusal(action: Action) -> String {
+    match action {
+        Action::Wait { why, refused, .. } if refused => why,
+        _ => panic!("{action}"),
     }
 }
 
@@ -185,7 +211,7 @@ fn first_start() -> Vec<(Event, &'static str)> {
         (Event::Done, "record session 1 at 0"),
         (Event::Done, "promote 1 at 0"),
         (
-            Event::Promoted(Box::new(master(50, 2, Some((1, 0)), 0))),
+            promoted(master(50, 2, Some((1, 0)), 0)),
             "capture 1 at 0 overlap 0",
         ),
         (Event::Captured(id(2)), "record lineage 2 from 0"),
@@ -195,154 +221,129 @@ fn first_start() -> Vec<(Event, &'static str)> {
 
 #[test]
 fn the_first_start_of_an_empty_cluster_takes_every_step() {
-    run_table(&mut core(), first_start());
+    core().play(&first_start());
 }
 
 #[test]
 fn a_killed_master_comes_back_as_a_replica_and_is_fed_to_the_tail() {
     let mut core = core();
-    run_table(&mut core, first_start());
-    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    core.play(&first_start());
     let mut unlinked = replica(51, 2, 100);
     unlinked.replication.link_up = false;
-    run_table(
-        &mut core,
-        vec![
-            (ended(EndReason::ServerChanged("run_id".into())), "begin again"),
-            (Event::Done, "look"),
-            (Event::Failed("connection refused".into()), "wait"),
-            (Event::Done, "look"),
-            (inspected(unlinked), "wait"),
-            (Event::Done, "look"),
-            (inspected(replica(51, 2, 100)), "acquire"),
-            (granted(2, now()), "look"),
-            (inspected(replica(51, 2, 400)), "prepare"),
-            (Event::Done, "wait"),
-            (Event::Done, "look"),
-            (inspected(replica(51, 2, 499)), "wait"),
-            (Event::Done, "look"),
-            (inspected(replica(51, 2, 500)), "record session 2 at 500"),
-            (Event::Done, "promote 2 at 500"),
-            (
-                Event::Promoted(Box::new(master(51, 3, Some((2, 500)), 500))),
-                "capture 2 at 500 overlap 40",
-            ),
-            (Event::Captured(id(3)), "record lineage 3 from 500"),
-            (Event::Done, "serve 2 under 3"),
-        ],
-    );
+    core.play(&[
+        (ended(EndReason::ServerChanged("run_id".into())), "begin again"),
+        (Event::Done, "look"),
+        (Event::Failed("connection refused".into()), "wait"),
+        (Event::Done, "look"),
+        (inspected(unlinked), "wait"),
+        (Event::Done, "look"),
+        (inspected(replica(51, 2, 100)), "acquire"),
+        (granted(2, served_by(50)), "look"),
+        (inspected(replica(51, 2, 400)), "prepare"),
+        (Event::Done, "wait"),
+        (Event::Done, "look"),
+        (inspected(replica(51, 2, 499)), "wait"),
+        (Event::Done, "look"),
+        (inspected(replica(51, 2, 500)), "record session 2 at 500"),
+        (Event::Done, "promote 2 at 500"),
+        (
+            promoted(master(51, 3, Some((2, 500)), 500)),
+            "capture 2 at 500 overlap 40",
+        ),
+        (Event::Captured(id(3)), "record lineage 3 from 500"),
+        (Event::Done, "serve 2 under 3"),
+    ]);
 }
 
 #[test]
 fn a_restarted_proxy_resumes_its_live_master() {
-    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    run_table(
-        &mut core(),
-        vec![
-            (Event::Started, "look"),
-            (inspected(master(50, 2, Some((1, 0)), 520)), "describe"),
-            (described(now()), "acquire"),
-            (
-                Event::LeaseHeld(Duration::from_millis(2500), "cell-1".into()),
-                "wait",
-            ),
-            (Event::Done, "look"),
-            (inspected(master(50, 2, Some((1, 0)), 530)), "describe"),
-            (described(now()), "acquire"),
-            (granted(2, now()), "look"),
-            // The 40 bytes of backlog reach back to offset 490, which is 10 bytes before the tail.
-            (
-                inspected(master(50, 2, Some((1, 0)), 530)),
-                "capture 2 at 500 overlap 10",
-            ),
-            (Event::Captured(id(2)), "record session 2 at 500"),
-            (Event::Done, "serve 2 under 2"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (inspected(master(50, 2, Some((1, 0)), 520)), "describe"),
+        (described(served_by(50)), "acquire"),
+        (lease_held(2500, "cell-1"), "wait"),
+        (Event::Done, "look"),
+        (inspected(master(50, 2, Some((1, 0)), 530)), "describe"),
+        (described(served_by(50)), "acquire"),
+        (granted(2, served_by(50)), "look"),
+        // The 40 bytes of backlog reach back to offset 490, which is 10 bytes before the tail.
+        (
+            inspected(master(50, 2, Some((1, 0)), 530)),
+            "capture 2 at 500 overlap 10",
+        ),
+        (Event::Captured(id(2)), "record session 2 at 500"),
+        (Event::Done, "serve 2 under 2"),
+    ]);
 }
 
 #[test]
 fn a_proxy_killed_before_the_lineage_record_resumes_by_the_second_replid() {
     let now = || last_writer(record(1, 50, 500), &[(1, 0), (2, 0)], 500);
-    run_table(
-        &mut core(),
-        vec![
-            (Event::Started, "look"),
-            (inspected(master(50, 3, Some((2, 500)), 514)), "describe"),
-            (described(now()), "acquire"),
-            (granted(2, now()), "look"),
-            (
-                inspected(master(50, 3, Some((2, 500)), 514)),
-                "capture 2 at 500 overlap 26",
-            ),
-            (Event::Captured(id(3)), "record session 2 at 500"),
-            (Event::Done, "record lineage 3 from 500"),
-            (Event::Done, "serve 2 under 3"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (inspected(master(50, 3, Some((2, 500)), 514)), "describe"),
+        (described(now()), "acquire"),
+        (granted(2, now()), "look"),
+        (
+            inspected(master(50, 3, Some((2, 500)), 514)),
+            "capture 2 at 500 overlap 26",
+        ),
+        (Event::Captured(id(3)), "record session 2 at 500"),
+        (Event::Done, "record lineage 3 from 500"),
+        (Event::Done, "serve 2 under 3"),
+    ]);
 }
 
 #[test]
 fn resuming_is_decided_by_the_grants_own_record() {
     // Another cell took over between the description and the grant, so the record names that cell's server.
-    let before = last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
+    let before = served_by(50);
     let after = last_writer(record(2, 60, 500), &[(1, 0), (2, 0), (9, 500)], 700);
-    run_table(
-        &mut core(),
-        vec![
-            (Event::Started, "look"),
-            (inspected(master(50, 2, Some((1, 0)), 520)), "describe"),
-            (described(before), "acquire"),
-            (granted(3, after), "look"),
-            (inspected(master(50, 2, Some((1, 0)), 520)), "demote"),
-            (Event::Done, "look"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (inspected(master(50, 2, Some((1, 0)), 520)), "describe"),
+        (described(before), "acquire"),
+        (granted(3, after), "look"),
+        (inspected(master(50, 2, Some((1, 0)), 520)), "demote"),
+        (Event::Done, "look"),
+    ]);
 }
 
 #[test]
 fn a_master_that_refuses_capture_is_demoted() {
-    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
     let live = || inspected(master(50, 2, Some((1, 0)), 600));
     let mut core = core();
-    run_table(
-        &mut core,
-        vec![
-            (Event::Started, "look"),
-            (live(), "describe"),
-            (described(now()), "acquire"),
-            (granted(2, now()), "look"),
-            (live(), "capture 2 at 500 overlap 0"),
-            (Event::CaptureRefused("+FULLRESYNC".into()), "begin again"),
-            (Event::Done, "look"),
-            (live(), "describe"),
-            (described(now()), "demote"),
-            (Event::Done, "look"),
-            (inspected(replica(50, 2, 500)), "acquire"),
-            (granted(3, now()), "look"),
-            (inspected(replica(50, 2, 500)), "prepare"),
-            (Event::Done, "record session 3 at 500"),
-        ],
-    );
+    core.play(&[
+        (Event::Started, "look"),
+        (live(), "describe"),
+        (described(served_by(50)), "acquire"),
+        (granted(2, served_by(50)), "look"),
+        (live(), "capture 2 at 500 overlap 0"),
+        (Event::CaptureRefused("+FULLRESYNC".into()), "begin again"),
+        (Event::Done, "look"),
+        (live(), "describe"),
+        (described(served_by(50)), "demote"),
+        (Event::Done, "look"),
+        (inspected(replica(50, 2, 500)), "acquire"),
+        (granted(3, served_by(50)), "look"),
+        (inspected(replica(50, 2, 500)), "prepare"),
+        (Event::Done, "record session 3 at 500"),
+    ]);
 }
 
 #[test]
 fn a_master_is_demoted_after_capture_is_lost() {
     let mut core = core();
-    run_table(&mut core, first_start());
-    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
-    run_table(
-        &mut core,
-        vec![
-            (
-                ended(EndReason::CaptureLost("backlog overrun".into())),
-                "begin again",
-            ),
-            (Event::Done, "look"),
-            (inspected(master(50, 2, Some((1, 0)), 9000)), "describe"),
-            (described(now()), "demote"),
-        ],
-    );
+    core.play(&first_start());
+    core.play(&[
+        (
+            ended(EndReason::CaptureLost("backlog overrun".into())),
+            "begin again",
+        ),
+        (Event::Done, "look"),
+        (inspected(master(50, 2, Some((1, 0)), 9000)), "describe"),
+        (described(served_by(50)), "demote"),
+    ]);
 }
 
 #[test]
@@ -361,74 +362,46 @@ fn a_stale_or_diverged_master_that_the_lineage_knows_is_demoted() {
         ),
     ] {
         let mut core = core();
-        run_table(
-            &mut core,
-            vec![(Event::Started, "look"), (inspected(state), "describe")],
-        );
-        let action = core.step(
-            described(now()),
-            Moment {
-                now: BootTime::default(),
-                wall: WallTime::default(),
-            },
-        );
+        core.play(&[(Event::Started, "look"), (inspected(state), "describe")]);
+        let action = core.step(described(now()), second(0));
         assert_eq!(summarize(&action), "demote", "{case}");
     }
 }
 
 #[test]
 fn a_foreign_master_is_left_as_it_is() {
-    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
     let mut core = core();
-    run_table(
-        &mut core,
-        vec![
-            (Event::Started, "look"),
-            (inspected(master(70, 90, None, 12345)), "describe"),
-            (described(now()), "refused"),
-            (Event::Done, "look"),
-            // The session record names this server's run_id. It is still refused, because the lineage has neither of its replids.
-            (inspected(master(50, 90, Some((91, 10)), 12345)), "describe"),
-            (described(now()), "refused"),
-            (Event::Done, "look"),
-            (inspected(master(70, 90, None, 12345)), "describe"),
-        ],
-    );
-    let action = core.step(
-        described(now()),
-        Moment {
-            now: BootTime::default(),
-            wall: WallTime::default(),
-        },
-    );
-    let Action::Wait {
-        why, refused: true, ..
-    } = action
-    else {
-        panic!("{action}")
-    };
+    core.play(&[
+        (Event::Started, "look"),
+        (inspected(master(70, 90, None, 12345)), "describe"),
+        (described(served_by(50)), "refused"),
+        (Event::Done, "look"),
+        // The session record names this server's run_id. It is still refused, because the lineage has neither of its replids.
+        (inspected(master(50, 90, Some((91, 10)), 12345)), "describe"),
+        (described(served_by(50)), "refused"),
+        (Event::Done, "look"),
+        (inspected(master(70, 90, None, 12345)), "describe"),
+    ]);
+    let action = core.step(described(served_by(50)), second(0));
+    let why = refusal(action);
     assert!(why.contains("--replicaof 127.0.0.1 7301"), "{why}");
 }
 
 #[test]
 fn another_masters_replica_is_demoted_only_if_its_history_is_known() {
-    let now = || last_writer(record(1, 50, 0), &[(1, 0), (2, 0)], 500);
     let replica_of_other_master = |fed| {
         let mut state = replica(50, fed, 300);
         state.replication.master_port = Some(6379);
         state
     };
-    run_table(
-        &mut core(),
-        vec![
-            (Event::Started, "look"),
-            (inspected(replica_of_other_master(90)), "describe"),
-            (described(now()), "refused"),
-            (Event::Done, "look"),
-            (inspected(replica_of_other_master(2)), "describe"),
-            (described(now()), "demote"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (inspected(replica_of_other_master(90)), "describe"),
+        (described(served_by(50)), "refused"),
+        (Event::Done, "look"),
+        (inspected(replica_of_other_master(2)), "describe"),
+        (described(served_by(50)), "demote"),
+    ]);
 }
 
 #[test]
@@ -436,26 +409,9 @@ fn a_server_older_than_7_0_is_refused_with_the_reason() {
     let mut old = replica(50, 1, 0);
     old.server.version = (6, 2, 14);
     let mut core = core();
-    core.step(
-        Event::Started,
-        Moment {
-            now: BootTime::default(),
-            wall: WallTime::default(),
-        },
-    );
-    let action = core.step(
-        inspected(old),
-        Moment {
-            now: BootTime::default(),
-            wall: WallTime::default(),
-        },
-    );
-    let Action::Wait {
-        why, refused: true, ..
-    } = action
-    else {
-        panic!("{action}")
-    };
+    core.step(Event::Started, second(0));
+    let action = core.step(inspected(old), second(0));
+    let why = refusal(action);
     assert!(why.contains("6.2.14") && why.contains("relative TTLs"), "{why}");
 }
 
@@ -464,15 +420,12 @@ fn being_fenced_midway_restarts_the_takeover() {
     let whole = first_start();
     for upto in 3..=whole.len() - 1 {
         let mut core = core();
-        run_table(&mut core, whole[..upto].to_vec());
+        core.play(&whole[..upto]);
         assert!(core.holds_epoch(), "after {upto} lines");
-        run_table(
-            &mut core,
-            vec![
-                (Event::Fenced("epoch 2 exists".into()), "wait"),
-                (Event::Done, "look"),
-            ],
-        );
+        core.play(&[
+            (Event::Fenced("epoch 2 exists".into()), "wait"),
+            (Event::Done, "look"),
+        ]);
         assert!(!core.holds_epoch());
     }
 }
@@ -480,21 +433,18 @@ fn being_fenced_midway_restarts_the_takeover() {
 #[test]
 fn a_record_that_may_have_been_lost_is_made_again() {
     let mut core = core();
-    run_table(&mut core, first_start()[..5].to_vec());
-    run_table(
-        &mut core,
-        vec![
-            (Event::Failed("unavailable".into()), "record session 1 at 0"),
-            (Event::Done, "promote 1 at 0"),
-            (
-                Event::Promoted(Box::new(master(50, 2, Some((1, 0)), 0))),
-                "capture 1 at 0 overlap 0",
-            ),
-            (Event::Captured(id(2)), "record lineage 2 from 0"),
-            (Event::Failed("unavailable".into()), "record lineage 2 from 0"),
-            (Event::Done, "serve 1 under 2"),
-        ],
-    );
+    core.play(&first_start()[..5]);
+    core.play(&[
+        (Event::Failed("unavailable".into()), "record session 1 at 0"),
+        (Event::Done, "promote 1 at 0"),
+        (
+            promoted(master(50, 2, Some((1, 0)), 0)),
+            "capture 1 at 0 overlap 0",
+        ),
+        (Event::Captured(id(2)), "record lineage 2 from 0"),
+        (Event::Failed("unavailable".into()), "record lineage 2 from 0"),
+        (Event::Done, "serve 1 under 2"),
+    ]);
 }
 
 #[test]
@@ -502,20 +452,13 @@ fn repeated_failures_lengthen_the_pause() {
     let mut core = core();
     let mut pauses = Vec::new();
     for _ in 0..9 {
-        run_table(
-            &mut core,
-            vec![
-                (Event::Started, "look"),
-                (inspected(replica(50, 1, 0)), "acquire"),
-            ],
-        );
-        let t = Moment {
-            now: BootTime::default(),
-            wall: WallTime::default(),
-        };
-        core.step(granted(1, last_writer(None, &[(1, 0)], 0)), t);
-        core.step(inspected(replica(50, 1, 0)), t);
-        let Action::Wait { pause, .. } = core.step(Event::Failed("?".into()), t) else {
+        core.play(&[
+            (Event::Started, "look"),
+            (inspected(replica(50, 1, 0)), "acquire"),
+        ]);
+        core.step(granted(1, last_writer(None, &[(1, 0)], 0)), second(0));
+        core.step(inspected(replica(50, 1, 0)), second(0));
+        let Action::Wait { pause, .. } = core.step(Event::Failed("?".into()), second(0)) else {
             panic!()
         };
         pauses.push(pause.as_millis());

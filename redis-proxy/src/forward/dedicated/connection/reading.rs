@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 impl Connection {
     /// Takes no more of the client's requests.
     pub(super) fn stop_requests(&mut self, write: UpstreamWrite) {
-        self.client_read_side = ClientRead::ConnectionEnd;
+        self.client_read_side = ClientRead::Ended;
         self.input.clear();
         if write == UpstreamWrite::Closed {
             self.outbound.clear();
@@ -31,7 +31,7 @@ impl Connection {
     /// Reads the client and queues its requests for the server.
     pub(super) fn read_client(&mut self, cx: &mut Context<'_>) -> Step {
         let full = self.outbound.len() >= CLIENT_OUTBOUND_BYTES_MAX;
-        if self.client_read_side == ClientRead::ConnectionEnd || full || self.pause_propagation.is_some() {
+        if self.client_read_side == ClientRead::Ended || full || self.pause_propagation.is_some() {
             return Step::Idle;
         }
         if let Some(pause) = &mut self.pause {

@@ -27,7 +27,7 @@ impl Connection {
         }
         if is_blocked
             && Some(self.last_read_at) <= lapse.cut_off_at
-            && self.client_read_side != ClientRead::ConnectionEnd
+            && self.client_read_side != ClientRead::Ended
         {
             // Close only the write side, because the server may have popped an element for this client. The server sends that reply and
             // then closes. The reply is held as usual.

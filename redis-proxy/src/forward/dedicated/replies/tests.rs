@@ -1,5 +1,8 @@
 use super::*;
 use crate::hold::Hold;
+use crate::inspect::pause::PauseKind;
+use crate::test_support::at;
+use RequestKind::{Command, Read};
 use redoubt_env::Env;
 use redoubt_types::Offset;
 use std::time::Duration;
@@ -15,9 +18,7 @@ fn replies() -> (Replies, Hold) {
 
 fn receive(replies: &mut Replies, bytes: &[u8], ms: u64) {
     replies.tail(bytes.len()).put_slice(bytes);
-    replies
-        .received(bytes.len(), BootTime::new(Duration::from_millis(ms)))
-        .unwrap();
+    replies.received(bytes.len(), at(ms)).unwrap();
 }
 
 async fn answer_barrier(hold: &Hold, offset: u64) {
@@ -38,16 +39,10 @@ async fn bytes_leave_in_order_as_their_pieces_are_released() {
     receive(&mut replies, b":8\r\n", 3);
     answer_barrier(&hold, 20).await;
     assert_eq!(replies.released(), b"");
-    assert_eq!(
-        replies.held_since(),
-        Some(BootTime::new(Duration::from_millis(1)))
-    );
+    assert_eq!(replies.held_since(), Some(at(1)));
     commit(&hold, 10);
     assert_eq!(replies.released(), b"+OK\r\n");
-    assert_eq!(
-        replies.held_since(),
-        Some(BootTime::new(Duration::from_millis(2)))
-    );
+    assert_eq!(replies.held_since(), Some(at(2)));
     replies.written(2);
     assert_eq!(replies.released(), b"K\r\n");
     commit(&hold, 20);
@@ -122,10 +117,7 @@ async fn allowed_pause_is_reported_once_and_answered_with_ok() {
     receive(&mut replies, back.as_bytes(), 2);
     receive(&mut replies, b"-NOPERM no\r\n-ERR Unknown client type 'x'\r\n", 3);
     let asked = replies.take_asked();
-    assert_eq!(
-        asked,
-        [PauseRequest::Pause(crate::inspect::pause::PauseKind::Write, 100)]
-    );
+    assert_eq!(asked, [PauseRequest::Pause(PauseKind::Write, 100)]);
     assert!(replies.take_asked().is_empty());
     answer_barrier(&hold, 0).await;
     assert_eq!(
@@ -156,7 +148,7 @@ async fn hidden_monitor_lines_are_not_held() {
 const BUSY: &str = "-BUSY Redis is busy running a script.\r\n";
 const INVALIDATION: &str = ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n";
 
-fn expect(replies: &mut Replies, asked: &[AskedFor]) {
+fn expect(replies: &mut Replies, asked: &[RequestKind]) {
     replies.expect(Some(asked.iter().copied()));
 }
 
@@ -165,7 +157,7 @@ async fn a_busy_servers_refusals_leave_in_order_however_they_are_cut() {
     let raw = [BUSY, "+OK\r\n", BUSY].concat();
     for cut in 1..raw.len() {
         let (mut replies, hold) = replies();
-        expect(&mut replies, &[AskedFor::Read, AskedFor::Command, AskedFor::Read]);
+        expect(&mut replies, &[Read, Command, Read]);
         for piece in raw.as_bytes().chunks(cut) {
             receive(&mut replies, piece, 1);
         }
@@ -193,7 +185,7 @@ async fn outdated_busy_reply_is_ignored() {
 async fn invalidation_waits_for_earlier_replies_and_write_for_caching_clients() {
     let (mut replies, hold) = replies();
     let cache = hold.cache();
-    expect(&mut replies, &[AskedFor::Read, AskedFor::Command]);
+    expect(&mut replies, &[Read, Command]);
     receive(&mut replies, b"$1\r\nv\r\n", 1);
     receive(&mut replies, INVALIDATION.as_bytes(), 1);
     assert_eq!(replies.released(), b"", "the old value would be cached for good");
@@ -204,8 +196,7 @@ async fn invalidation_waits_for_earlier_replies_and_write_for_caching_clients() 
     );
     replies.written(7 + INVALIDATION.len());
     receive(&mut replies, b"+OK\r\n", 1);
-    let batch = hold.next_batch().await;
-    hold.on_barrier_reply(batch, Offset::ZERO).unwrap();
+    answer_barrier(&hold, 0).await;
     assert_eq!(replies.released(), b"", "somebody has the old value");
     drop(cache);
     let hold_clone = hold.clone();
@@ -224,7 +215,7 @@ async fn invalidation_waits_for_earlier_replies_and_write_for_caching_clients() 
 async fn invalidation_counts_as_delivered_only_after_earlier_reads_commit() {
     let (mut replies, hold) = replies();
     let _cache = hold.cache();
-    expect(&mut replies, &[AskedFor::Command, AskedFor::Read]);
+    expect(&mut replies, &[Command, Read]);
     receive(&mut replies, b"+OK\r\n", 1);
     answer_barrier(&hold, 0).await;
     receive(&mut replies, b"$1\r\nv\r\n", 1);

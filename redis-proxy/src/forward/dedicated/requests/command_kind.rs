@@ -2,43 +2,13 @@
 
 use redoubt_resp::request::RequestHead;
 
-/// Whether the client asks for messages.
-pub(super) fn subscribes(head: &RequestHead) -> bool {
-    ["subscribe", "psubscribe", "ssubscribe", "monitor"]
-        .iter()
-        .any(|name| head.is(0, name))
+/// Whether the argument at `position` is one of `words`, in any letter case.
+pub(crate) fn is_any(head: &RequestHead, position: usize, words: &[&str]) -> bool {
+    words.iter().any(|word| head.is(position, word))
 }
 
-/// Whether the command changes the server's functions.
-pub(super) fn changes_functions(head: &RequestHead) -> bool {
-    head.is(0, "function")
-        && ["load", "delete", "flush", "restore"]
-            .iter()
-            .any(|name| head.is(1, name))
-}
-
-/// Whether the command makes the client receive invalidations.
-pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
-    let to_channel = || {
-        head.args
-            .iter()
-            .skip(1)
-            .any(|channel| &channel[..] == b"__redis__:invalidate")
-    };
-    (head.is(0, "client") && head.is(1, "tracking")) || (head.is(0, "subscribe") && to_channel())
-}
-
-/// How a command is answered.
-pub(super) enum ReplyPattern {
-    /// Once, when the server executes it.
-    AtOnce,
-    /// Once, possibly after blocking.
-    MayBlock,
-    /// Never, or several times.
-    NoneOrMany,
-}
-
-pub(super) fn reply_pattern(head: &RequestHead) -> ReplyPattern {
+/// Whether the command may block before it replies.
+pub(crate) fn may_block(head: &RequestHead) -> bool {
     const BLOCKING: &[&str] = &[
         "blmove",
         "blmpop",
@@ -53,22 +23,46 @@ pub(super) fn reply_pattern(head: &RequestHead) -> ReplyPattern {
         "xread",
         "xreadgroup",
     ];
-    const NONE_OR_MANY: &[&str] = &[
-        "monitor",
-        "psubscribe",
-        "punsubscribe",
-        "ssubscribe",
-        "subscribe",
-        "sunsubscribe",
-        "unsubscribe",
-    ];
-    let is = |word: &&str| head.is(0, word);
+    is_any(head, 0, BLOCKING)
+}
+
+/// Whether the command switches the Lua debugger, which has its own protocol, on or off.
+pub(crate) fn debugs_scripts(head: &RequestHead) -> bool {
+    head.is(0, "script") && head.is(1, "debug")
+}
+
+/// Whether the client asks for messages.
+pub(super) fn subscribes(head: &RequestHead) -> bool {
+    is_any(head, 0, &["subscribe", "psubscribe", "ssubscribe", "monitor"])
+}
+
+/// Whether the command changes the server's functions.
+pub(super) fn changes_functions(head: &RequestHead) -> bool {
+    head.is(0, "function") && is_any(head, 1, &["load", "delete", "flush", "restore"])
+}
+
+/// Whether the command makes the client receive invalidations.
+pub(super) fn begins_to_cache(head: &RequestHead) -> bool {
+    let to_channel = || head.args.iter().skip(1).any(|arg| arg == "__redis__:invalidate");
+    (head.is(0, "client") && head.is(1, "tracking")) || (head.is(0, "subscribe") && to_channel())
+}
+
+/// How a command is answered.
+pub(super) enum ReplyPattern {
+    /// Once, when the server executes it.
+    AtOnce,
+    /// Once, possibly after blocking.
+    MayBlock,
+    /// Never, or several times.
+    NoneOrMany,
+}
+
+pub(super) fn reply_pattern(head: &RequestHead) -> ReplyPattern {
+    let unsubscribes = || is_any(head, 0, &["unsubscribe", "punsubscribe", "sunsubscribe"]);
     match () {
-        () if BLOCKING.iter().any(is) => ReplyPattern::MayBlock,
-        () if NONE_OR_MANY.iter().any(is) => ReplyPattern::NoneOrMany,
-        () if is(&"client") && head.is(1, "reply") => ReplyPattern::NoneOrMany,
-        // The Lua debugger has its own protocol.
-        () if is(&"script") && head.is(1, "debug") => ReplyPattern::NoneOrMany,
+        () if may_block(head) => ReplyPattern::MayBlock,
+        () if subscribes(head) || unsubscribes() || debugs_scripts(head) => ReplyPattern::NoneOrMany,
+        () if head.is(0, "client") && head.is(1, "reply") => ReplyPattern::NoneOrMany,
         () => ReplyPattern::AtOnce,
     }
 }

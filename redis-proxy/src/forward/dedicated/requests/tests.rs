@@ -1,5 +1,5 @@
 use super::*;
-use crate::inspect::protected_connections::Peers;
+use crate::test_support::{command, encoded};
 use proptest::prelude::*;
 use redoubt_resp::reply::Value;
 
@@ -8,12 +8,6 @@ const NO_BOUND: usize = usize::MAX;
 
 fn requests() -> Requests {
     Requests::new(Peers::default(), PREFIX.into())
-}
-
-fn command(args: &[&[u8]]) -> Vec<u8> {
-    let mut out = BytesMut::new();
-    encode_command(args, &mut out);
-    out.to_vec()
 }
 
 fn marker(code: u8) -> Vec<u8> {
@@ -56,10 +50,10 @@ fn commands_pass_byte_by_byte_as_they_were_sent() {
 #[test]
 fn a_refused_command_becomes_a_marker_in_its_place() {
     let bytes = [
-        command(&[b"SET", b"a", b"1"]),
-        command(&[b"REPLICAOF", b"NO", b"ONE"]),
+        encoded("SET a 1"),
+        encoded("REPLICAOF NO ONE"),
         b"shutdown nosave\r\n".to_vec(),
-        command(&[b"GET", b"a"]),
+        encoded("GET a"),
     ];
     let want = [bytes[0].clone(), marker(0), marker(6), bytes[3].clone()].concat();
     let bytes = bytes.concat();
@@ -76,15 +70,15 @@ fn wait_becomes_a_script_and_may_delay_later_commands() {
         let script: [&[u8]; 3] = [b"EVAL_RO", b"return 1 -- Redoubt: WAIT", b"0"];
         command(&[&script[..], &asked].concat())
     };
-    let set = command(&[b"SET", b"a", b"1"]);
-    let bytes = [set.clone(), command(&[b"WAIT", b"1", b"0"]), set.clone()].concat();
+    let set = encoded("SET a 1");
+    let bytes = [set.clone(), encoded("WAIT 1 0"), set.clone()].concat();
     let want = [set.clone(), wait_script([b"WAIT", b"1", b"0"]), set.clone()].concat();
     for cut in 1..bytes.len() {
         assert_eq!(pass_cut(&bytes, cut, NO_BOUND).0, want, "cut {cut}");
     }
 
     let mut requests = requests();
-    let bytes = [set.clone(), command(&[b"WAIT", b"2", b"70"]), set.clone()].concat();
+    let bytes = [set.clone(), encoded("WAIT 2 70"), set.clone()].concat();
     let (mut input, mut output) = (BytesMut::from(&bytes[..]), BytesMut::new());
     let passed = requests.pass(&mut input, &mut output, NO_BOUND);
     assert_eq!(passed.pause, Some(Duration::from_millis(70)));
@@ -99,10 +93,8 @@ fn wait_becomes_a_script_and_may_delay_later_commands() {
 #[test]
 fn nothing_of_a_command_leaves_before_its_head_is_known() {
     let mut requests = requests();
-    let (mut input, mut output) = (
-        BytesMut::from(&b"*3\r\n$9\r\nREPLICAOF\r\n$2\r\nNO\r\n$3\r\nON"[..]),
-        BytesMut::new(),
-    );
+    let mut input = BytesMut::from(&b"*3\r\n$9\r\nREPLICAOF\r\n$2\r\nNO\r\n$3\r\nON"[..]);
+    let mut output = BytesMut::new();
     assert_eq!(
         requests.pass(&mut input, &mut output, NO_BOUND),
         Passed::default()
@@ -136,25 +128,15 @@ fn a_long_script_is_searched_for_set_repl() {
 
 #[test]
 fn a_full_output_strands_no_command() {
-    let bytes = [
-        command(&[b"SET", b"a", b"1"]),
-        command(&[b"GET", b"a"]),
-        command(&[b"PING"]),
-    ]
-    .concat();
+    let bytes = [encoded("SET a 1"), encoded("GET a"), encoded("PING")].concat();
     let (sent, _) = pass_cut(&bytes, NO_BOUND, 1);
     assert_eq!(sent, bytes);
 }
 
 #[test]
 fn a_protocol_error_between_commands_is_left_to_the_server() {
-    let get = command(&[b"GET", b"k"]);
-    let bytes = [
-        get.clone(),
-        b"*1\r\n+oops\r\n".to_vec(),
-        command(&[b"SET", b"k", b"v"]),
-    ]
-    .concat();
+    let get = encoded("GET k");
+    let bytes = [get.clone(), b"*1\r\n+oops\r\n".to_vec(), encoded("SET k v")].concat();
     let (sent, passed) = pass_cut(&bytes, 7, NO_BOUND);
     assert_eq!(passed.error, Some(ProtocolError::LeftToServer));
     assert_eq!(
@@ -196,7 +178,7 @@ proptest! {
     ) {
         let bytes: Vec<u8> = words.iter().flat_map(|(kind, len)| match kind {
             0 => command(&[b"SET", b"k", &vec![b'v'; *len]]),
-            1 => command(&[b"DEBUG", b"RELOAD"]),
+            1 => encoded("DEBUG RELOAD"),
             2 => b"get k\r\n".to_vec(),
             3 => command(&[b"EVAL", &vec![b' '; len * 10], b"0"]),
             4 => b"\r\n".to_vec(),
@@ -225,37 +207,28 @@ fn pass_held(requests: &mut Requests, bytes: &[u8], held: bool) -> (Vec<u8>, Pas
 
 #[test]
 fn pause_becomes_a_permission_check_and_delays_later_commands() {
-    let asked = command(&[
-        b"CLIENT",
-        b"KILL",
-        b"TYPE",
-        format!("{PREFIX}pause-write-100").as_bytes(),
-    ]);
-    let bytes = [
-        command(&[b"client", b"pause", b"100", b"WRITE"]),
-        command(&[b"GET", b"k"]),
-    ]
-    .concat();
+    let asked = encoded(&format!("CLIENT KILL TYPE {PREFIX}pause-write-100"));
+    let bytes = [encoded("client pause 100 WRITE"), encoded("GET k")].concat();
     let (mut requests, mut input) = (requests(), BytesMut::from(&bytes[..]));
     let mut output = BytesMut::new();
     let passed = requests.pass(&mut input, &mut output, NO_BOUND);
     assert_eq!((&output[..], passed.markers, passed.asked), (&asked[..], 1, true));
     let mut output = BytesMut::new();
     requests.pass(&mut input, &mut output, NO_BOUND);
-    assert_eq!(output, command(&[b"GET", b"k"]));
+    assert_eq!(output, encoded("GET k"));
 }
 
 #[test]
 fn a_pause_in_a_transaction_is_refused() {
-    let bytes = [command(&[b"MULTI"]), command(&[b"CLIENT", b"UNPAUSE"])].concat();
+    let bytes = [encoded("MULTI"), encoded("CLIENT UNPAUSE")].concat();
     let (sent, passed) = pass_held(&mut requests(), &bytes, false);
     assert_eq!((passed.markers, passed.asked), (1, false));
-    assert!(sent.starts_with(&command(&[b"MULTI"])) && !sent.ends_with(b"UNPAUSE\r\n"));
+    assert!(sent.starts_with(&encoded("MULTI")) && !sent.ends_with(b"UNPAUSE\r\n"));
 }
 
 #[test]
 fn held_write_delays_later_commands_but_not_earlier_reads() {
-    let (get, eval) = (command(&[b"GET", b"k"]), command(&[b"EVAL", b"return 1", b"0"]));
+    let (get, eval) = (encoded("GET k"), command(&[b"EVAL", b"return 1", b"0"]));
     let mut requests = requests();
     let (sent, _) = pass_held(&mut requests, &[&get[..], &eval, &get].concat(), true);
     assert!(sent == get && requests.is_stalled() && requests.has_pending());
@@ -264,11 +237,11 @@ fn held_write_delays_later_commands_but_not_earlier_reads() {
     let (sent, _) = pass_held(&mut requests, &get, false);
     assert!(sent == [&eval[..], &get].concat() && !requests.is_stalled());
     // An EXEC waits if a queued command may write.
-    let multi = [&command(&[b"MULTI"])[..], &eval].concat();
+    let multi = [&encoded("MULTI")[..], &eval].concat();
     pass_held(&mut requests, &multi, false);
-    let exec = command(&[b"EXEC"]);
+    let exec = encoded("EXEC");
     assert_eq!(pass_held(&mut requests, &exec, true).0, b"");
     assert_eq!(pass_held(&mut requests, b"", false).0, exec);
-    let reads = [&command(&[b"MULTI"])[..], &get, &exec].concat();
+    let reads = [&encoded("MULTI")[..], &get, &exec].concat();
     assert_eq!(pass_held(&mut requests, &reads, true).0, reads);
 }

@@ -1,65 +1,37 @@
-use super::super::ready::ReadyList;
 use super::*;
 use crate::accept::client_limit::ClientLimit;
 use crate::accept::thread_choice::ThreadLoads;
 use crate::forward::shared::pipeline::tests::with_piece;
 use crate::hold::{FakeSession, Gate, ReleasePoint, Round};
+use crate::test_support::{command, encoded, short_entry};
 use proptest::prelude::*;
 use redoubt_resp::reply::Value;
-use redoubt_resp::stream::encode_command;
 use redoubt_types::Offset;
 use redoubt_types::limits::SHARED_CLIENT_REPLY_BYTES_MAX;
 use std::time::Duration;
 
 /// A server that knows SET, GET, EVAL, BLPOP and QUIT.
 fn plain() -> ShareableCommands {
-    let command = |name: &'static str, flag: &'static str| {
-        Value::Array(vec![
-            Value::Bulk(name.into()),
-            Value::Int(-1),
-            Value::Array(vec![Value::Simple(flag.into())]),
-        ])
-    };
     ShareableCommands::from_command_reply(&Value::Array(vec![
-        command("set", "write"),
-        command("get", "readonly"),
-        command("eval", "noscript"),
-        command("blpop", "blocking"),
-        command("quit", "fast"),
-        command("hpersist", "write"),
+        short_entry("set", "write"),
+        short_entry("get", "readonly"),
+        short_entry("eval", "noscript"),
+        short_entry("blpop", "blocking"),
+        short_entry("quit", "fast"),
+        short_entry("hpersist", "write"),
     ]))
 }
 
 fn client() -> SharedClient {
     let slot = ClientKey { key: 0, id: 0 };
     let (conn, _) = tokio::io::duplex(1);
-    SharedClient {
-        slot,
-        conn: Box::new(conn),
-        peer: String::new(),
-        waker_state: ClientWaker::new(0, Arc::<ReadyList>::default()),
-        input: BytesMut::new(),
-        outbox: Outbox::default(),
-        unanswered: 0,
-        in_flight_limit: InFlightLimit::default(),
-        is_full: false,
-        next: None,
-        after_replies: AfterReplies::Stays,
-        deferred: false,
-        waiting_since: None,
-        last_read_at: None,
-        names: ClientNames::default(),
-        permit: ClientLimit::new(1)
-            .try_admit(ThreadLoads::new(1, 1).assign())
-            .unwrap(),
-        scanner: RequestScanner::new(),
-    }
+    let permit = ClientLimit::new(1).try_admit(ThreadLoads::new(1, 1).assign());
+    let arrival = IncomingClient::new(Box::new(conn), String::new(), permit.unwrap());
+    SharedClient::new(slot, arrival, Arc::default())
 }
 
-fn command(args: &[&[u8]]) -> Vec<u8> {
-    let mut out = BytesMut::new();
-    encode_command(args, &mut out);
-    out.to_vec()
+fn take(client: &mut SharedClient, plain: &ShareableCommands) -> ParseOutcome {
+    client.take_command(plain, &Peers::default(), None, None)
 }
 
 /// Feeds `input` in pieces of `cut`. Returns each command for the server, and whether its reply is replaced.
@@ -75,9 +47,7 @@ fn take_all_after_peeks(input: &[u8], cut: usize, peeks: bool) -> (Vec<(Bytes, b
         if peeks {
             client.peek_command(&plain);
         }
-        while let ParseOutcome::Command(bytes, replacement, _) =
-            client.take_command(&plain, &Peers::default(), None, None)
-        {
+        while let ParseOutcome::Command(bytes, replacement, _) = take(&mut client, &plain) {
             out.push((bytes, replacement.is_some()));
         }
     }
@@ -108,7 +78,7 @@ fn one_command(mut bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 #[test]
 fn plain_commands_are_forwarded_unchanged() {
-    let (set, get) = (command(&[b"SET", b"k", b"v"]), command(&[b"get", b"k"]));
+    let (set, get) = (encoded("SET k v"), encoded("get k"));
     let (out, after_replies) = take_all(&[&set[..], &get[..]].concat(), 3);
     assert_eq!(out, [(Bytes::from(set), false), (Bytes::from(get), false)]);
     assert!(matches!(after_replies, AfterReplies::Stays));
@@ -117,9 +87,9 @@ fn plain_commands_are_forwarded_unchanged() {
 #[test]
 fn proxy_answers_refused_commands_quit_and_protocol_errors() {
     for refused in [
-        command(&[b"HPERSIST", b"h", b"FIELDS", b"1", b"f"]),
-        command(&[b"EVAL", b"redis.set_repl(0)", b"0"]),
-        command(&[b"QUIT"]),
+        encoded("HPERSIST h FIELDS 1 f"),
+        encoded("EVAL redis.set_repl(0) 0"),
+        encoded("QUIT"),
         b"*1\r\n$-3\r\n".to_vec(),
     ] {
         let (out, _) = take_all(&refused, 1000);
@@ -135,14 +105,12 @@ fn proxy_answers_refused_commands_quit_and_protocol_errors() {
 #[test]
 fn client_stops_before_a_command_that_needs_a_dedicated_connection() {
     for (first, rest) in [
-        (command(&[b"BLPOP", b"l", b"0"]), "BLPOP"),
+        (encoded("BLPOP l 0"), "BLPOP"),
         (b"GET k\r\n".to_vec(), "GET"),
         (command(&[b"SET", b"k", &[b'x'; 100_000]]), "SET"),
     ] {
-        let (out, after_replies) = take_all(
-            &[command(&[b"GET", b"k"]), first, command(&[b"GET", b"k"])].concat(),
-            1000,
-        );
+        let input = [encoded("GET k"), first, encoded("GET k")].concat();
+        let (out, after_replies) = take_all(&input, 1000);
         assert_eq!(out.len(), 1);
         assert!(
             matches!(after_replies, AfterReplies::Moves(Some(head)) if head.is(0, rest)),
@@ -154,18 +122,15 @@ fn client_stops_before_a_command_that_needs_a_dedicated_connection() {
 #[test]
 fn peek_detects_that_a_client_must_move() {
     let (mut client, plain) = (client(), plain());
-    client.input.extend_from_slice(&command(&[b"GET", b"k"]));
-    client.input.extend_from_slice(&command(&[b"BLPOP", b"l", b"0"]));
+    client.input.extend_from_slice(&encoded("GET k"));
+    client.input.extend_from_slice(&encoded("BLPOP l 0"));
     client.peek_command(&plain);
     client.peek_command(&plain);
     assert!(
         matches!(client.after_replies, AfterReplies::Stays),
         "a plain command is before it"
     );
-    assert!(matches!(
-        client.take_command(&plain, &Peers::default(), None, None),
-        ParseOutcome::Command(..)
-    ));
+    assert!(matches!(take(&mut client, &plain), ParseOutcome::Command(..)));
     client.peek_command(&plain);
     assert!(client.may_detach());
     assert!(matches!(client.after_replies, AfterReplies::Moves(Some(head)) if head.is(0, "BLPOP")));
@@ -184,29 +149,19 @@ fn client_with_large_replies_moves_once_all_are_released() {
     let release_point = ReleasePoint::new(Offset::ZERO, BootTime::new(Duration::from_secs(1)));
     let (mut client, mut gate) = (client(), Gate::before(release_point));
     client.unanswered = 2;
-    with_piece(
-        gate.join(),
-        &[b'x'; SHARED_CLIENT_REPLY_BYTES_MAX],
-        false,
-        |piece| client.receive(piece),
-    );
+    let large = [b'x'; SHARED_CLIENT_REPLY_BYTES_MAX];
+    with_piece(gate.join(), &large, false, |piece| client.receive(piece));
     assert!(matches!(client.after_replies, AfterReplies::Stays));
     with_piece(gate.join(), b"x", true, |piece| client.receive(piece));
     assert!(matches!(client.after_replies, AfterReplies::Moves(None)));
-    assert!(matches!(
-        client.take_command(&plain(), &Peers::default(), None, None),
-        ParseOutcome::Stopped
-    ));
+    assert!(matches!(take(&mut client, &plain()), ParseOutcome::Stopped));
     release(&mut gate, &mut client);
     assert!(!client.may_detach(), "an answer is missing");
     with_piece(gate.join(), b"+OK\r\n", true, |piece| client.receive(piece));
     assert!(!client.may_detach(), "an answer is held");
     release(&mut gate, &mut client);
     assert!(client.may_detach());
-    assert_eq!(
-        client.outbox.take_released().len(),
-        SHARED_CLIENT_REPLY_BYTES_MAX + 6
-    );
+    assert_eq!(client.outbox.take_released().len(), large.len() + 6);
 }
 
 /// Generates commands, some of them plain, with occasional corruption.
@@ -232,18 +187,15 @@ fn hostile() -> impl Strategy<Value = Vec<u8>> {
         Just(b"*0\r\n\r\n".to_vec()),
     ];
     let pieces = prop::collection::vec(prop_oneof![4 => good, 1 => bad], 1..8);
-    (
-        pieces,
-        prop::option::of((any::<prop::sample::Index>(), any::<u8>())),
-    )
-        .prop_map(|(pieces, flip)| {
-            let mut bytes = pieces.concat();
-            if let (Some((at, byte)), false) = (flip, bytes.is_empty()) {
-                let at = at.index(bytes.len());
-                bytes[at] = byte;
-            }
-            bytes
-        })
+    let flip = prop::option::of((any::<prop::sample::Index>(), any::<u8>()));
+    (pieces, flip).prop_map(|(pieces, flip)| {
+        let mut bytes = pieces.concat();
+        if let (Some((at, byte)), false) = (flip, bytes.is_empty()) {
+            let at = at.index(bytes.len());
+            bytes[at] = byte;
+        }
+        bytes
+    })
 }
 
 proptest! {

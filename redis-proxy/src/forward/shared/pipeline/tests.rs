@@ -1,18 +1,9 @@
 use super::*;
 use crate::hold::FakeSession;
+use crate::test_support::{at, head, offset};
 use proptest::prelude::*;
-use redoubt_resp::request::RequestHead;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
-use std::time::Duration;
-
-fn at(ms: u64) -> BootTime {
-    BootTime::new(Duration::from_millis(ms))
-}
-
-fn off(n: u64) -> Offset {
-    Offset::new(n)
-}
 
 fn slot(n: usize) -> ClientKey {
     ClientKey { key: n, id: n as u64 }
@@ -36,8 +27,8 @@ fn pipeline() -> Pipeline {
 }
 
 /// Applies this progress, and returns the clients that have released replies.
-fn release(pipeline: &mut Pipeline, release_point: ReleasePoint, indexed: Offset) -> Vec<ClientKey> {
-    pipeline.apply_progress(release_point, indexed, Round::default());
+fn release(pipeline: &mut Pipeline, point: ReleasePoint, indexed: u64) -> Vec<ClientKey> {
+    pipeline.apply_progress(point, offset(indexed), Round::default());
     std::iter::from_fn(|| pipeline.next_released()).collect()
 }
 
@@ -109,37 +100,34 @@ fn feed(pipeline: &mut Pipeline, bytes: &[u8], cut: usize) -> (Vec<ClientReply>,
     (replies, barriers)
 }
 
+/// Feeds `replies`, and then the replies that end batch `n`.
+fn answer(pipeline: &mut Pipeline, replies: &[u8], n: u64) -> (Vec<ClientReply>, Vec<BatchId>) {
+    feed(pipeline, &[replies, &barrier_replies(n)].concat(), 100)
+}
+
+/// Records that the barrier of batch `id` returned the offset `end` at `ms`.
+fn record(pipeline: &mut Pipeline, id: BatchId, end: u64, ms: u64) {
+    let recorded = pipeline.record_barrier(id, offset(end), at(ms), Round::default());
+    recorded.unwrap();
+}
+
 #[test]
 fn batch_is_released_only_once_its_barrier_offset_is_committed() {
     let mut pipeline = pipeline();
     pipeline.send(slot(7), None);
     let id = seal(&mut pipeline);
     assert_eq!(pipeline.batches_in_flight(), 1);
-    let (replies, barriers) = feed(
-        &mut pipeline,
-        &[b"+OK\r\n", &barrier_replies(0)[..]].concat(),
-        100,
-    );
+    let (replies, barriers) = answer(&mut pipeline, b"+OK\r\n", 0);
     assert_eq!(replies, [(7, 0, b"+OK\r\n".to_vec())]);
     assert_eq!((barriers, pipeline.batches_in_flight()), (vec![id], 0));
-    let mut release_point = ReleasePoint::new(off(9), at(100));
-    assert_eq!(
-        release(&mut pipeline, release_point, Offset::ZERO),
-        [],
-        "it has no fence point"
-    );
+    let mut point = ReleasePoint::new(offset(9), at(100));
+    assert_eq!(release(&mut pipeline, point, 0), [], "it has no fence point");
     assert!(pipeline.wants_barrier());
-    pipeline
-        .record_barrier(id, off(10), at(1), Round::default())
-        .unwrap();
+    record(&mut pipeline, id, 10, 1);
     assert!(!pipeline.wants_barrier());
-    assert_eq!(
-        release(&mut pipeline, release_point, Offset::ZERO),
-        [],
-        "it is not committed"
-    );
-    release_point.commit(off(10));
-    assert_eq!(release(&mut pipeline, release_point, Offset::ZERO), [slot(7)]);
+    assert_eq!(release(&mut pipeline, point, 0), [], "it is not committed");
+    point.commit(offset(10));
+    assert_eq!(release(&mut pipeline, point, 0), [slot(7)]);
     assert!(id < pipeline.gate.released_end());
     assert!(!pipeline.is_holding());
 }
@@ -149,18 +137,12 @@ fn h14_a_batch_whose_barrier_came_after_the_lease_is_held() {
     let mut pipeline = pipeline();
     pipeline.send(slot(1), None);
     let id = seal(&mut pipeline);
-    feed(
-        &mut pipeline,
-        &[b"+OK\r\n", &barrier_replies(0)[..]].concat(),
-        100,
-    );
-    pipeline
-        .record_barrier(id, off(10), at(100), Round::default())
-        .unwrap();
-    let mut release_point = ReleasePoint::new(off(10), at(100));
-    assert_eq!(release(&mut pipeline, release_point, Offset::ZERO), []);
-    release_point.extend(at(101));
-    assert_eq!(release(&mut pipeline, release_point, Offset::ZERO), [slot(1)]);
+    answer(&mut pipeline, b"+OK\r\n", 0);
+    record(&mut pipeline, id, 10, 100);
+    let mut point = ReleasePoint::new(offset(10), at(100));
+    assert_eq!(release(&mut pipeline, point, 0), []);
+    point.extend(at(101));
+    assert_eq!(release(&mut pipeline, point, 0), [slot(1)]);
 }
 
 #[test]
@@ -168,27 +150,14 @@ fn h25_later_barrier_covers_a_refused_barrier() {
     let mut pipeline = pipeline();
     pipeline.send(slot(1), None);
     let busy = seal(&mut pipeline);
-    feed(
-        &mut pipeline,
-        &[b"+OK\r\n", &barrier_replies(0)[..]].concat(),
-        100,
-    );
+    answer(&mut pipeline, b"+OK\r\n", 0);
     pipeline.send(slot(2), None);
     let later = seal(&mut pipeline);
-    let release_point = ReleasePoint::new(off(10), at(100));
+    let point = ReleasePoint::new(offset(10), at(100));
     assert!(busy < later && pipeline.wants_barrier());
-    feed(
-        &mut pipeline,
-        &[b"+OK\r\n", &barrier_replies(1)[..]].concat(),
-        100,
-    );
-    pipeline
-        .record_barrier(later, off(10), at(1), Round::default())
-        .unwrap();
-    assert_eq!(
-        release(&mut pipeline, release_point, Offset::ZERO),
-        [slot(1), slot(2)]
-    );
+    answer(&mut pipeline, b"+OK\r\n", 1);
+    record(&mut pipeline, later, 10, 1);
+    assert_eq!(release(&mut pipeline, point, 0), [slot(1), slot(2)]);
 }
 
 #[test]
@@ -197,17 +166,9 @@ fn decreasing_barrier_offset_is_an_error() {
     for point in [10, 9] {
         pipeline.send(slot(1), None);
         let id = seal(&mut pipeline);
-        feed(
-            &mut pipeline,
-            &[b"+OK\r\n", &barrier_replies(10 - point)[..]].concat(),
-            100,
-        );
-        assert_eq!(
-            pipeline
-                .record_barrier(id, off(point), at(1), Round::default())
-                .is_ok(),
-            point == 10
-        );
+        answer(&mut pipeline, b"+OK\r\n", 10 - point);
+        let recorded = pipeline.record_barrier(id, offset(point), at(1), Round::default());
+        assert_eq!(recorded.is_ok(), point == 10);
     }
 }
 
@@ -219,15 +180,9 @@ fn extra_reply_discards_all_replies_since_the_last_barrier() {
         pipeline.send(slot(n), None);
         ids.push(seal(&mut pipeline));
     }
-    let release_point = ReleasePoint::new(off(10), at(100));
-    feed(
-        &mut pipeline,
-        &[b"+OK\r\n", &barrier_replies(0)[..]].concat(),
-        100,
-    );
-    pipeline
-        .record_barrier(ids[0], off(10), at(1), Round::default())
-        .unwrap();
+    let point = ReleasePoint::new(offset(10), at(100));
+    answer(&mut pipeline, b"+OK\r\n", 0);
+    record(&mut pipeline, ids[0], 10, 1);
     // The second client's command is answered twice.
     let shifted = [
         b"+one\r\n+two\r\n",
@@ -244,10 +199,8 @@ fn extra_reply_discards_all_replies_since_the_last_barrier() {
     pipeline.connection_lost();
     let again = seal(&mut pipeline);
     feed(&mut pipeline, &barrier_replies(3), 100);
-    pipeline
-        .record_barrier(again, off(10), at(1), Round::default())
-        .unwrap();
-    assert_eq!(release(&mut pipeline, release_point, Offset::ZERO), [slot(1)]);
+    record(&mut pipeline, again, 10, 1);
+    assert_eq!(release(&mut pipeline, point, 0), [slot(1)]);
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -278,7 +231,7 @@ fn extra_error_releases_nothing_and_the_shift_is_detected() {
     assert!(matches!(result, Err(OutOfStep::NoBarrier)), "{result:?}");
     assert_eq!(pipeline.discard_since_barrier(), [slot(1)]);
     assert_eq!(
-        release(&mut pipeline, ReleasePoint::new(off(10), at(100)), Offset::ZERO),
+        release(&mut pipeline, ReleasePoint::new(offset(10), at(100)), 0),
         []
     );
 }
@@ -291,11 +244,8 @@ fn shift_hidden_by_errors_is_detected_at_the_next_barrier() {
     // The first client's command gets extra replies. Two errors then take the places of the batch's number and its barrier. The bytes left
     // over look like a barrier.
     let shifted = [b"+one\r\n+two\r\n-BUSY\r\n-BUSY\r\n", &barrier_replies(0)[..]].concat();
-    let (_, barriers) = feed(
-        &mut pipeline,
-        &shifted[..shifted.len() - barrier_replies(0).len()],
-        100,
-    );
+    let end = shifted.len() - barrier_replies(0).len();
+    let (_, barriers) = feed(&mut pipeline, &shifted[..end], 100);
     assert_eq!(barriers.len(), 1, "it was refused");
     seal(&mut pipeline);
     let result = pipeline.received(&barrier_replies(0), at(1), |_| {});
@@ -340,10 +290,8 @@ fn busy_refusals_wait_only_for_earlier_replies() {
         BUSY.repeat(2),
         "a script may say so"
     );
-    pipeline
-        .record_barrier(id, off(0), at(1), Round::default())
-        .unwrap();
-    release(&mut pipeline, ReleasePoint::new(off(0), at(100)), off(0));
+    record(&mut pipeline, id, 0, 1);
+    release(&mut pipeline, ReleasePoint::new(offset(0), at(100)), 0);
     assert_eq!(
         outbox.release(&pipeline.released(), &early).len(),
         4 * BUSY.len() + 11
@@ -367,91 +315,58 @@ fn replies_of_a_lost_connection_wait_for_a_new_barrier() {
     pipeline.connection_lost();
     assert!(pipeline.wants_barrier());
     assert_eq!(pipeline.batches_in_flight(), 0);
-    let release_point = ReleasePoint::new(off(10), at(100));
-    assert_eq!(release(&mut pipeline, release_point, Offset::ZERO), []);
+    let point = ReleasePoint::new(offset(10), at(100));
+    assert_eq!(release(&mut pipeline, point, 0), []);
     let id = seal(&mut pipeline);
     let (replies, barriers) = feed(&mut pipeline, &barrier_replies(1), 100);
     assert_eq!((replies.len(), &barriers), (0, &vec![id]));
-    pipeline
-        .record_barrier(id, off(10), at(1), Round::default())
-        .unwrap();
-    assert_eq!(release(&mut pipeline, release_point, Offset::ZERO), [slot(1)]);
+    record(&mut pipeline, id, 10, 1);
+    assert_eq!(release(&mut pipeline, point, 0), [slot(1)]);
 }
 
 #[test]
 fn h21_reads_wait_until_their_barrier_offset_is_indexed() {
-    let keys = || {
-        let args = vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")];
-        ReadKeys::of(&RequestHead { args, arg_count: 2 }).unwrap()
-    };
     let mut pipeline = pipeline();
     pipeline.send(slot(1), None);
-    pipeline.send_read(slot(2), keys());
+    pipeline.send_read(slot(2), ReadKeys::of(&head("GET k")).unwrap());
     let early = pipeline.gate.join();
     let first = seal(&mut pipeline);
     let late = pipeline.gate.join();
     pipeline.send(slot(3), None);
     let second = seal(&mut pipeline);
-    let release_point = ReleasePoint::new(off(5), at(100));
-    feed(
-        &mut pipeline,
-        &[b"+OK\r\n+B\r\n", &barrier_replies(0)[..]].concat(),
-        100,
-    );
-    assert_eq!(
-        release(&mut pipeline, release_point, off(1000)),
-        [],
-        "it has no fence point"
-    );
-    pipeline.apply_progress(release_point, off(9), Round::default());
-    pipeline
-        .record_barrier(first, off(10), at(1), Round::default())
-        .unwrap();
-    assert_eq!(release(&mut pipeline, release_point, off(9)), []);
+    let point = ReleasePoint::new(offset(5), at(100));
+    answer(&mut pipeline, b"+OK\r\n+B\r\n", 0);
+    assert_eq!(release(&mut pipeline, point, 1000), [], "it has no fence point");
+    pipeline.apply_progress(point, offset(9), Round::default());
+    record(&mut pipeline, first, 10, 1);
+    assert_eq!(release(&mut pipeline, point, 9), []);
     assert!(pipeline.wants_index());
-    assert_eq!(
-        release(&mut pipeline, release_point, off(10)),
-        [slot(2)],
-        "only the reader"
-    );
+    assert_eq!(release(&mut pipeline, point, 10), [slot(2)], "only the reader");
     assert!(!pipeline.wants_index());
     let released = pipeline.released();
     assert!(released.clean_reads(early) && !released.all(early) && !released.clean_reads(late));
-    feed(
-        &mut pipeline,
-        &[b"+OK\r\n", &barrier_replies(1)[..]].concat(),
-        100,
-    );
-    pipeline
-        .record_barrier(second, off(20), at(1), Round::default())
-        .unwrap();
+    answer(&mut pipeline, b"+OK\r\n", 1);
+    record(&mut pipeline, second, 20, 1);
     assert!(!pipeline.wants_index(), "no read waits for it");
-    assert_eq!(
-        release(&mut pipeline, release_point, off(20)),
-        [],
-        "nobody there reads"
-    );
-    let mut later = release_point;
-    later.commit(off(20));
-    assert_eq!(release(&mut pipeline, later, off(20)).len(), 3);
+    assert_eq!(release(&mut pipeline, point, 20), [], "nobody there reads");
+    let mut later = point;
+    later.commit(offset(20));
+    assert_eq!(release(&mut pipeline, later, 20).len(), 3);
     assert!(pipeline.released().all(late));
 }
 
 #[test]
 fn h14_clean_reads_need_a_valid_lease() {
-    let args = vec![Bytes::from_static(b"GET"), Bytes::from_static(b"k")];
-    let keys = ReadKeys::of(&RequestHead { args, arg_count: 2 }).unwrap();
+    let keys = ReadKeys::of(&head("GET k")).unwrap();
     let mut pipeline = pipeline();
     pipeline.send_read(slot(2), keys);
     let id = seal(&mut pipeline);
-    feed(&mut pipeline, &[b"+B\r\n", &barrier_replies(0)[..]].concat(), 100);
-    pipeline
-        .record_barrier(id, off(10), at(100), Round::default())
-        .unwrap();
-    let mut release_point = ReleasePoint::new(off(5), at(100));
-    assert_eq!(release(&mut pipeline, release_point, off(10)), []);
-    release_point.extend(at(101));
-    assert_eq!(release(&mut pipeline, release_point, off(10)), [slot(2)]);
+    answer(&mut pipeline, b"+B\r\n", 0);
+    record(&mut pipeline, id, 10, 100);
+    let mut point = ReleasePoint::new(offset(5), at(100));
+    assert_eq!(release(&mut pipeline, point, 10), []);
+    point.extend(at(101));
+    assert_eq!(release(&mut pipeline, point, 10), [slot(2)]);
 }
 
 proptest! {
@@ -482,12 +397,9 @@ proptest! {
         let (mut got, mut got_in) = (BTreeMap::<usize, Vec<u8>>::new(), BTreeMap::<usize, Vec<u64>>::new());
         for (client, batch, bytes) in replies {
             got.entry(client).or_default().extend(bytes);
-            let pipeline = got_in.entry(client).or_default();
-            if pipeline.last() != Some(&batch) {
-                pipeline.push(batch);
-            }
+            got_in.entry(client).or_default().push(batch);
         }
-        batch_of.values_mut().for_each(Vec::dedup);
+        batch_of.values_mut().chain(got_in.values_mut()).for_each(Vec::dedup);
         prop_assert_eq!(got, want);
         prop_assert_eq!(got_in, batch_of);
     }

@@ -1,64 +1,36 @@
 use super::*;
-use bytes::Bytes;
-
-fn text(s: &str) -> Value {
-    Value::Bulk(Bytes::copy_from_slice(s.as_bytes()))
-}
-
-fn command(name: &str, flags: &[&str], subcommands: Vec<Value>) -> Value {
-    let mut fields = vec![text(name), Value::Int(-1)];
-    fields.push(Value::Array(
-        flags
-            .iter()
-            .map(|f| Value::Simple(Bytes::copy_from_slice(f.as_bytes())))
-            .collect(),
-    ));
-    fields.extend((0..6).map(|_| Value::Array(Vec::new())));
-    fields.push(Value::Array(subcommands));
-    Value::Array(fields)
-}
+use crate::test_support::{entry, head};
 
 fn plain() -> ShareableCommands {
+    let object = [
+        entry("object|encoding", "readonly", 0, &[]),
+        entry("object|help", "", 0, &[]),
+    ];
+    let client = [
+        entry("client|setname", "noscript", 0, &[]),
+        entry("client|id", "noscript", 0, &[]),
+    ];
     ShareableCommands::from_command_reply(&Value::Array(vec![
-        command("get", &["readonly", "fast"], vec![]),
-        command("set", &["write", "denyoom"], vec![]),
-        command("flushall", &["write"], vec![]),
-        command("blpop", &["write", "blocking"], vec![]),
-        command("xread", &["readonly", "blocking", "movablekeys"], vec![]),
-        command("eval", &["noscript", "stale"], vec![]),
-        command("subscribe", &["pubsub", "noscript"], vec![]),
-        command("migrate", &["write", "movablekeys"], vec![]),
-        command("debug", &["admin", "noscript"], vec![]),
-        command("json.get", &["readonly", "module"], vec![]),
-        command("select", &["fast"], vec![]),
-        command("quit", &["fast"], vec![]),
-        command("ping", &["fast"], vec![]),
-        command(
-            "object",
-            &[],
-            vec![
-                command("object|encoding", &["readonly"], vec![]),
-                command("object|help", &[], vec![]),
-            ],
-        ),
-        command(
-            "client",
-            &[],
-            vec![
-                command("client|setname", &["noscript"], vec![]),
-                command("client|id", &["noscript"], vec![]),
-            ],
-        ),
+        entry("get", "readonly fast", 0, &[]),
+        entry("set", "write denyoom", 0, &[]),
+        entry("flushall", "write", 0, &[]),
+        entry("blpop", "write blocking", 0, &[]),
+        entry("xread", "readonly blocking movablekeys", 0, &[]),
+        entry("eval", "noscript stale", 0, &[]),
+        entry("subscribe", "pubsub noscript", 0, &[]),
+        entry("migrate", "write movablekeys", 0, &[]),
+        entry("debug", "admin noscript", 0, &[]),
+        entry("json.get", "readonly module", 0, &[]),
+        entry("select", "fast", 0, &[]),
+        entry("quit", "fast", 0, &[]),
+        entry("ping", "fast", 0, &[]),
+        entry("object", "", 0, &object),
+        entry("client", "", 0, &client),
     ]))
 }
 
 fn need(words: &str) -> ConnectionNeed {
-    let args: Vec<Bytes> = words
-        .split(' ')
-        .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-        .collect();
-    let arg_count = args.len();
-    plain().connection_need(&RequestHead { args, arg_count })
+    plain().connection_need(&head(words))
 }
 
 #[test]

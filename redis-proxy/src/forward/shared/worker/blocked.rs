@@ -7,8 +7,7 @@ use crate::forward::shared::client::{AfterReplies, ParseOutcome};
 use crate::forward::shared::pipeline::{ClientKey, Pipeline};
 use crate::hold::Busy;
 use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 impl ClientTable {
     /// Refuses the commands of all waiting clients. Returns whether it made progress.
@@ -28,7 +27,7 @@ impl ClientTable {
     /// script may be running on the shared connection, and no command should wait behind it. Input that arrived after the last barrier
     /// waits until the server reports again that it is busy. Returns whether it made progress.
     fn refuse(&mut self, slot: ClientKey, busy: &Busy, pipeline: &Pipeline) -> bool {
-        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return false;
         };
         client.deferred = false;
@@ -52,7 +51,7 @@ impl ClientTable {
             self.serve(slot, pipeline);
             return true;
         }
-        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let waker = client.waker();
         let cx = &mut Context::from_waker(&waker);
         let has_new_input = !was_read && (client.next.is_some() || !client.input.is_empty());
         let has_more = match read_into(client, &mut self.scratch, cx) {
@@ -87,7 +86,7 @@ impl ClientTable {
     /// Waits out a CLIENT PAUSE. No client is read, and their commands have no deadline.
     pub(super) fn wait_for_pause(&mut self) {
         for slot in self.queue.slots() {
-            if let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == *slot) {
+            if let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == *slot) {
                 client.waiting_since = None;
             }
         }
@@ -105,10 +104,10 @@ impl ClientTable {
     /// Reads a little from a waiting client. The release deadline applies to its commands, as it does to held replies. Closing then is
     /// safe: none of the commands has been executed, and the client may have left long ago.
     fn read_ahead_of_client(&mut self, slot: ClientKey) {
-        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
         };
-        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let waker = client.waker();
         let cx = &mut Context::from_waker(&waker);
         while !self.draining
             && client.input.len() < CLIENT_READ_BYTES_MIN

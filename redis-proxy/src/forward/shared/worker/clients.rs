@@ -2,19 +2,17 @@
 //!
 //! A client gets only replies that their batch's barrier has released. It is closed or moved once it has all its replies.
 
-use super::super::ready::{ClientWaker, ReadyList};
+use super::super::ready::ReadyList;
 use super::departures::Departures;
 use super::queue::SendQueue;
 use crate::accept::incoming::IncomingClient;
 use crate::accept::thread_state::ThreadContext;
 use crate::forward::reply_budget::warn_of_eviction;
 use crate::forward::shared::client::{AfterReplies, SharedClient};
-use crate::forward::shared::in_flight_limit::InFlightLimit;
 use crate::forward::shared::pipeline::{ClientKey, Pipeline};
 use crate::forward::shared::shareable::ShareableCommands;
-use crate::hold::{EarlyRelease, Outbox, ReadKeys};
+use crate::hold::{EarlyRelease, ReadKeys};
 use crate::session::Session;
-use redoubt_resp::request::RequestScanner;
 use redoubt_types::limits::CLIENT_READ_BYTES_MIN;
 use redoubt_types::{BootTime, Offset};
 use slab::Slab;
@@ -94,25 +92,7 @@ impl ClientTable {
             id: self.next_id,
         };
         self.next_id += 1;
-        entry.insert(SharedClient {
-            slot,
-            conn: arrival.conn,
-            peer: arrival.peer,
-            waker_state: ClientWaker::new(slot.key, Arc::clone(&self.ready)),
-            input: arrival.input,
-            outbox: Outbox::default(),
-            unanswered: 0,
-            in_flight_limit: InFlightLimit::default(),
-            is_full: false,
-            next: None,
-            after_replies: AfterReplies::Stays,
-            deferred: false,
-            waiting_since: None,
-            last_read_at: None,
-            names: arrival.names,
-            permit: arrival.permit,
-            scanner: RequestScanner::new(),
-        });
+        entry.insert(SharedClient::new(slot, arrival, Arc::clone(&self.ready)));
         slot.key
     }
 
@@ -135,7 +115,7 @@ impl ClientTable {
 
     /// Writes a client's released replies. Then lists it for reading, or closes or moves it.
     pub(super) fn serve(&mut self, slot: ClientKey, pipeline: &Pipeline) {
-        let Some(client) = self.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+        let Some(client) = self.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
         };
         if client.permit.charge.is_evicted() {
@@ -143,7 +123,7 @@ impl ClientTable {
             self.remove_client(slot.key);
             return;
         }
-        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let waker = client.waker();
         let cx = &mut Context::from_waker(&waker);
         let released = pipeline.released();
         loop {
@@ -209,7 +189,7 @@ impl ClientTable {
 
     /// Drops a client at once, if it is still there.
     pub(super) fn drop_client(&mut self, slot: ClientKey) {
-        if self.clients.get(slot.key).is_some_and(|g| g.slot == slot) {
+        if self.clients.get(slot.key).is_some_and(|c| c.slot == slot) {
             self.remove_client(slot.key);
         }
     }

@@ -37,7 +37,7 @@ pub(super) struct SharedConnection {
     pub(super) pipeline: Pipeline,
     /// The bytes that the server has not taken yet.
     pub(super) outbound: BytesMut,
-    patience: BarrierTimeout,
+    barrier_timeout: BarrierTimeout,
 }
 
 impl SharedConnection {
@@ -55,7 +55,7 @@ impl SharedConnection {
             link: Link::Unopened,
             pipeline: Pipeline::new(release_point),
             outbound: BytesMut::new(),
-            patience: BarrierTimeout::new(common.options.fence_failing_max),
+            barrier_timeout: BarrierTimeout::new(common.options.fence_failing_max),
         }
     }
 
@@ -88,7 +88,7 @@ impl SharedConnection {
         let result = self.pipeline.received(buffer.filled(), now, |item| match item {
             Received::Reply(piece) => {
                 let slot = piece.slot();
-                if let Some(client) = shared_clients.get_mut(slot.key).filter(|g| g.slot == slot) {
+                if let Some(client) = shared_clients.get_mut(slot.key).filter(|c| c.slot == slot) {
                     client.receive(piece);
                     client.update_charge(&self.env);
                     clients.owed += piece.bytes.len();
@@ -130,7 +130,7 @@ impl SharedConnection {
                 clients.serve(slot, &self.pipeline);
             }
         }
-        let recorded = match self.patience.offset_of(barrier_result, now) {
+        let recorded = match self.barrier_timeout.offset_of(barrier_result, now) {
             Ok(Some(offset)) => {
                 self.session
                     .pressure
@@ -159,16 +159,9 @@ impl SharedConnection {
         }
         self.lose_link("it is out of step", clients);
         // Don't wait for ever for a server that never answers a barrier properly.
-        match self
-            .patience
-            .offset_of(BarrierResult::Failed(error.to_string()), now)
-        {
-            Ok(_) => true,
-            Err(reason) => {
-                self.session.end(reason);
-                false
-            }
-        }
+        let failed = BarrierResult::Failed(error.to_string());
+        let waited = self.barrier_timeout.offset_of(failed, now);
+        waited.map_err(|reason| self.session.end(reason)).is_ok()
     }
 
     /// Drops the clients whose commands have an unknown outcome, and starts opening another connection.

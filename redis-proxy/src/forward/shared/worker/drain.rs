@@ -7,8 +7,7 @@ use super::clients::{ClientTable, read_into};
 use crate::forward::shared::client::AfterReplies;
 use crate::forward::shared::pipeline::ClientKey;
 use redoubt_types::limits::CLIENT_READ_BYTES_MAX;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 impl ClientTable {
     /// Begins to drain: reads what the clients have sent so far. Later input is not read.
@@ -21,7 +20,7 @@ impl ClientTable {
     /// Reads what a client has sent so far, and lists the client for sending.
     pub(super) fn read_final_input(&mut self, key: usize) {
         let client = &mut self.clients[key];
-        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let waker = client.waker();
         let cx = &mut Context::from_waker(&waker);
         // The next write detects a client that has closed or is gone.
         while client.input.len() < CLIENT_READ_BYTES_MAX
@@ -38,7 +37,7 @@ impl ClientTable {
         }
         let clients = &mut self.clients;
         let is_idle = |slot: &&ClientKey| {
-            let client = clients.get(slot.key).filter(|g| g.slot == **slot);
+            let client = clients.get(slot.key).filter(|c| c.slot == **slot);
             client
                 .is_some_and(|client| matches!(client.after_replies, AfterReplies::Stays) && client.is_idle())
         };

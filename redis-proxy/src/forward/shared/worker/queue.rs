@@ -67,13 +67,13 @@ impl SendQueue {
     pub(super) fn poll_stall(
         &mut self,
         cx: &mut Context<'_>,
-        can_fly: bool,
+        can_send: bool,
         pipeline: &Pipeline,
         hold: &Hold,
         env: &Env,
     ) -> bool {
         let completed = pipeline.completed_batches();
-        let waits = pipeline.batches_in_flight() > 0 || (!can_fly && !self.deferred.is_empty());
+        let waits = pipeline.batches_in_flight() > 0 || (!can_send && !self.deferred.is_empty());
         if !waits {
             (self.stalled, self.completed_at_stall, self.stall) = (false, None, None);
             return false;

@@ -17,7 +17,7 @@ pub(super) struct ReplyReleaser {
     pub(super) release_point: Watched<ReleasePoint>,
     indexed: Watched<Offset>,
     /// The last round of invalidations that all caching clients have received.
-    heard: Watched<Round>,
+    confirmed_round: Watched<Round>,
     /// The timer for repeating a barrier.
     retry_timer: Option<Timer>,
 }
@@ -28,7 +28,7 @@ impl ReplyReleaser {
             env,
             release_point: Watched::new(session.hold.release_point()),
             indexed: Watched::new(session.clean.indexed()),
-            heard: Watched::new(session.hold.confirmed_round()),
+            confirmed_round: Watched::new(session.hold.confirmed_round()),
             retry_timer: None,
         }
     }
@@ -41,9 +41,9 @@ impl ReplyReleaser {
         clients: &mut ClientTable,
     ) -> bool {
         if server.pipeline.is_holding() {
-            server
-                .pipeline
-                .apply_progress(self.release_point.get(), self.indexed.get(), self.heard.get());
+            let (point, indexed) = (self.release_point.get(), self.indexed.get());
+            let round = self.confirmed_round.get();
+            server.pipeline.apply_progress(point, indexed, round);
         }
         let mut progress = false;
         while let Some(slot) = server.pipeline.next_released() {
@@ -53,7 +53,7 @@ impl ReplyReleaser {
         // A worker that holds no replies need not wake for commits.
         if server.pipeline.is_holding() {
             self.release_point.wake_on_change(cx);
-            self.heard.wake_on_change(cx);
+            self.confirmed_round.wake_on_change(cx);
         }
         if server.pipeline.wants_index() {
             self.indexed.wake_on_change(cx);

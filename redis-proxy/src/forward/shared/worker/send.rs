@@ -1,6 +1,6 @@
 //! Reads the shared clients, and sends their commands in pipeline batches.
 //!
-//! Each client's commands are sent in order, whole, and not before their turn.
+//! Each client's commands are sent whole and in order, and only while backpressure and CLIENT PAUSE allow it.
 
 use super::clients::{ClientTable, read_into};
 use super::connection::SharedConnection;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use redoubt_env::Timer;
 use redoubt_types::limits::{BATCHES_IN_FLIGHT_MAX, PIPELINE_BATCH_BYTES_MAX, SHARED_BARRIER_EVERY};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 /// Decides when a worker sends a pipeline batch, and fills that batch.
 pub(super) struct BatchSender {
@@ -32,7 +32,7 @@ pub(super) struct BatchSender {
     probed: bool,
     /// The server's error while a script keeps it busy.
     busy: Watched<Option<Busy>>,
-    has_permit: SendPermit,
+    send_permit: SendPermit,
     paused: pause::Watcher,
     /// The commands that a write pause holds back. A client that sends one waits on a dedicated connection.
     held_writes: Option<Arc<WriteCommands>>,
@@ -43,7 +43,7 @@ pub(super) struct BatchSender {
 impl BatchSender {
     pub(super) fn new(common: Arc<ThreadContext>, session: Arc<Session>) -> Self {
         BatchSender {
-            has_permit: SendPermit::new(Arc::clone(&session)),
+            send_permit: SendPermit::new(Arc::clone(&session)),
             paused: pause::Watcher::new(Arc::clone(&session), common.env.clone()),
             busy: Watched::new(session.hold.busy()),
             common,
@@ -63,7 +63,7 @@ impl BatchSender {
         server: &mut SharedConnection,
         clients: &mut ClientTable,
     ) -> bool {
-        let has_permit = self.has_permit.poll(cx).is_ready();
+        let has_permit = self.send_permit.poll(cx).is_ready();
         let paused = self.paused.poll(cx);
         self.held_writes = self.paused.held_writes(paused);
         // Send nothing after a script until it has ended, because the server would not read it while the script runs.
@@ -74,13 +74,10 @@ impl BatchSender {
         };
         let free = server.outbound.is_empty() && server.pipeline.batches_in_flight() < in_flight_max;
         let can_send = has_permit && free && server.link.accepts_commands();
-        let stalled = clients.queue.poll_stall(
-            cx,
-            can_send,
-            &server.pipeline,
-            &self.session.hold,
-            &self.common.env,
-        );
+        let (hold, env) = (&self.session.hold, &self.common.env);
+        let stalled = clients
+            .queue
+            .poll_stall(cx, can_send, &server.pipeline, hold, env);
         let mut progress = false;
         if paused == Some(PauseKind::All) {
             self.probed = false;
@@ -117,10 +114,8 @@ impl BatchSender {
         {
             let known = self.scripts.len();
             self.read(server, clients, slot, (!is_free).then_some(&mut waiting));
-            script_bytes += self.scripts[known..]
-                .iter()
-                .map(|(_, script)| script.len())
-                .sum::<usize>();
+            let added = self.scripts[known..].iter();
+            script_bytes += added.map(|(_, script)| script.len()).sum::<usize>();
         }
         self.send_scripts(server, clients);
         self.probed = !waiting.is_empty();
@@ -168,19 +163,16 @@ impl BatchSender {
         slot: ClientKey,
         mut scripts_wait: Option<&mut Vec<ClientKey>>,
     ) {
-        let Some(client) = clients.clients.get_mut(slot.key).filter(|g| g.slot == slot) else {
+        let Some(client) = clients.clients.get_mut(slot.key).filter(|c| c.slot == slot) else {
             return;
         };
         client.deferred = false;
         client.waiting_since = None;
-        let waker = Waker::from(Arc::clone(&client.waker_state));
+        let waker = client.waker();
         let cx = &mut Context::from_waker(&waker);
-        let keyed = self
-            .common
-            .options
-            .clean_reads
-            .then(|| self.session.clean.command_table());
-        let keyed = keyed.flatten();
+        let clean_reads = self.common.options.clean_reads;
+        let keyed = self.session.clean.command_table().filter(|_| clean_reads);
+        let held_writes = self.held_writes.as_deref();
         loop {
             client.is_full = !client.has_space();
             if client.is_full {
@@ -195,12 +187,7 @@ impl BatchSender {
             {
                 return waiting.push(slot);
             }
-            match client.take_command(
-                &clients.plain,
-                &self.session.peers,
-                keyed,
-                self.held_writes.as_deref(),
-            ) {
+            match client.take_command(&clients.plain, &self.session.peers, keyed, held_writes) {
                 ParseOutcome::Command(bytes, _, true) => {
                     client.unanswered += 1;
                     return self.scripts.push((slot, bytes));

@@ -4,12 +4,12 @@
 //! keeps the server busy (H11), but clients must still be able to kill that script. So the last spare is reserved for a command that kills
 //! a script.
 
+use crate::hold::kills_script;
 use crate::session::Session;
 use crate::upstream::{Proven, prove_for_client};
 use redoubt_env::{Env, Task};
 use redoubt_resp::request::RequestHead;
 use redoubt_types::limits::{SPARES_MAX, UPSTREAM_RETRY_PAUSE};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -73,9 +73,4 @@ impl Spares {
             cx.waker().wake_by_ref();
         }
     }
-}
-
-/// Whether the command kills the running script. A busy server accepts such a command.
-fn kills_script(head: &RequestHead) -> bool {
-    (head.is(0, "script") || head.is(0, "function")) && head.is(1, "kill")
 }

@@ -1,31 +1,9 @@
 use super::*;
-use bytes::Bytes;
-
-/// Returns an entry of `COMMAND` with this name, flags, position of the first key, and subcommands.
-pub(crate) fn command_entry(
-    name: &str,
-    flags: &[&'static str],
-    first: i64,
-    subcommands: Vec<Value>,
-) -> Value {
-    let flags = flags.iter().map(|f| Value::Simple((*f).into())).collect();
-    Value::Array(vec![
-        Value::Bulk(Bytes::copy_from_slice(name.as_bytes())),
-        Value::Int(-1),
-        Value::Array(flags),
-        Value::Int(first),
-        Value::Int(first),
-        Value::Int(1),
-        Value::Array(vec![]),
-        Value::Array(vec![]),
-        Value::Array(vec![]),
-        Value::Array(subcommands),
-    ])
-}
+use crate::test_support::{entry, head};
 
 /// Returns a read whose only key specification has this flag.
 fn read_with_key_spec(name: &str, flag: &'static str) -> Value {
-    let Value::Array(mut fields) = command_entry(name, &["readonly"], 1, vec![]) else {
+    let Value::Array(mut fields) = entry(name, "readonly", 1, &[]) else {
         unreachable!("it is an array");
     };
     let flags = Value::Array(vec![Value::Simple("RO".into()), Value::Simple(flag.into())]);
@@ -40,37 +18,29 @@ fn read_with_key_spec(name: &str, flag: &'static str) -> Value {
 
 /// Returns a table of some commands, as Redis 7 describes them.
 pub(crate) fn sample_commands() -> KeyedCommands {
+    let object = [
+        entry("object|encoding", "readonly", 2, &[]),
+        entry("object|help", "loading stale", 0, &[]),
+    ];
+    let xgroup = [entry("xgroup|create", "write denyoom", 2, &[])];
     KeyedCommands::of(&Value::Array(vec![
-        command_entry("get", &["readonly", "fast"], 1, vec![]),
-        command_entry("set", &["write", "denyoom"], 1, vec![]),
-        command_entry("mset", &["write", "denyoom"], 1, vec![]),
-        command_entry("sort", &["write", "denyoom", "movablekeys"], 1, vec![]),
-        command_entry("sort_ro", &["readonly", "movablekeys"], 1, vec![]),
-        command_entry("flushall", &["write"], 0, vec![]),
-        command_entry("dbsize", &["readonly", "fast"], 0, vec![]),
-        command_entry("pfcount", &["readonly", "may_replicate"], 1, vec![]),
-        command_entry("xread", &["readonly", "blocking", "movablekeys"], 0, vec![]),
+        entry("get", "readonly fast", 1, &[]),
+        entry("set", "write denyoom", 1, &[]),
+        entry("mset", "write denyoom", 1, &[]),
+        entry("sort", "write denyoom movablekeys", 1, &[]),
+        entry("sort_ro", "readonly movablekeys", 1, &[]),
+        entry("flushall", "write", 0, &[]),
+        entry("dbsize", "readonly fast", 0, &[]),
+        entry("pfcount", "readonly may_replicate", 1, &[]),
+        entry("xread", "readonly blocking movablekeys", 0, &[]),
         read_with_key_spec("clusterscan", "not_key"),
         read_with_key_spec("odd", "incomplete"),
         read_with_key_spec("getrange", "access"),
-        command_entry("json.set", &["write", "module"], 1, vec![]),
-        command_entry("json.get", &["readonly", "module"], 1, vec![]),
-        command_entry("eval", &["noscript", "movablekeys"], 0, vec![]),
-        command_entry(
-            "object",
-            &[],
-            0,
-            vec![
-                command_entry("object|encoding", &["readonly"], 2, vec![]),
-                command_entry("object|help", &["loading", "stale"], 0, vec![]),
-            ],
-        ),
-        command_entry(
-            "xgroup",
-            &[],
-            0,
-            vec![command_entry("xgroup|create", &["write", "denyoom"], 2, vec![])],
-        ),
+        entry("json.set", "write module", 1, &[]),
+        entry("json.get", "readonly module", 1, &[]),
+        entry("eval", "noscript movablekeys", 0, &[]),
+        entry("object", "", 0, &object),
+        entry("xgroup", "", 0, &xgroup),
     ]))
 }
 
@@ -80,12 +50,7 @@ fn effect(words: &str) -> Effect {
 }
 
 fn is_read(words: &str) -> bool {
-    let args: Vec<Bytes> = words
-        .split(' ')
-        .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-        .collect();
-    let arg_count = args.len();
-    sample_commands().reads_only_named(&RequestHead { args, arg_count })
+    sample_commands().reads_only_named(&head(words))
 }
 
 #[test]

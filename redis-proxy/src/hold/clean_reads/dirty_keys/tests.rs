@@ -1,15 +1,12 @@
 use super::*;
-use crate::hold::clean_reads::command_keys;
-use bytes::{Bytes, BytesMut};
+use crate::hold::clean_reads::command_keys::tests::sample_commands;
+use crate::test_support::{command, encoded, offset};
+use bytes::Bytes;
 use proptest::prelude::*;
-use redoubt_resp::stream::encode_command;
 use std::collections::BTreeMap;
 
 fn head(words: &[&str]) -> RequestHead {
-    let args: Vec<Bytes> = words
-        .iter()
-        .map(|w| Bytes::copy_from_slice(w.as_bytes()))
-        .collect();
+    let args: Vec<Bytes> = words.iter().map(|w| w.to_string().into()).collect();
     let arg_count = args.len();
     RequestHead { args, arg_count }
 }
@@ -19,72 +16,53 @@ fn keys(words: &[&str]) -> ReadKeys {
 }
 
 fn encode_transaction(commands: &[&[&str]]) -> Vec<u8> {
-    let mut out = BytesMut::new();
-    for command in commands {
-        let args: Vec<&[u8]> = command.iter().map(|w| w.as_bytes()).collect();
-        encode_command(&args, &mut out);
-    }
-    out.to_vec()
-}
-
-fn offset(n: u64) -> Offset {
-    Offset::new(n)
+    let encode = |words: &&[&str]| command(&words.iter().map(|w| w.as_bytes()).collect::<Vec<_>>());
+    commands.iter().flat_map(encode).collect()
 }
 
 #[test]
 fn h21_a_key_is_clean_when_its_last_effect_is_committed() {
-    let command_table = command_keys::tests::sample_commands();
-    let mut dirty_keys = DirtyKeys::new(offset(10));
-    assert_eq!(dirty_keys.indexed(), offset(10));
-    dirty_keys.index_transaction(
-        Some(&encode_transaction(&[&["SET", "a", "1"]])),
-        offset(50),
-        Some(&command_table),
-    );
-    dirty_keys.index_transaction(
-        Some(&encode_transaction(&[&["SET", "b", "1"]])),
-        offset(90),
-        Some(&command_table),
-    );
-    assert_eq!(dirty_keys.indexed(), offset(90));
-    assert!(!dirty_keys.are_clean(&keys(&["a"]), offset(49)));
-    assert!(dirty_keys.are_clean(&keys(&["a"]), offset(50)));
-    assert!(!dirty_keys.are_clean(&keys(&["b"]), offset(50)));
+    let table = sample_commands();
+    let mut index = DirtyKeys::new(offset(10));
+    assert_eq!(index.indexed(), offset(10));
+    index.index_transaction(Some(&encoded("SET a 1")), offset(50), Some(&table));
+    index.index_transaction(Some(&encoded("SET b 1")), offset(90), Some(&table));
+    assert_eq!(index.indexed(), offset(90));
+    assert!(!index.are_clean(&keys(&["a"]), offset(49)));
+    assert!(index.are_clean(&keys(&["a"]), offset(50)));
+    assert!(!index.are_clean(&keys(&["b"]), offset(50)));
     assert!(
-        !dirty_keys.are_clean(&keys(&["a", "b"]), offset(50)),
+        !index.are_clean(&keys(&["a", "b"]), offset(50)),
         "each of them counts"
     );
-    assert!(
-        dirty_keys.are_clean(&keys(&["c"]), offset(10)),
-        "nothing touched it"
-    );
+    assert!(index.are_clean(&keys(&["c"]), offset(10)), "nothing touched it");
 }
 
 #[test]
 fn h03_keys_are_dirty_until_their_whole_transaction_is_committed() {
-    let command_table = command_keys::tests::sample_commands();
-    let mut dirty_keys = DirtyKeys::new(offset(0));
+    let table = sample_commands();
+    let mut index = DirtyKeys::new(offset(0));
     let bytes = encode_transaction(&[&["MULTI"], &["SET", "a", "1"], &["SET", "b", "1"], &["EXEC"]]);
-    dirty_keys.index_transaction(Some(&bytes), offset(bytes.len() as u64), Some(&command_table));
-    assert!(!dirty_keys.are_clean(&keys(&["a"]), offset(bytes.len() as u64 - 1)));
-    assert!(dirty_keys.are_clean(&keys(&["a"]), offset(bytes.len() as u64)));
+    index.index_transaction(Some(&bytes), offset(bytes.len() as u64), Some(&table));
+    assert!(!index.are_clean(&keys(&["a"]), offset(bytes.len() as u64 - 1)));
+    assert!(index.are_clean(&keys(&["a"]), offset(bytes.len() as u64)));
 }
 
 #[test]
 fn h21_an_unclear_effect_touches_every_key() {
-    let command_table = command_keys::tests::sample_commands();
-    let set = encode_transaction(&[&["SET", "a", "1"]]);
+    let table = sample_commands();
+    let set = encoded("SET a 1");
     let with_unclear = encode_transaction(&[&["MULTI"], &["SET", "a", "1"], &["FLUSHALL"], &["EXEC"]]);
     for (bytes, commands) in [
-        (Some(&encode_transaction(&[&["FLUSHALL"]])), Some(&command_table)),
-        (Some(&with_unclear), Some(&command_table)),
-        (None, Some(&command_table)),
+        (Some(&encoded("FLUSHALL")), Some(&table)),
+        (Some(&with_unclear), Some(&table)),
+        (None, Some(&table)),
         (Some(&set), None),
     ] {
-        let mut dirty_keys = DirtyKeys::new(offset(0));
-        dirty_keys.index_transaction(bytes.map(Vec::as_slice), offset(50), commands);
-        assert!(!dirty_keys.are_clean(&keys(&["z"]), offset(49)), "{bytes:?}");
-        assert!(dirty_keys.are_clean(&keys(&["z"]), offset(50)));
+        let mut index = DirtyKeys::new(offset(0));
+        index.index_transaction(bytes.map(Vec::as_slice), offset(50), commands);
+        assert!(!index.are_clean(&keys(&["z"]), offset(49)), "{bytes:?}");
+        assert!(index.are_clean(&keys(&["z"]), offset(50)));
     }
 }
 
@@ -100,15 +78,11 @@ fn a_read_with_an_incomplete_head_is_never_clean() {
 
 #[test]
 fn a_long_key_is_identified_by_its_start() {
-    let command_table = command_keys::tests::sample_commands();
+    let table = sample_commands();
     let long = "k".repeat(REQUEST_HEAD_ARG_BYTES_MAX + 500);
-    let mut dirty_keys = DirtyKeys::new(offset(0));
-    dirty_keys.index_transaction(
-        Some(&encode_transaction(&[&["SET", &long, "1"]])),
-        offset(9),
-        Some(&command_table),
-    );
-    assert!(!dirty_keys.are_clean(&keys(&[&long[..REQUEST_HEAD_ARG_BYTES_MAX]]), offset(8)));
+    let mut index = DirtyKeys::new(offset(0));
+    index.index_transaction(Some(&encoded(&format!("SET {long} 1"))), offset(9), Some(&table));
+    assert!(!index.are_clean(&keys(&[&long[..REQUEST_HEAD_ARG_BYTES_MAX]]), offset(8)));
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -144,12 +118,12 @@ fn any_transaction() -> impl Strategy<Value = (Vec<Vec<&'static str>>, bool)> {
     prop_oneof![
         command
             .clone()
-            .prop_map(|(args, all_keys_known)| (vec![args], all_keys_known)),
+            .prop_map(|(args, is_clear)| (vec![args], is_clear)),
         prop::collection::vec(command, 1..5).prop_map(|inner| {
-            let all_keys_known = inner.iter().all(|(_, all_keys_known)| *all_keys_known);
+            let is_clear = inner.iter().all(|(_, is_clear)| *is_clear);
             let inner = inner.into_iter().map(|(args, _)| args);
             let all = [vec!["MULTI"]].into_iter().chain(inner).chain([vec!["EXEC"]]);
-            (all.collect(), all_keys_known)
+            (all.collect(), is_clear)
         }),
     ]
 }
@@ -162,23 +136,23 @@ proptest! {
         committed in 0u64..3000,
         read_keys in prop::collection::vec(prop::sample::select(NAMES), 1..8),
     ) {
-        let command_table = command_keys::tests::sample_commands();
-        let (mut dirty_keys, mut end) = (DirtyKeys::new(offset(0)), 0);
+        let table = sample_commands();
+        let (mut index, mut end) = (DirtyKeys::new(offset(0)), 0);
         let (mut last, mut everything) = (BTreeMap::<&str, u64>::new(), 0);
-        for (commands, all_keys_known) in &transactions {
+        for (commands, is_clear) in &transactions {
             let slices: Vec<&[&str]> = commands.iter().map(Vec::as_slice).collect();
             let bytes = encode_transaction(&slices);
             end += bytes.len() as u64;
-            dirty_keys.index_transaction(Some(&bytes), offset(end), Some(&command_table));
+            index.index_transaction(Some(&bytes), offset(end), Some(&table));
             for command in commands.iter().filter(|c| c[0] == "SET" || c[0] == "mset") {
                 last.extend(command[1..].iter().map(|name| (*name, end)));
             }
-            if !all_keys_known {
+            if !is_clear {
                 everything = end;
             }
         }
         let dirty = everything > committed
             || read_keys.iter().any(|name| last.get(name).is_some_and(|end| *end > committed));
-        prop_assert_eq!(dirty_keys.are_clean(&keys(&read_keys), offset(committed)), !dirty);
+        prop_assert_eq!(index.are_clean(&keys(&read_keys), offset(committed)), !dirty);
     }
 }

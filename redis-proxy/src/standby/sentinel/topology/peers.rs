@@ -1,4 +1,4 @@
-//! The ports that the cells have reported lately.
+//! Tracks the ports that the cells have reported lately.
 
 use super::super::view::{Address, Instance, run_id_of};
 use redoubt_client::Cell;

@@ -7,7 +7,7 @@ use super::*;
 use redoubt_client::{Session, Upstream};
 use redoubt_types::{Epoch, HolderId, Offset, WallTime};
 
-pub(in crate::standby::sentinel) fn cell(host: char) -> Cell {
+fn cell(host: char) -> Cell {
     Cell {
         name: host.to_string(),
         holder: HolderId::new(host.into()).unwrap(),
@@ -96,8 +96,8 @@ impl History {
     }
 
     pub(in crate::standby::sentinel) fn poll(&mut self, seconds: u64) -> Vec<String> {
-        self.events_after(seconds, |topology, census, now| {
-            topology.apply_report(census, now)
+        self.events_after(seconds, |topology, report, now| {
+            topology.apply_report(report, now)
         })
     }
 

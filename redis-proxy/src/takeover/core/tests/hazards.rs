@@ -7,10 +7,7 @@ fn about_to_be_fed() -> Vec<(Event, &'static str)> {
     vec![
         (Event::Started, "look"),
         (inspected(replica(50, 2, 500)), "acquire"),
-        (
-            granted(2, last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500)),
-            "look",
-        ),
+        (granted(2, served_by(40)), "look"),
         (inspected(replica(50, 2, 400)), "prepare"),
         (Event::Done, "wait"),
         (Event::Done, "look"),
@@ -29,29 +26,23 @@ fn h16_a_replica_without_all_data_is_not_promoted() {
     unapplied.replication.slave_repl_offset = Some(Offset::new(450));
     for state in [loading_failed, syncing, loading, unapplied, replica(50, 2, 499)] {
         let mut core = core();
-        run_table(&mut core, about_to_be_fed());
-        run_table(&mut core, vec![(inspected(state), "wait"), (Event::Done, "look")]);
-        run_table(
-            &mut core,
-            vec![(inspected(replica(50, 2, 500)), "record session 2 at 500")],
-        );
+        core.play(&about_to_be_fed());
+        core.play(&[(inspected(state), "wait"), (Event::Done, "look")]);
+        core.play(&[(inspected(replica(50, 2, 500)), "record session 2 at 500")]);
     }
     // This server is at the tail, but does not have the last replid, which began there.
-    run_table(
-        &mut core(),
-        vec![
-            (Event::Started, "look"),
-            (inspected(replica(50, 1, 500)), "acquire"),
-            (
-                granted(2, last_writer(record(1, 40, 500), &[(1, 0), (2, 500)], 500)),
-                "look",
-            ),
-            (inspected(replica(50, 1, 500)), "prepare"),
-            (Event::Done, "wait"),
-            (Event::Done, "look"),
-            (inspected(replica(50, 2, 500)), "record session 2 at 500"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (inspected(replica(50, 1, 500)), "acquire"),
+        (
+            granted(2, last_writer(record(1, 40, 500), &[(1, 0), (2, 500)], 500)),
+            "look",
+        ),
+        (inspected(replica(50, 1, 500)), "prepare"),
+        (Event::Done, "wait"),
+        (Event::Done, "look"),
+        (inspected(replica(50, 2, 500)), "record session 2 at 500"),
+    ]);
     // Each of these servers has changed since the takeover began.
     for (state, action) in [
         (replica(51, 2, 500), "begin again"),
@@ -59,8 +50,8 @@ fn h16_a_replica_without_all_data_is_not_promoted() {
         (master(50, 3, Some((2, 500)), 500), "begin again"),
     ] {
         let mut core = core();
-        run_table(&mut core, about_to_be_fed());
-        run_table(&mut core, vec![(inspected(state), action)]);
+        core.play(&about_to_be_fed());
+        core.play(&[(inspected(state), action)]);
         assert!(!core.holds_epoch());
     }
 }
@@ -68,54 +59,45 @@ fn h16_a_replica_without_all_data_is_not_promoted() {
 #[test]
 fn h16_the_check_is_made_again_right_before_the_promotion() {
     let mut core = core();
-    run_table(&mut core, about_to_be_fed());
-    run_table(
-        &mut core,
-        vec![
-            (inspected(replica(50, 2, 500)), "record session 2 at 500"),
-            (Event::Done, "promote 2 at 500"),
-            (Event::NotPromoted("its link went down".into()), "begin again"),
-            (Event::Done, "look"),
-        ],
-    );
+    core.play(&about_to_be_fed());
+    core.play(&[
+        (inspected(replica(50, 2, 500)), "record session 2 at 500"),
+        (Event::Done, "promote 2 at 500"),
+        (Event::NotPromoted("its link went down".into()), "begin again"),
+        (Event::Done, "look"),
+    ]);
 }
 
 #[test]
 fn h16_a_differing_overlap_is_refused_and_the_lease_released() {
     let mut core = core();
-    run_table(&mut core, first_start()[..7].to_vec());
-    run_table(
-        &mut core,
-        vec![
-            (Event::CaptureDiffers("byte 3".into()), "release 1"),
-            (Event::Done, "refused"),
-            (Event::Done, "look"),
-            // The server stays refused, even after it was fed more bytes following another cell's takeover.
-            (inspected(replica(50, 2, 500)), "refused"),
-            (Event::Done, "look"),
-            (inspected(replica(51, 2, 500)), "acquire"),
-        ],
-    );
+    core.play(&first_start()[..7]);
+    core.play(&[
+        (Event::CaptureDiffers("byte 3".into()), "release 1"),
+        (Event::Done, "refused"),
+        (Event::Done, "look"),
+        // The server stays refused, even after it was fed more bytes following another cell's takeover.
+        (inspected(replica(50, 2, 500)), "refused"),
+        (Event::Done, "look"),
+        (inspected(replica(51, 2, 500)), "acquire"),
+    ]);
 }
 
 #[test]
 fn h17_a_replica_that_skipped_commands_is_not_promoted() {
     let mut core = core();
-    run_table(&mut core, about_to_be_fed());
+    core.play(&about_to_be_fed());
     let mut skipped = replica(50, 2, 500);
     skipped.server.unexpected_error_replies = Some(3);
-    run_table(
-        &mut core,
-        vec![
-            (inspected(skipped), "release 2"),
-            (Event::Done, "refused"),
-            (Event::Done, "look"),
-            // No further epoch is acquired for the same process, even if it now reports no skipped commands.
-            (inspected(replica(50, 2, 500)), "refused"),
-            (Event::Done, "look"),
-            (inspected(replica(51, 2, 500)), "acquire"),
-        ],
-    );
+    core.play(&[
+        (inspected(skipped), "release 2"),
+        (Event::Done, "refused"),
+        (Event::Done, "look"),
+        // No further epoch is acquired for the same process, even if it now reports no skipped commands.
+        (inspected(replica(50, 2, 500)), "refused"),
+        (Event::Done, "look"),
+        (inspected(replica(51, 2, 500)), "acquire"),
+    ]);
 }
 
 #[test]
@@ -135,7 +117,7 @@ fn h17_a_replica_incompatible_with_the_last_master_is_not_promoted() {
         };
         let mut last = record(1, 40, 0);
         last.as_mut().unwrap().server = "redis 7.0.15, 16 databases".into();
-        let events = vec![
+        core.play(&[
             (Event::Started, "look"),
             (other(500), "acquire"),
             (granted(2, last_writer(last, &[(1, 0), (2, 0)], 500)), "look"),
@@ -144,8 +126,7 @@ fn h17_a_replica_incompatible_with_the_last_master_is_not_promoted() {
             (Event::Done, "refused"),
             (Event::Done, "look"),
             (other(500), "refused"),
-        ];
-        run_table(&mut core, events);
+        ]);
     }
 }
 
@@ -154,15 +135,14 @@ fn h17_an_older_master_of_the_journals_history_is_not_even_fed() {
     let mut core = core();
     let mut stale = master(50, 1, None, 400);
     stale.server.version = (7, 0, 14);
-    let events = vec![
+    core.play(&[
         (Event::Started, "look"),
         (inspected(stale), "describe"),
         (
             described(last_writer(record(1, 40, 0), &[(1, 0), (2, 300)], 500)),
             "refused",
         ),
-    ];
-    run_table(&mut core, events);
+    ]);
 }
 
 /// Commands that were skipped before this takeover count too, because the server has been a replica since its start.
@@ -174,193 +154,154 @@ fn h17_commands_that_were_skipped_long_ago_count_too() {
         state.server.unexpected_error_replies = Some(40);
         state
     };
-    let events = vec![
+    core.play(&[
         (Event::Started, "look"),
         (inspected(skipped(500)), "acquire"),
-        (
-            granted(2, last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500)),
-            "look",
-        ),
+        (granted(2, served_by(40)), "look"),
         (inspected(skipped(500)), "prepare"),
         (Event::Done, "release 2"),
         (Event::Done, "refused"),
-    ];
-    run_table(&mut core, events);
+    ]);
 }
 
 #[test]
 fn h18_a_stalled_replica_releases_the_lease() {
     let mut core = core();
-    run_table(&mut core, about_to_be_fed());
-    let later = |s| Moment {
-        now: BootTime::new(Duration::from_secs(s)),
-        wall: WallTime::default(),
-    };
-    assert_eq!(
-        summarize(&core.step(inspected(replica(50, 2, 450)), later(10))),
-        "wait",
-        "it moves"
-    );
-    core.step(Event::Done, later(12));
-    assert_eq!(
-        summarize(&core.step(inspected(replica(50, 2, 450)), later(12))),
-        "wait"
-    );
-    core.step(Event::Done, later(13));
-    assert_eq!(
-        summarize(&core.step(inspected(replica(50, 2, 450)), later(13))),
-        "release 2"
-    );
+    core.play(&about_to_be_fed());
+    let inspect_at =
+        |core: &mut Takeover, s| summarize(&core.step(inspected(replica(50, 2, 450)), second(s)));
+    assert_eq!(inspect_at(&mut core, 10), "wait", "it moves");
+    core.step(Event::Done, second(12));
+    assert_eq!(inspect_at(&mut core, 12), "wait");
+    core.step(Event::Done, second(13));
+    assert_eq!(inspect_at(&mut core, 13), "release 2");
     assert!(!core.holds_epoch());
     // The cell leaves the lease to other cells until its server's offset advances.
-    let journal = || described(last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
-    run_table(
-        &mut core,
-        vec![
-            (Event::Done, "begin again"),
-            (Event::Done, "look"),
-            (inspected(replica(50, 2, 450)), "describe"),
-            (journal(), "refused"),
-            (Event::Done, "look"),
-            (inspected(replica(50, 2, 451)), "describe"),
-            (journal(), "acquire"),
-        ],
-    );
+    let journal = || described(served_by(40));
+    core.play(&[
+        (Event::Done, "begin again"),
+        (Event::Done, "look"),
+        (inspected(replica(50, 2, 450)), "describe"),
+        (journal(), "refused"),
+        (Event::Done, "look"),
+        (inspected(replica(50, 2, 451)), "describe"),
+        (journal(), "acquire"),
+    ]);
 }
 
 #[test]
 fn h26_a_cell_fed_from_another_journal_releases_the_lease() {
-    let journal = || described(last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500));
+    let journal = || described(served_by(40));
     // Another journal has other replids. The cluster from before a recovery has the same replids, but more bytes.
     for (replid, offset) in [(9, 100), (2, 600), (1, 1)] {
         let mut core = core();
-        run_table(&mut core, about_to_be_fed());
-        run_table(
-            &mut core,
-            vec![
-                (inspected(replica(50, replid, offset)), "release 2"),
-                (Event::Done, "begin again"),
-                (Event::Done, "look"),
-                (inspected(replica(50, replid, offset + 14)), "describe"),
-                (journal(), "refused"),
-                (Event::Done, "look"),
-                // The replay was corrected.
-                (inspected(replica(50, 2, 300)), "describe"),
-                (journal(), "acquire"),
-            ],
-        );
+        core.play(&about_to_be_fed());
+        core.play(&[
+            (inspected(replica(50, replid, offset)), "release 2"),
+            (Event::Done, "begin again"),
+            (Event::Done, "look"),
+            (inspected(replica(50, replid, offset + 14)), "describe"),
+            (journal(), "refused"),
+            (Event::Done, "look"),
+            // The replay was corrected.
+            (inspected(replica(50, 2, 300)), "describe"),
+            (journal(), "acquire"),
+        ]);
     }
+}
+
+/// Returns a grant whose last writer had a lease of 3 s, and a clock 500 ms ahead of the table's, which stands at 1,000,000 ms.
+fn granted_ahead(e: u64, last_writer: LastWriter) -> Event {
+    let Event::Granted(mut g) = granted(e, last_writer) else {
+        panic!()
+    };
+    (g.previous_wall, g.previous_lease) = (WallTime::from_ms(1_000_500), Duration::from_secs(3));
+    Event::Granted(g)
 }
 
 #[test]
 fn h10_a_new_cell_waits_for_the_previous_writers_clock() {
     let mut core = core();
-    run_table(&mut core, about_to_be_fed());
-    let grant = |e, wall_ms| {
-        let Event::Granted(mut g) = granted(e, last_writer(record(1, 40, 0), &[(1, 0), (2, 0)], 500)) else {
-            panic!()
-        };
-        (g.previous_wall, g.previous_lease) = (WallTime::from_ms(wall_ms), Duration::from_secs(3));
-        Event::Granted(g)
-    };
-    // The table's clock stands at 1,000,000 ms. The last writer's was 500 ms ahead, and its lease is 3 s.
+    core.play(&about_to_be_fed());
     let mut core = Takeover::new(REPLAY.to_owned());
     let fed = || inspected(replica(50, 2, 500));
-    run_table(
-        &mut core,
-        vec![
-            (Event::Started, "look"),
-            (fed(), "acquire"),
-            (grant(2, 1_000_500), "look"),
-            (fed(), "prepare"),
-            (Event::Done, "record session 2 at 500"),
-            (Event::Done, "promote 2 at 500"),
-            (
-                Event::Promoted(Box::new(master(50, 3, Some((2, 500)), 500))),
-                "capture 2 at 500 overlap 40",
-            ),
-            (Event::Captured(id(3)), "record lineage 3 from 500"),
-            (Event::Done, "wait"),
-            (Event::Done, "serve 2 under 3"),
-            // The same process does not wait again for its next epoch.
-            (ended(EndReason::ServerChanged("killed".into())), "begin again"),
-            (Event::Done, "look"),
-            (fed(), "acquire"),
-            (grant(3, 1_000_500), "look"),
-            (fed(), "record session 3 at 500"),
-            (Event::Done, "promote 2 at 500"),
-            (
-                Event::Promoted(Box::new(master(50, 4, Some((2, 500)), 500))),
-                "capture 2 at 500 overlap 40",
-            ),
-            (Event::Captured(id(4)), "record lineage 4 from 500"),
-            (Event::Done, "serve 3 under 4"),
-        ],
-    );
+    core.play(&[
+        (Event::Started, "look"),
+        (fed(), "acquire"),
+        (granted_ahead(2, served_by(40)), "look"),
+        (fed(), "prepare"),
+        (Event::Done, "record session 2 at 500"),
+        (Event::Done, "promote 2 at 500"),
+        (
+            promoted(master(50, 3, Some((2, 500)), 500)),
+            "capture 2 at 500 overlap 40",
+        ),
+        (Event::Captured(id(3)), "record lineage 3 from 500"),
+        (Event::Done, "wait"),
+        (Event::Done, "serve 2 under 3"),
+        // The same process does not wait again for its next epoch.
+        (ended(EndReason::ServerChanged("killed".into())), "begin again"),
+        (Event::Done, "look"),
+        (fed(), "acquire"),
+        (granted_ahead(3, served_by(40)), "look"),
+        (fed(), "record session 3 at 500"),
+        (Event::Done, "promote 2 at 500"),
+        (
+            promoted(master(50, 4, Some((2, 500)), 500)),
+            "capture 2 at 500 overlap 40",
+        ),
+        (Event::Captured(id(4)), "record lineage 4 from 500"),
+        (Event::Done, "serve 3 under 4"),
+    ]);
 }
 
 #[test]
 fn h10_an_unserved_epoch_does_not_skip_the_clock_wait() {
-    let grant = |e| {
-        let Event::Granted(mut g) = granted(e, last_writer(record(1, 40, 500), &[(1, 0), (2, 0)], 500))
-        else {
-            panic!()
-        };
-        (g.previous_wall, g.previous_lease) = (WallTime::from_ms(1_000_500), Duration::from_secs(3));
-        Event::Granted(g)
-    };
+    let journal = || last_writer(record(1, 40, 500), &[(1, 0), (2, 0)], 500);
     let fed = || inspected(replica(50, 2, 500));
-    run_table(
-        &mut Takeover::new(REPLAY.to_owned()),
-        vec![
-            (Event::Started, "look"),
-            (fed(), "acquire"),
-            (grant(2), "look"),
-            (fed(), "prepare"),
-            (Event::Done, "record session 2 at 500"),
-            (Event::Done, "promote 2 at 500"),
-            (Event::NotPromoted("its replay went".into()), "begin again"),
-            (Event::Done, "look"),
-            (fed(), "acquire"),
-            (grant(3), "look"),
-            (fed(), "record session 3 at 500"),
-            (Event::Done, "promote 2 at 500"),
-            (
-                Event::Promoted(Box::new(master(50, 3, Some((2, 500)), 500))),
-                "capture 2 at 500 overlap 40",
-            ),
-            (Event::Captured(id(3)), "record lineage 3 from 500"),
-            (Event::Done, "wait"),
-            (Event::Done, "serve 3 under 3"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (fed(), "acquire"),
+        (granted_ahead(2, journal()), "look"),
+        (fed(), "prepare"),
+        (Event::Done, "record session 2 at 500"),
+        (Event::Done, "promote 2 at 500"),
+        (Event::NotPromoted("its replay went".into()), "begin again"),
+        (Event::Done, "look"),
+        (fed(), "acquire"),
+        (granted_ahead(3, journal()), "look"),
+        (fed(), "record session 3 at 500"),
+        (Event::Done, "promote 2 at 500"),
+        (
+            promoted(master(50, 3, Some((2, 500)), 500)),
+            "capture 2 at 500 overlap 40",
+        ),
+        (Event::Captured(id(3)), "record lineage 3 from 500"),
+        (Event::Done, "wait"),
+        (Event::Done, "serve 3 under 3"),
+    ]);
     // The cell also waits when it resumes a master that was promoted but never served. Another cell may have been the last to serve.
-    run_table(
-        &mut Takeover::new(REPLAY.to_owned()),
-        vec![
-            (Event::Started, "look"),
-            (inspected(master(40, 3, Some((2, 500)), 514)), "describe"),
-            (
-                described(last_writer(record(1, 40, 500), &[(1, 0), (2, 0)], 500)),
-                "acquire",
-            ),
-            (grant(2), "look"),
-            (
-                inspected(master(40, 3, Some((2, 500)), 514)),
-                "capture 2 at 500 overlap 26",
-            ),
-            (Event::Captured(id(3)), "record session 2 at 500"),
-            (Event::Done, "record lineage 3 from 500"),
-            (Event::Done, "wait"),
-            (Event::Done, "serve 2 under 3"),
-        ],
-    );
+    core().play(&[
+        (Event::Started, "look"),
+        (inspected(master(40, 3, Some((2, 500)), 514)), "describe"),
+        (described(journal()), "acquire"),
+        (granted_ahead(2, journal()), "look"),
+        (
+            inspected(master(40, 3, Some((2, 500)), 514)),
+            "capture 2 at 500 overlap 26",
+        ),
+        (Event::Captured(id(3)), "record session 2 at 500"),
+        (Event::Done, "record lineage 3 from 500"),
+        (Event::Done, "wait"),
+        (Event::Done, "serve 2 under 3"),
+    ]);
 }
 
 /// Removes each rule in turn, and checks that a table fails.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn catches_the_planted_bugs_of_the_takeover() {
+    let first = "the_first_start_of_an_empty_cluster_takes_every_step";
     for (test, bug) in [
         (
             "hazards::h16_a_replica_without_all_data_is_not_promoted",
@@ -374,18 +315,9 @@ fn catches_the_planted_bugs_of_the_takeover() {
             "resuming_is_decided_by_the_grants_own_record",
             "resume_stale_record",
         ),
-        (
-            "the_first_start_of_an_empty_cluster_takes_every_step",
-            "serve_before_lineage",
-        ),
-        (
-            "the_first_start_of_an_empty_cluster_takes_every_step",
-            "record_after_noone",
-        ),
-        (
-            "the_first_start_of_an_empty_cluster_takes_every_step",
-            "h13_no_backlog",
-        ),
+        (first, "serve_before_lineage"),
+        (first, "record_after_noone"),
+        (first, "h13_no_backlog"),
     ] {
         redoubt_env::planted::assert_catches(&format!("takeover::core::tests::{test}"), bug);
     }
@@ -402,69 +334,57 @@ fn h22_an_unserved_adopted_server_is_never_fed_or_replaced() {
         replica
     };
     let mut core = core();
-    run_table(
-        &mut core,
-        vec![
-            (Event::Started, "look"),
-            (server(), "describe"),
-            (described(adopted()), "acquire"),
-            (
-                Event::LeaseHeld(Duration::from_secs(1), "adopting".into()),
-                "wait",
-            ),
-            (Event::Done, "look"),
-            (server(), "describe"),
-            (described(adopted()), "acquire"),
-            (granted(2, adopted()), "look"),
-            (server(), "capture 1 at 500 overlap 20"),
-            (Event::CaptureRefused("+FULLRESYNC".into()), "begin again"),
-            (Event::Done, "look"),
-            (server(), "describe"),
-            (described(adopted()), "refused"),
-            (Event::Done, "look"),
-            (server(), "describe"),
-            (described(adopted()), "acquire"),
-            (
-                Event::LeaseHeld(Duration::from_secs(1), "adopting".into()),
-                "wait",
-            ),
-            (Event::Done, "look"),
-            // The server was restarted, and has its old replid as the second one.
-            (inspected(master(51, 9, Some((1, 530)), 530)), "describe"),
-            (described(adopted()), "refused"),
-            (Event::Done, "look"),
-            // A replica that has been fed all of the journal.
-            (inspected(replica(60, 1, 500)), "acquire"),
-            (granted(3, adopted()), "look"),
-            (inspected(replica(60, 1, 500)), "release 3"),
-            (Event::Done, "refused"),
-            (Event::Done, "look"),
-            // The server is further ahead of the journal than the amount that a failover may lose.
-            (inspected(master(50, 1, None, 500 + (1 << 26))), "describe"),
-            (described(adopted()), "refused"),
-            (Event::Done, "look"),
-            (inspected(replica_of_adopted()), "describe"),
-            (described(adopted()), "refused"),
-        ],
-    );
-    run_table(
-        &mut super::core(),
-        vec![
-            (Event::Started, "look"),
-            (server(), "describe"),
-            (described(adopted()), "acquire"),
-            (granted(4, adopted()), "look"),
-            (server(), "capture 1 at 500 overlap 20"),
-            (Event::Captured(id(1)), "record session 4 at 500"),
-            // The server may have cut the link meanwhile.
-            (Event::Failed("no quorum".into()), "begin again"),
-            (Event::Done, "look"),
-            (server(), "describe"),
-            (described(adopted()), "acquire"),
-            (granted(5, adopted()), "look"),
-            (server(), "capture 1 at 500 overlap 20"),
-            (Event::Captured(id(1)), "record session 5 at 500"),
-            (Event::Done, "serve 5 under 1"),
-        ],
-    );
+    core.play(&[
+        (Event::Started, "look"),
+        (server(), "describe"),
+        (described(adopted()), "acquire"),
+        (lease_held(1000, "adopting"), "wait"),
+        (Event::Done, "look"),
+        (server(), "describe"),
+        (described(adopted()), "acquire"),
+        (granted(2, adopted()), "look"),
+        (server(), "capture 1 at 500 overlap 20"),
+        (Event::CaptureRefused("+FULLRESYNC".into()), "begin again"),
+        (Event::Done, "look"),
+        (server(), "describe"),
+        (described(adopted()), "refused"),
+        (Event::Done, "look"),
+        (server(), "describe"),
+        (described(adopted()), "acquire"),
+        (lease_held(1000, "adopting"), "wait"),
+        (Event::Done, "look"),
+        // The server was restarted, and has its old replid as the second one.
+        (inspected(master(51, 9, Some((1, 530)), 530)), "describe"),
+        (described(adopted()), "refused"),
+        (Event::Done, "look"),
+        // A replica that has been fed all of the journal.
+        (inspected(replica(60, 1, 500)), "acquire"),
+        (granted(3, adopted()), "look"),
+        (inspected(replica(60, 1, 500)), "release 3"),
+        (Event::Done, "refused"),
+        (Event::Done, "look"),
+        // The server is further ahead of the journal than the amount that a failover may lose.
+        (inspected(master(50, 1, None, 500 + (1 << 26))), "describe"),
+        (described(adopted()), "refused"),
+        (Event::Done, "look"),
+        (inspected(replica_of_adopted()), "describe"),
+        (described(adopted()), "refused"),
+    ]);
+    super::core().play(&[
+        (Event::Started, "look"),
+        (server(), "describe"),
+        (described(adopted()), "acquire"),
+        (granted(4, adopted()), "look"),
+        (server(), "capture 1 at 500 overlap 20"),
+        (Event::Captured(id(1)), "record session 4 at 500"),
+        // The server may have cut the link meanwhile.
+        (Event::Failed("no quorum".into()), "begin again"),
+        (Event::Done, "look"),
+        (server(), "describe"),
+        (described(adopted()), "acquire"),
+        (granted(5, adopted()), "look"),
+        (server(), "capture 1 at 500 overlap 20"),
+        (Event::Captured(id(1)), "record session 5 at 500"),
+        (Event::Done, "serve 5 under 1"),
+    ]);
 }

@@ -1,8 +1,9 @@
 //! Manages bases. A base is an RDB file of the whole dataset at one offset, and replaces the journal before that offset.
 //!
-//! Each node receives a base's RDB outside the log. The module `directory` stores the file, and `store` is the interface for the rest of the
-//! node. A log entry ([`crate::admission::NewBase`]) then makes the base the journal's current base. The leader chooses the replay that makes
-//! the next base (`schedule`). `crate::raft` decides how much of the log to trim.
+//! The leader chooses the replay that makes the next base (`schedule`). Each node receives the RDB outside the log: `directory` stores the
+//! file beside its `checksums`, and `store` is the interface for the rest of the node. `commit` checks the base against the log, and makes
+//! it the journal's base with a log entry ([`crate::admission::NewBase`]). A node that lacks the base downloads it (`fetch`). `retention`
+//! decides how much history to keep, and `trim` removes the rest.
 //!
 //! A node either has a complete base with matching checksums, or does not have that base at all. This holds even after a crash at any step.
 

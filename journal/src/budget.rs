@@ -1,7 +1,7 @@
-//! One memory budget for all readers of a node.
+//! Keeps all readers of a node within one memory budget.
 //!
-//! Each connection has an [`Account`]. A [`BufferCharge`] charges the account for buffered bytes: records that were read ahead, a response that is
-//! not sent yet, or a request that is not complete yet. A [`CallCharge`] charges the account for the state of an open gRPC call.
+//! Each connection has an [`Account`]. A [`BufferCharge`] charges the account for buffered bytes: records that were read ahead, a response
+//! that is not sent yet, or a request that is not complete yet. A [`CallCharge`] charges the account for the state of an open gRPC call.
 //!
 //! No reader waits for memory, so a stalled reader cannot delay another reader. The budget reacts in three steps instead:
 //!

@@ -1,6 +1,7 @@
-//! The fuzz target for the decoders of commands and checkpoints (`tests/fuzz/`).
+//! Defines the fuzz target for the decoders of commands and checkpoints (`tests/fuzz/`).
 //!
-//! It shares the name `values` and its corpus with a target of the storage, which makes the seeds. Decoders ignore checksums during fuzzing.
+//! It shares the name `values` and its corpus with a target of the storage, which makes the seeds. Decoders ignore checksums during
+//! fuzzing.
 
 use crate::admission::Command;
 use crate::raft::fuzz_checkpoint;

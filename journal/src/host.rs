@@ -1,9 +1,9 @@
-//! Hosts the journals of one process.
+//! This module hosts the journals of one process. The [`catalog`] lists them.
 //!
-//! Each journal has a [`CopyHandle`], which requests look up, and a task that opens, repairs and closes this node's copy of it (`lifecycle.rs`).
-//! `copies.rs` starts and ends those tasks according to the catalog, and `heartbeats.rs` sends the heartbeats of their Raft groups. The leader
-//! of the journal `default` also gives new journals their first voters, and keeps the voters of all journals the same (`poll_copies.rs`,
-//! `sync_members.rs`).
+//! Each journal has a [`CopyHandle`], which requests look up, and a task that opens, repairs and closes this node's copy (`lifecycle`).
+//! `copies` starts and ends those tasks according to the catalog, and `heartbeats` sends the heartbeats of their Raft groups. The leader of
+//! the journal `default` also gives new journals their first voters (`poll_copies`), and keeps the voters of all journals the same
+//! (`sync_members`).
 //!
 //! An existing named journal serves without `default`. Only creation, deletion, quotas and membership changes need `default`.
 
@@ -49,11 +49,11 @@ pub(super) struct Host {
     pub(super) audit: AuditLog,
     peers: Peers,
     opening: Semaphore,
-    named: Mutex<NamedSlots>,
+    named: Mutex<NamedCopies>,
 }
 
 #[derive(Default)]
-struct NamedSlots {
+struct NamedCopies {
     by_number: BTreeMap<u64, Arc<CopyHandle>>,
     by_name: BTreeMap<String, u64>,
     by_cluster: BTreeMap<String, u64>,
@@ -79,53 +79,54 @@ impl Host {
 
     /// The named journals, in order of creation.
     pub(super) fn named(&self) -> Vec<Arc<CopyHandle>> {
-        self.slots().by_number.values().cloned().collect()
+        self.handles().by_number.values().cloned().collect()
     }
 
     /// The named journal with this number.
-    pub(super) fn slot_by_number(&self, number: u64) -> Option<Arc<CopyHandle>> {
-        self.slots().by_number.get(&number).cloned()
+    pub(super) fn copy_by_number(&self, number: u64) -> Option<Arc<CopyHandle>> {
+        self.handles().by_number.get(&number).cloned()
     }
 
-    /// Returns the slot that serves requests for `name`. An unknown name goes to `default`, which refuses the request.
-    pub(super) fn slot_by_name(&self, name: &str) -> Arc<CopyHandle> {
-        let number = self.slots().by_name.get(name).copied();
-        self.slot_or_default(number)
+    /// Returns the handle that serves requests for `name`. An unknown name goes to `default`, which refuses the request.
+    pub(super) fn copy_by_name(&self, name: &str) -> Arc<CopyHandle> {
+        let number = self.handles().by_name.get(name).copied();
+        self.copy_or_default(number)
     }
 
-    /// Like `slot_by_name`, for a peer's request, which names a cluster id.
-    pub(super) fn slot_by_cluster(&self, cluster: &str) -> Arc<CopyHandle> {
-        let number = self.slots().by_cluster.get(cluster).copied();
-        self.slot_or_default(number)
+    /// Like `copy_by_name`, for a peer's request, which names a cluster id.
+    pub(super) fn copy_by_cluster(&self, cluster: &str) -> Arc<CopyHandle> {
+        let number = self.handles().by_cluster.get(cluster).copied();
+        self.copy_or_default(number)
     }
 
-    fn slot_or_default(&self, number: Option<u64>) -> Arc<CopyHandle> {
-        number
-            .and_then(|number| self.slot_by_number(number))
-            .unwrap_or_else(|| self.default.clone())
+    fn copy_or_default(&self, number: Option<u64>) -> Arc<CopyHandle> {
+        let named = number.and_then(|number| self.copy_by_number(number));
+        named.unwrap_or_else(|| self.default.clone())
     }
 
-    fn add(&self, slot: &Arc<CopyHandle>) {
-        let mut slots = self.slots();
-        slots.by_number.insert(slot.number, slot.clone());
+    fn add(&self, handle: &Arc<CopyHandle>) {
+        let mut handles = self.handles();
+        handles.by_number.insert(handle.number, handle.clone());
         // If two journals have the same name, the one with the lower number was deleted.
-        let newest = slots.by_name.entry(slot.name.to_string()).or_default();
-        *newest = slot.number.max(*newest);
+        let newest = handles.by_name.entry(handle.name.to_string()).or_default();
+        *newest = handle.number.max(*newest);
     }
 
-    /// Routes peers' requests for `cluster` to `slot`.
-    fn route(&self, cluster: ClusterId, slot: &CopyHandle) {
-        self.slots().by_cluster.insert(cluster.to_string(), slot.number);
+    /// Routes peers' requests for `cluster` to `handle`.
+    fn route(&self, cluster: ClusterId, handle: &CopyHandle) {
+        self.handles()
+            .by_cluster
+            .insert(cluster.to_string(), handle.number);
     }
 
     fn remove(&self, number: u64) {
-        let mut slots = self.slots();
-        slots.by_number.remove(&number);
-        slots.by_name.retain(|_, slot_number| *slot_number != number);
-        slots.by_cluster.retain(|_, slot_number| *slot_number != number);
+        let mut handles = self.handles();
+        handles.by_number.remove(&number);
+        handles.by_name.retain(|_, other| *other != number);
+        handles.by_cluster.retain(|_, other| *other != number);
     }
 
-    fn slots(&self) -> MutexGuard<'_, NamedSlots> {
+    fn handles(&self) -> MutexGuard<'_, NamedCopies> {
         self.named.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

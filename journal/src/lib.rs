@@ -1,27 +1,42 @@
-//! One node of the journal.
+//! This crate is one node of the journal. A node is a process, and holds one copy of each journal.
 //!
-//! An append arrives at [`server`]. [`raft`] replicates it, and [`storage`] stores it on a majority of the disks. [`admission`] admits it in
-//! log order, and [`tail`] streams it to readers.
+//! The modules are listed in the order of the data's path.
 
-pub mod admission;
-pub mod base;
-mod budget;
-#[cfg(any(test, fuzzing))]
-pub mod fuzz;
+// An append arrives at the port, and is routed to its journal's copy.
+pub mod server;
+
 pub mod host;
+
+// Raft replicates it, and the storage writes it to a majority of the disks.
 pub mod raft;
+
+pub use redoubt_journal_storage::{self as storage, workers};
+
+// It joins the journal in log order.
+pub mod admission;
+
+// Readers follow the journal, within a memory budget.
+mod budget;
+pub mod tail;
+
+// A base replaces the oldest part of the log, which frees disk space.
+pub mod base;
+pub mod space;
+
+// Damage is found, and repaired from peers. If a majority is lost, a surviving directory starts a new cluster.
+pub mod verify;
+
 pub mod recover;
 pub mod repair;
-pub mod server;
-pub mod space;
-pub mod tail;
-pub mod verify;
+
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 
 mod compat;
 pub use compat::*;
 
-pub use redoubt_journal_storage as storage;
-pub use redoubt_journal_storage::workers;
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
+type ResponseStream<T> = futures_util::stream::BoxStream<'static, Result<T, tonic::Status>>;
 
 /// Whether decoders accept any checksum. Only a fuzz target does so, to reach the code behind the checksum.
 #[cfg(not(test))]

@@ -1,4 +1,4 @@
-//! `redoubt-journal`: one node of the journal.
+//! The program `redoubt-journal` runs one node of the journal.
 
 use clap::{Parser, value_parser};
 use redoubt_archive::Archive;

@@ -1,4 +1,6 @@
-//! Runs consensus. It connects openraft to the editlogs below and to the journal's state machine above.
+//! This module runs consensus for one copy of a journal ([`JournalCopy`], in `copy`). `log_store` connects openraft to the editlogs, and
+//! `state_machine` connects it to admission. `transport/` carries requests between nodes, `election/` sends heartbeats and chooses the
+//! leader, and `members/` changes the membership and tracks addresses.
 //!
 //! openraft decides the log, [`crate::admission`] decides admission, and [`crate::storage`] owns the disk. This module guarantees that a
 //! proposal is applied on this node before its result is returned. It also reports a position as confirmed only after a quorum has

@@ -17,7 +17,7 @@
 //!
 //! - The node id, which every editlog names. The node votes only in the new cluster, so its votes in the old cluster don't matter.
 //! - The whole log. This includes entries that are not known to be committed, because they may have been committed. The log's first entry
-//!   and its checkpoints still name the original cluster ([`super::raft::checkpoint::began_as`]).
+//!   and its checkpoints still name the original cluster ([`super::raft::checkpoint::original_cluster_id`]).
 //!
 //! **The new term is far above the old terms** ([`TERM_GAP`]). The lost nodes may have reached terms that this node never saw. If one of
 //! their records shared a term and index with a record of the new cluster, a checkpoint of one log would be accepted for the other.
@@ -255,10 +255,7 @@ impl Survivor {
 }
 
 fn single_node_membership(name: &str, id: u64, address: &str) -> io::Result<Membership> {
-    let peer = Peer {
-        name: name.to_owned(),
-        address: address.to_owned(),
-    };
+    let peer = Peer::new(name, address);
     Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)])).map_err(io::Error::other)
 }
 

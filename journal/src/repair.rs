@@ -38,7 +38,7 @@ use super::raft::open::CopyConfig;
 use super::raft::transport::connections::Peers;
 use super::raft::transport::envelope::{describe_status, envelope};
 use super::raft::types::{
-    Membership, entry_from_disk, entry_from_wire, entry_to_disk, entry_to_wire, log_id_from_disk,
+    Membership, Peer, entry_from_disk, entry_from_wire, entry_to_disk, entry_to_wire, log_id_from_disk,
     log_id_to_wire,
 };
 use crate::storage::{
@@ -65,15 +65,8 @@ const DISCOVER_EVERY_ATTEMPTS: u32 = 10;
 /// The number of log entries that are searched at once for a membership.
 const SEARCH_BATCH_ENTRIES: u64 = 4096;
 
-/// Another node's name and address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct KnownPeer {
-    name: String,
-    address: String,
-}
-
 /// The other nodes that this node can ask, by id.
-type KnownPeers = BTreeMap<u64, KnownPeer>;
+type KnownPeers = BTreeMap<u64, Peer>;
 
 /// Returns the last readable membership at or after log index `after`.
 fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
@@ -103,11 +96,7 @@ fn last_membership(salvage: &Salvage, after: u64) -> Option<Membership> {
 
 /// Returns all other nodes that this node's disk lists as current or former members.
 fn peers_on_disk(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMembershipSeed) -> KnownPeers {
-    let initial_members = seed.members.iter().map(|m| {
-        let (name, address) = (m.name.clone(), m.address.clone());
-        (m.node.get(), KnownPeer { name, address })
-    });
-    let mut others: KnownPeers = initial_members.collect();
+    let mut others: KnownPeers = seed.members.iter().map(|m| (m.node.get(), Peer::of(m))).collect();
     let last_checkpoint = Checkpoint::last_in(metadata);
     let beginning = salvage.beginning().and_then(Checkpoint::decode);
     let newest = last_checkpoint
@@ -117,10 +106,7 @@ fn peers_on_disk(salvage: &Salvage, metadata: &dyn Metadata, seed: &ClusterMembe
     let after = newest.as_ref().map_or(0, |c| c.applied.index + 1);
     let checkpointed = newest.map(|c| c.membership.membership().clone());
     for membership in checkpointed.into_iter().chain(last_membership(salvage, after)) {
-        others.extend(membership.nodes().map(|(id, peer)| {
-            let (name, address) = (peer.name.clone(), peer.address.clone());
-            (*id, KnownPeer { name, address })
-        }));
+        others.extend(membership.nodes().map(|(id, peer)| (*id, peer.clone())));
     }
     others.remove(&salvage.identity().node.get());
     others
@@ -194,14 +180,8 @@ impl Repair {
 
     /// Asks all known nodes for the current members and their addresses.
     async fn discover_members(&self) {
-        let known = self
-            .others()
-            .into_iter()
-            .map(|(id, other)| (Some(id), other.address));
-        let configured = self
-            .configured_peers
-            .iter()
-            .map(|address| (None, address.clone()));
+        let known = self.others().into_iter().map(|(id, p)| (Some(id), p.address));
+        let configured = self.configured_peers.iter().map(|at| (None, at.clone()));
         let called = known.chain(configured).map(|(id, address)| async move {
             let met = self.caller.call(&self.peers, id, &address, true).await;
             met.ok().map(|met| (address, met))
@@ -211,15 +191,10 @@ impl Repair {
         let mut others = lock(&self.others);
         for (address, met) in responses {
             let name = met.from.name;
-            others.insert(met.from.node_id, KnownPeer { name, address });
+            others.insert(met.from.node_id, Peer { name, address });
             // For members that did not respond, take the address that another node knows.
-            for m in met
-                .members
-                .into_iter()
-                .filter(|m| !responding.contains(&m.node_id))
-            {
-                let (name, address) = (m.name, m.address);
-                others.insert(m.node_id, KnownPeer { name, address });
+            for m in met.members.iter().filter(|m| !responding.contains(&m.node_id)) {
+                others.insert(m.node_id, Peer::new(&m.name, &m.address));
             }
         }
         others.remove(&self.caller.me.get());
@@ -282,11 +257,11 @@ impl Repair {
             0
         };
         let mut why = Vec::new();
-        let mut gap_fetch = GapFetch::new(*gap, committed);
+        let mut fetch = GapFetch::new(*gap, committed);
         for (id, peer) in others {
-            gap_fetch.reset_for_next_peer(gap);
-            match self.fetch(id, &peer, &mut gap_fetch).await {
-                Ok(()) => return Ok((gap_fetch.gap, gap_fetch.records, peer.name)),
+            fetch.reset_for_next_peer(gap);
+            match self.fetch(id, &peer, &mut fetch).await {
+                Ok(()) => return Ok((fetch.gap, fetch.records, peer.name)),
                 Err(e) => why.push(format!("{} ({}): {e}", peer.name, peer.address)),
             }
         }
@@ -318,12 +293,12 @@ impl Repair {
     }
 
     /// Fetches all records that are still wanted from one peer.
-    async fn fetch(&self, id: u64, peer: &KnownPeer, gap_fetch: &mut GapFetch) -> Result<(), String> {
+    async fn fetch(&self, id: u64, peer: &Peer, fetch: &mut GapFetch) -> Result<(), String> {
         loop {
             let request = v1::RaftFetchRequest {
                 envelope: self.envelope(id),
-                first: gap_fetch.next_index(),
-                end: gap_fetch.end(),
+                first: fetch.next_index(),
+                end: fetch.end(),
             };
             let mut client = self.peers.shared_client(&peer.address);
             let response = self
@@ -333,7 +308,7 @@ impl Repair {
             let response = response.map_err(|e| e.to_string())?;
             let response = response.map_err(|status| describe_status(&status))?.into_inner();
             let id_at = |index| lock(&self.salvage).log_id_at(index);
-            if gap_fetch.accept_response(response, id_at)? == FetchProgress::Complete {
+            if fetch.accept_response(response, id_at)? == FetchProgress::Complete {
                 return Ok(());
             }
         }

@@ -1,4 +1,8 @@
-//! The gRPC server of a node. It converts requests to the crate's types, and results to responses.
+//! This module runs a node and serves its gRPC port.
+//!
+//! `port` accepts a connection, `authorize` checks each request, and `route/` passes it to its journal's copy in [`crate::host`]. The
+//! services of that copy (`journal`, `appends`, `lease`, `base` and `cluster`) convert requests to the crate's types, and results to
+//! responses. `audit` records the requests of admins. `metrics` and `readiness` serve the metrics port.
 
 mod appends;
 pub(crate) mod audit;
@@ -87,10 +91,8 @@ async fn run_until(
     named: Options,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), NodeError> {
-    let env = config
-        .tls
-        .reloadable_towards_nodes(&env, &config.ports.reloads)
-        .map_err(NodeError::Tls)?;
+    let env = config.tls.reloadable_towards_nodes(&env, &config.ports.reloads);
+    let env = env.map_err(NodeError::Tls)?;
     if is_open_to_all(&config) {
         tracing::warn!(
             address = config.address,
@@ -103,8 +105,8 @@ async fn run_until(
         Some(place) => Some(serve_metrics(&host, place.clone()).await?),
     };
     env.notify_service_manager(ServiceState::Doing("opens its log"));
-    let mut roster = CopyTasks::new(host.clone());
-    let copy = CopyConfig {
+    let mut copies = CopyTasks::new(host.clone());
+    let copy_config = CopyConfig {
         env,
         config,
         named: None,
@@ -115,24 +117,24 @@ async fn run_until(
         host.env.notify_service_manager(ServiceState::Stopping);
         heartbeats::hand_over_all(&host).await;
     };
-    let mut default = pin!(maybe_done(lifecycle::run(&host, &host.default, copy)));
+    let mut default = pin!(maybe_done(lifecycle::run(&host, &host.default, copy_config)));
     let served = tokio::select! {
         biased; // an ordered stop is not a failure
         () = stop => Ok(()),
         () = &mut default => Ok(()),
-        served = serve(&host, &mut roster) => served,
+        served = serve(&host, &mut copies) => served,
     };
     host.default.stop();
-    tokio::join!(&mut default, roster.stop());
+    tokio::join!(&mut default, copies.stop());
     default.take_output().unwrap_or(Ok(())).and(served)
 }
 
 /// Runs all tasks of the process except the copy of `default`.
-async fn serve(host: &Arc<Host>, roster: &mut CopyTasks) -> Result<(), NodeError> {
+async fn serve(host: &Arc<Host>, copies: &mut CopyTasks) -> Result<(), NodeError> {
     let mut states = host.default.state.subscribe();
     // After the first attempt to open `default`, the directory is known to belong to this node, and no other process holds it.
     host.default.wait_for_first_open().await;
-    roster.find_copies();
+    copies.find_copies();
     if host.named().is_empty() {
         // Don't listen yet. Peers would wait on a connection that is not served, instead of trying another node.
         while matches!(
@@ -148,8 +150,8 @@ async fn serve(host: &Arc<Host>, roster: &mut CopyTasks) -> Result<(), NodeError
     let reporting = async {
         // A rolling restart stops the next node once this node reports that it is ready. So wait for the named journals first.
         let opened = async {
-            for slot in host.named() {
-                slot.wait_for_first_open().await;
+            for handle in host.named() {
+                handle.wait_for_first_open().await;
             }
         };
         let _in_time = host.env.timeout(OPEN_TIMEOUT, opened).await;
@@ -159,17 +161,15 @@ async fn serve(host: &Arc<Host>, roster: &mut CopyTasks) -> Result<(), NodeError
             drop(states.changed().await);
         }
     };
-    let (heartbeat_host, members_host) = (host.clone(), host.clone());
-    let _heartbeats = host
-        .env
-        .spawn(async move { heartbeats::run(&heartbeat_host).await });
-    let _members = host.env.spawn(async move {
-        tokio::join!(poll_copies::run(&members_host), sync_members::run(&members_host))
-    });
+    let (env, own_host) = (&host.env, host.clone());
+    let _heartbeats = env.spawn(async move { heartbeats::run(&own_host).await });
+    let own_host = host.clone();
+    let members = async move { tokio::join!(poll_copies::run(&own_host), sync_members::run(&own_host)) };
+    let _members = env.spawn(members);
     let never: Infallible = tokio::select! {
         biased; // only one of them ends
         never = reporting => never,
-        never = roster.follow_catalog() => never,
+        never = copies.follow_catalog() => never,
         served = port::serve(host, listener) => return served.map_err(|e| NodeError::Server(e.to_string())),
     };
     match never {}
@@ -179,8 +179,8 @@ async fn serve(host: &Arc<Host>, roster: &mut CopyTasks) -> Result<(), NodeError
 fn report_state(host: &Host) {
     let NodeConfig { name, address, .. } = &host.config;
     let status_text = match &*host.default.state.borrow() {
-        CopyState::Open(copy) => {
-            let id = copy.node.identity().node;
+        CopyState::Open(open) => {
+            let id = open.copy.identity().node;
             tracing::info!(name, %id, address, "listening");
             host.env.notify_service_manager(ServiceState::Ready);
             &format!("listens at {address}")

@@ -88,7 +88,7 @@ impl TailError {
 
 /// One reader's position.
 pub struct Cursor {
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     /// The position of the next read.
     seek: Seek,
     at: Offset,
@@ -110,26 +110,26 @@ impl Cursor {
     /// When `from` is before the log's beginning or beyond the tail, or a needed confirmation fails. A restarted node may be behind, so it
     /// reports an offset as beyond the tail only after a quorum has confirmed that tail (H8).
     pub async fn open(
-        node: Arc<JournalCopy>,
+        copy: Arc<JournalCopy>,
         from: Offset,
         follow: bool,
     ) -> Result<(Self, Lineage, Offset), TailError> {
-        let mut tail = node.state().admission.position().tail;
+        let mut tail = copy.state().admission.position().tail;
         if from > tail || !follow {
-            node.confirm().await?;
-            tail = node.state().admission.position().tail;
+            copy.confirm().await?;
+            tail = copy.state().admission.position().tail;
         }
         if from > tail {
             return Err(TailError::BeyondEnd { from, tail });
         }
-        let beginning = node.state().beginning();
+        let beginning = copy.state().beginning();
         if from < beginning {
             return Err(TailError::BeforeBeginning { from, beginning });
         }
-        let lineage = node.state().admission.lineage().cloned();
+        let lineage = copy.state().admission.lineage().cloned();
         let lineage = lineage.ok_or(ProposeError::NotBootstrapped)?;
         let cursor = Cursor {
-            node,
+            copy,
             seek: Seek::Offset(from),
             at: from,
             lineage_steps_sent: lineage.len(),
@@ -155,7 +155,7 @@ impl Cursor {
     /// # Errors
     /// When a record can't be read or was trimmed, the readers' budget is used up, or the node ends.
     pub async fn next(&mut self) -> Result<TailEvent, TailError> {
-        let mut progress = self.node.progress();
+        let mut progress = self.copy.progress();
         loop {
             progress.mark_unchanged();
             if let Some(step) = self.next_lineage_step() {
@@ -175,26 +175,17 @@ impl Cursor {
             if self.fill().await? {
                 continue;
             }
-            let (tail, chain) = {
-                let state = self.node.state();
-                (
-                    state.admission.position().tail,
-                    state.admission.position().tail_chain,
-                )
-            };
-            let now = self.node.env().now();
+            let position = self.copy.state().admission.position();
+            let (tail, chain) = (position.tail, position.tail_chain);
+            let now = self.copy.env().now();
             if self.at >= tail && self.last_mark.is_none_or(|(at, due)| at != tail || now >= due) {
                 self.last_mark = Some((tail, now.plus(TAIL_MARK_EVERY)));
                 return Ok(TailEvent::Mark(tail, chain));
             }
             // A lease renewal also wakes this loop without moving the tail, so keep the next mark's original deadline.
             let wait = self.last_mark.map_or(TAIL_MARK_EVERY, |(_, due)| due.since(now));
-            let env = self.node.env().clone();
-            if env
-                .timeout(wait, progress.changed())
-                .await
-                .is_ok_and(|alive| alive.is_err())
-            {
+            let changed = self.copy.env().timeout(wait, progress.changed()).await;
+            if changed.is_ok_and(|alive| alive.is_err()) {
                 return Err(ProposeError::NotReady("the node ends".into()).into());
             }
         }
@@ -202,7 +193,7 @@ impl Cursor {
 
     /// Returns the next unsent lineage step, if all entries before it have been sent.
     fn next_lineage_step(&mut self) -> Option<LineageStep> {
-        let state = self.node.state();
+        let state = self.copy.state();
         let step = *state.admission.lineage()?.steps().nth(self.lineage_steps_sent)?;
         let next = self
             .ready
@@ -219,14 +210,14 @@ impl Cursor {
     async fn fill(&mut self) -> Result<bool, TailError> {
         // The reader may have waited at the start of an empty journal. If `redoubt adopt` has filled the journal since, it now begins at a
         // later offset.
-        let (beginning, _) = self.node.state().admission.begins();
+        let (beginning, _) = self.copy.state().admission.begins();
         if self.at < beginning {
             let from = self.at;
             return Err(TailError::BeforeBeginning { from, beginning });
         }
         let read = self.read_next_entries().await;
         // A reader may be so slow that the log is trimmed past it.
-        let beginning = self.node.state().beginning();
+        let beginning = self.copy.state().beginning();
         match read {
             Err(TailError::Damaged {
                 source: ReadError::NotFound { .. },
@@ -240,36 +231,21 @@ impl Cursor {
     }
 
     async fn read_next_entries(&mut self) -> Result<bool, TailError> {
-        let is_tight = self
-            .account
-            .as_ref()
-            .is_some_and(|account| account.is_half_used());
+        let is_tight = self.account.as_deref().is_some_and(Account::is_half_used);
         let divisor = if is_tight { TIGHT_DIVISOR } else { 1 };
-        let index_entries = self.node.index(self.seek, READ_ENTRIES / divisor).await;
+        let index_entries = self.copy.index(self.seek, READ_ENTRIES / divisor).await;
         let index_entries = index_entries.map_err(|source| TailError::Damaged { at: self.at, source })?;
         let (Some(first), Some(last)) = (index_entries.first(), index_entries.last()) else {
             return Ok(false);
         };
-        let bytes_to_tail = self
-            .node
-            .state()
-            .admission
-            .position()
-            .tail
-            .get()
-            .saturating_sub(first.start.get());
+        let tail = self.copy.state().admission.position().tail;
+        let bytes_to_tail = tail.get().saturating_sub(first.start.get());
         let bytes_max = READ_BYTES / divisor;
         let expected = bytes_to_tail.min(bytes_max as u64) as usize;
-        let reservation = self
-            .account
-            .as_ref()
-            .map(|account| account.reserve(expected))
-            .transpose();
+        let reservation = self.account.as_ref().map(|a| a.reserve(expected)).transpose();
         let reservation = reservation.map_err(|e| ProposeError::NotReady(e.to_string()))?;
-        let records = self
-            .node
-            .records(first.log_index, last.log_index + 1, bytes_max as u64)
-            .await;
+        let (start, end) = (first.log_index, last.log_index + 1);
+        let records = self.copy.records(start, end, bytes_max as u64).await;
         drop(reservation);
         let records = records.map_err(|source| TailError::Damaged {
             at: first.start,

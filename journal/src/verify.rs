@@ -56,15 +56,12 @@ pub struct Progress {
 /// When the directory can't be checked ([`is_damage`] is then false), or has damage that no start can repair.
 pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> Result<Report, OpenError> {
     // Ignore an error here, because the scan reports it.
-    let total_bytes = Salvage::bytes_in(env, dir).unwrap_or_default();
+    let of = Salvage::bytes_in(env, dir).unwrap_or_default();
     let mut bytes = 0;
+    let mut report = |bytes, replayed| progress(Progress { bytes, of, replayed });
     let mut scanned = |more| {
         bytes += more;
-        progress(Progress {
-            bytes,
-            of: total_bytes,
-            replayed: 0,
-        });
+        report(bytes, 0);
     };
     let salvage = Salvage::open(env, dir, &MapMetadata::default(), &mut scanned)?;
     let mended = "; the next start fetches what is missing from the other nodes";
@@ -75,13 +72,7 @@ pub fn directory(env: &Env, dir: &Path, mut progress: impl FnMut(Progress)) -> R
     let headers = headers
         .map(|n| format!("the header of editlog {n} is damaged or lost; the next start makes it again"));
     let mut damage: Vec<String> = copies.chain(headers).chain(gaps).collect();
-    let position = match replay(&salvage, |replayed| {
-        progress(Progress {
-            bytes,
-            of: total_bytes,
-            replayed,
-        })
-    }) {
+    let position = match replay(&salvage, |replayed| report(bytes, replayed)) {
         Ok(position) => position.filter(|_| salvage.gaps().is_empty()),
         Err(message) => {
             damage.push(message);

@@ -157,10 +157,9 @@ mod kind {
 impl Command {
     /// Encodes the command.
     pub fn encode(&self) -> Bytes {
-        let payload = if let Command::Append(a) = self {
-            a.payload.len()
-        } else {
-            0
+        let payload = match self {
+            Command::Append(a) => a.payload.len(),
+            _ => 0,
         };
         let mut out = BytesMut::with_capacity(APPEND_HEADER_BYTES + payload);
         let mut head = |kind| {

@@ -50,7 +50,7 @@ impl EntryIndex {
         }
     }
 
-    /// The first log index that it covers.
+    /// The first log index that this index covers.
     pub fn begins_at(&self) -> u64 {
         self.begins.0
     }

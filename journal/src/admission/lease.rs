@@ -65,6 +65,7 @@ impl LeaseKeeper {
 
 #[cfg(test)]
 mod tests {
+    use super::LeaseDecision::{Free, Held};
     use super::*;
     use redoubt_types::{Epoch, WallTime};
 
@@ -93,19 +94,13 @@ mod tests {
         let mut k = LeaseKeeper::default();
         k.on_applied(1, 1, at(1000));
         let w = writer(7);
-        let held = LeaseDecision::Held {
+        let held = Held {
             remaining: Duration::from_millis(1),
         };
         assert_eq!(k.decide(Some(&w), id(8), at(3999)), held);
-        assert_eq!(
-            k.decide(Some(&w), id(8), at(4000)),
-            LeaseDecision::Free { seen_renewals: 1 }
-        );
+        assert_eq!(k.decide(Some(&w), id(8), at(4000)), Free { seen_renewals: 1 });
         k.on_applied(1, 2, at(3990));
-        assert!(matches!(
-            k.decide(Some(&w), id(8), at(4000)),
-            LeaseDecision::Held { .. }
-        ));
+        assert!(matches!(k.decide(Some(&w), id(8), at(4000)), Held { .. }));
     }
 
     #[test]
@@ -121,32 +116,19 @@ mod tests {
         let mut k = LeaseKeeper::default();
         k.on_applied(1, 1, at(1000));
         k.on_applied(2, 1, at(9000));
-        assert!(matches!(
-            k.decide(Some(&writer(7)), id(8), at(11_999)),
-            LeaseDecision::Held { .. }
-        ));
-        assert!(matches!(
-            k.decide(Some(&writer(7)), id(8), at(12_000)),
-            LeaseDecision::Free { .. }
-        ));
+        let w = writer(7);
+        assert!(matches!(k.decide(Some(&w), id(8), at(11_999)), Held { .. }));
+        assert!(matches!(k.decide(Some(&w), id(8), at(12_000)), Free { .. }));
     }
 
     #[test]
     fn the_holder_itself_and_a_released_lease_need_no_wait() {
         let mut k = LeaseKeeper::default();
         k.on_applied(1, 1, at(1000));
-        assert!(matches!(
-            k.decide(Some(&writer(7)), id(7), at(1001)),
-            LeaseDecision::Free { .. }
-        ));
-        let released = WriterState {
-            released: true,
-            ..writer(7)
-        };
-        assert!(matches!(
-            k.decide(Some(&released), id(8), at(1001)),
-            LeaseDecision::Free { .. }
-        ));
-        assert!(matches!(k.decide(None, id(8), at(0)), LeaseDecision::Free { .. }));
+        let w = writer(7);
+        assert!(matches!(k.decide(Some(&w), id(7), at(1001)), Free { .. }));
+        let w = WriterState { released: true, ..w };
+        assert!(matches!(k.decide(Some(&w), id(8), at(1001)), Free { .. }));
+        assert!(matches!(k.decide(None, id(8), at(0)), Free { .. }));
     }
 }

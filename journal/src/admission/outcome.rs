@@ -1,4 +1,4 @@
-//! The results of admission: the journal's position, its writer, and the outcome of each entry.
+//! Defines the results of admission: the journal's position, its writer, and the outcome of each entry.
 
 use super::Events;
 use redoubt_types::{Base, Chain, ClusterId, Db, Epoch, HolderId, Lineage, Offset, RunId, Txid, WallTime};

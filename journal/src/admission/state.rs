@@ -1,4 +1,4 @@
-//! The journal's state machine, which is a pure function of the log.
+//! Implements the journal's state machine, which is a pure function of the log.
 //!
 //! A leader may check an append when it proposes it, but that check is not final. Before the entry is applied, Raft may drop an earlier
 //! proposal, or another writer's earlier claim for the lease may raise the epoch (H1). The final decision is made here, in log order. A
@@ -158,10 +158,7 @@ impl Admission {
 
     /// The writer's name.
     fn writer_name(&self) -> String {
-        self.writer
-            .as_ref()
-            .map(|w| w.called().to_owned())
-            .unwrap_or_default()
+        self.writer().map_or("", WriterState::called).to_owned()
     }
 
     /// Whether nothing was ever written and no server was promoted. Adoption requires this.
@@ -211,9 +208,7 @@ impl Admission {
         if a.seen_renewals != self.renewals && !planted::on("h01_acquire_ignores_renewals") {
             return Err(Refused::LeaseRenewed);
         }
-        let Some(lineage) = self.lineage.clone() else {
-            return Err(Refused::NotBootstrapped);
-        };
+        let lineage = self.lineage.clone().ok_or(Refused::NotBootstrapped)?;
         let epoch = self.writer.as_ref().map_or(Epoch::FIRST, |w| w.epoch.next());
         let previous = self.writer.replace(WriterState {
             epoch,
@@ -223,10 +218,7 @@ impl Admission {
             lease: a.lease,
             released: false,
             // Keep the later time. Otherwise an epoch that never served would hide the clock of an earlier writer that did serve (H10).
-            renewed_wall: self
-                .writer
-                .as_ref()
-                .map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
+            renewed_wall: self.writer().map_or(a.sent, |w| w.renewed_wall.max(a.sent)),
         });
         self.renewals += 1;
         // Nobody can finish a dead writer's unfinished transaction, so the new writer begins at the tail (H3).
@@ -315,9 +307,7 @@ impl Admission {
             .ok_or_else(|| Refused::Lineage("a lineage record names no epoch".into()))?;
         self.current_writer(epoch)?;
         let tail = self.position.tail;
-        let Some(lineage) = &mut self.lineage else {
-            return Err(Refused::NotBootstrapped);
-        };
+        let lineage = self.lineage.as_mut().ok_or(Refused::NotBootstrapped)?;
         if lineage.last() == step {
             return Ok(AdmissionOutcome::Done);
         }
@@ -463,7 +453,7 @@ impl Admission {
     /// Accepts an append of the current epoch as a retry if its start and its end (offset and chain) both match boundaries of this epoch's
     /// entries. That proves that the journal has the same bytes, even if they were split into entries differently.
     fn check_retry(&self, a: &AppendEntry, chain_end: Chain) -> Result<AdmissionOutcome, Refused> {
-        let is_boundary = |end: (Offset, Chain)| self.boundaries.iter().any(|b| *b == end);
+        let is_boundary = |end| self.boundaries.contains(&end);
         if !a.payload.is_empty() && is_boundary((a.start, a.chain)) && is_boundary((a.end(), chain_end)) {
             return Ok(AdmissionOutcome::Duplicate {
                 end: a.end(),
@@ -483,7 +473,7 @@ impl Admission {
             return Err(Refused::Framing("it is empty".into()));
         }
         let mut scanner = self.scanner.clone();
-        let at_transaction_start = scanner.at_boundary();
+        let at_boundary = scanner.at_boundary();
         let (mut transactions, mut last_end) = (0u32, 0);
         let scanned = scanner.scan(payload, |transaction| {
             transactions += 1;
@@ -491,7 +481,7 @@ impl Admission {
         });
         scanned.map_err(|e| Refused::Framing(e.to_string()))?;
         let whole = scanner.at_boundary();
-        let fits = if at_transaction_start {
+        let fits = if at_boundary {
             whole || transactions == 0
         } else {
             (whole && transactions == 1) || (!whole && transactions == 0)
@@ -500,23 +490,16 @@ impl Admission {
             return Err(Refused::Framing(format!(
                 "{transactions} groups end in its {} bytes, the last at {last_end}, and it begins {}",
                 payload.len(),
-                if at_transaction_start {
-                    "a group"
-                } else {
-                    "inside one"
-                }
+                if at_boundary { "a group" } else { "inside one" }
             )));
         }
-        let first_txid = Txid::FIRST.advance(self.position.groups);
-        Ok((
-            scanner,
-            Frame {
-                groups: transactions,
-                first_txid,
-                db: self.position.db,
-                at_group_start: at_transaction_start,
-                whole,
-            },
-        ))
+        let frame = Frame {
+            groups: transactions,
+            first_txid: Txid::FIRST.advance(self.position.groups),
+            db: self.position.db,
+            at_group_start: at_boundary,
+            whole,
+        };
+        Ok((scanner, frame))
     }
 }

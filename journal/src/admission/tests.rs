@@ -1,5 +1,6 @@
 //! Tests admission against a model that keeps every byte, and with the orders of commands that the hazards describe.
 
+use super::AdmissionOutcome::{Admitted, Adopted, Done, Duplicate};
 use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -32,7 +33,7 @@ fn new_journal() -> Admission {
         cluster: ClusterId::new([1; 16]),
         replid: replid(0),
     };
-    assert_eq!(a.apply(&Command::Genesis(genesis)), AdmissionOutcome::Done);
+    assert_eq!(a.apply(&Command::Genesis(genesis)), Done);
     a
 }
 
@@ -72,7 +73,27 @@ fn next(a: &Admission, e: u64, payload: &[u8]) -> Command {
 }
 
 fn is_admitted(v: &AdmissionOutcome) -> bool {
-    matches!(v, AdmissionOutcome::Admitted { .. })
+    matches!(v, Admitted { .. })
+}
+
+/// Returns a journal whose writer is holder 1, in epoch 1.
+fn journal_with_writer() -> Admission {
+    let mut journal = new_journal();
+    claim(&mut journal, 1);
+    journal
+}
+
+#[track_caller]
+fn assert_admits(a: &mut Admission, e: u64, payload: &[u8]) {
+    assert!(is_admitted(&a.apply(&next(a, e, payload))));
+}
+
+#[track_caller]
+fn refusal(outcome: AdmissionOutcome) -> Refused {
+    match outcome {
+        AdmissionOutcome::Refused(refused) => refused,
+        other => panic!("{other:?}"),
+    }
 }
 
 fn renew(a: &mut Admission, e: u64, n: u64) -> AdmissionOutcome {
@@ -85,14 +106,10 @@ fn renew(a: &mut Admission, e: u64, n: u64) -> AdmissionOutcome {
 
 #[test]
 fn h01_an_append_applied_after_a_new_claim_is_refused() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let proposed = next(&a, 1, SET);
     let granted = claim(&mut a, 2);
-    assert!(matches!(
-        a.apply(&proposed),
-        AdmissionOutcome::Refused(Refused::Fenced { .. })
-    ));
+    assert!(matches!(refusal(a.apply(&proposed)), Refused::Fenced { .. }));
     assert_eq!(
         a.position(),
         granted.position,
@@ -102,28 +119,19 @@ fn h01_an_append_applied_after_a_new_claim_is_refused() {
 
 #[test]
 fn h01_an_append_after_a_dropped_proposal_is_refused() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let first = next(&a, 1, SET);
     let second = append_at(1, Offset::new(SET.len() as u64), Chain::EMPTY.extend(SET), SET);
-    assert!(matches!(
-        a.apply(&second),
-        AdmissionOutcome::Refused(Refused::Mismatch { .. })
-    ));
+    assert!(matches!(refusal(a.apply(&second)), Refused::Mismatch { .. }));
     assert!(is_admitted(&a.apply(&first)) && is_admitted(&a.apply(&second)));
 }
 
 #[test]
 fn h01_a_claim_is_refused_if_an_append_renewed_the_lease() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let seen = a.renewals();
-    let append = next(&a, 1, SET);
-    assert!(is_admitted(&a.apply(&append)));
-    assert_eq!(
-        acquire(&mut a, 2, seen),
-        AdmissionOutcome::Refused(Refused::LeaseRenewed)
-    );
+    assert_admits(&mut a, 1, SET);
+    assert_eq!(refusal(acquire(&mut a, 2, seen)), Refused::LeaseRenewed);
     assert_eq!(a.writer().unwrap().epoch, epoch(1));
 }
 
@@ -132,57 +140,45 @@ fn h01_of_two_claims_in_flight_only_one_is_granted() {
     let mut a = new_journal();
     let seen = a.renewals();
     assert!(matches!(acquire(&mut a, 1, seen), AdmissionOutcome::Granted(_)));
-    assert_eq!(
-        acquire(&mut a, 2, seen),
-        AdmissionOutcome::Refused(Refused::LeaseRenewed)
-    );
+    assert_eq!(refusal(acquire(&mut a, 2, seen)), Refused::LeaseRenewed);
 }
 
 #[test]
 fn h02_a_retry_is_known_by_epoch_and_chain_not_by_offset() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let lost = next(&a, 1, SET);
     assert!(is_admitted(&a.apply(&lost)));
     let renewals = a.renewals();
-    assert!(matches!(a.apply(&lost), AdmissionOutcome::Duplicate { .. }));
+    assert!(matches!(a.apply(&lost), Duplicate { .. }));
     assert_eq!(a.renewals(), renewals, "a retry's success renews no lease");
 
     let mut other = SET.to_vec();
     other[SET.len() - 3] = b'w';
     let same_place = append_at(1, Offset::ZERO, Chain::EMPTY, &other);
-    assert!(matches!(
-        a.apply(&same_place),
-        AdmissionOutcome::Refused(Refused::Mismatch { .. })
-    ));
+    assert!(matches!(refusal(a.apply(&same_place)), Refused::Mismatch { .. }));
 
     claim(&mut a, 2);
     assert!(
-        matches!(a.apply(&lost), AdmissionOutcome::Refused(Refused::Fenced { .. })),
+        matches!(refusal(a.apply(&lost)), Refused::Fenced { .. }),
         "a dead writer's retry"
     );
     let as_new_epoch = append_at(2, Offset::ZERO, Chain::EMPTY, SET);
     assert!(
-        matches!(
-            a.apply(&as_new_epoch),
-            AdmissionOutcome::Refused(Refused::Mismatch { .. })
-        ),
+        matches!(refusal(a.apply(&as_new_epoch)), Refused::Mismatch { .. }),
         "of another epoch"
     );
 }
 
 #[test]
 fn h02_a_retry_cut_differently_is_known_by_its_ends() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     for _ in 0..3 {
-        let append = next(&a, 1, SET);
-        assert!(is_admitted(&a.apply(&append)));
+        assert_admits(&mut a, 1, SET);
     }
     let three = SET.repeat(3);
     assert!(matches!(
         a.apply(&append_at(1, Offset::ZERO, Chain::EMPTY, &three)),
-        AdmissionOutcome::Duplicate { .. }
+        Duplicate { .. }
     ));
     let odd = &three[..SET.len() + 5];
     assert!(matches!(
@@ -193,12 +189,11 @@ fn h02_a_retry_cut_differently_is_known_by_its_ends() {
 
 #[test]
 fn h03_a_transaction_joins_only_with_its_last_fragment() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let transaction = [MULTI, SELECT, SET, EXEC].concat();
     for (cut, whole) in [(0..20, false), (20..50, false), (50..transaction.len(), true)] {
         let fragment = next(&a, 1, &transaction[cut]);
-        let AdmissionOutcome::Admitted { tail, frame, .. } = a.apply(&fragment) else {
+        let Admitted { tail, frame, .. } = a.apply(&fragment) else {
             panic!()
         };
         assert_eq!(frame.whole, whole);
@@ -209,8 +204,7 @@ fn h03_a_transaction_joins_only_with_its_last_fragment() {
 
 #[test]
 fn h03_a_claim_discards_an_unfinished_transaction_and_its_later_fragments() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let transaction = [MULTI, SET, EXEC].concat();
     let first = next(&a, 1, &transaction[..25]);
     a.apply(&first);
@@ -220,23 +214,15 @@ fn h03_a_claim_discards_an_unfinished_transaction_and_its_later_fragments() {
         (g.position.tail, g.position.pending_end),
         (Offset::ZERO, Offset::ZERO)
     );
-    assert!(matches!(
-        a.apply(&rest),
-        AdmissionOutcome::Refused(Refused::Fenced { .. })
-    ));
+    assert!(matches!(refusal(a.apply(&rest)), Refused::Fenced { .. }));
     let rest_as_new = append_at(2, Offset::ZERO, Chain::EMPTY, &transaction[25..]);
-    assert!(matches!(
-        a.apply(&rest_as_new),
-        AdmissionOutcome::Refused(Refused::Framing(_))
-    ));
-    let append = next(&a, 2, SET);
-    assert!(is_admitted(&a.apply(&append)));
+    assert!(matches!(refusal(a.apply(&rest_as_new)), Refused::Framing(_)));
+    assert_admits(&mut a, 2, SET);
 }
 
 #[test]
 fn an_entry_never_mixes_a_whole_transaction_and_a_fragment() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     for bad in [
         [SET, &SET[..7]].concat(),
         [&SET[..7], b"x"].concat(),
@@ -244,31 +230,22 @@ fn an_entry_never_mixes_a_whole_transaction_and_a_fragment() {
     ] {
         let append = next(&a, 1, &bad);
         assert!(
-            matches!(a.apply(&append), AdmissionOutcome::Refused(Refused::Framing(_))),
+            matches!(refusal(a.apply(&append)), Refused::Framing(_)),
             "{bad:?}"
         );
     }
-    let fragment = next(&a, 1, &SET[..7]);
-    assert!(is_admitted(&a.apply(&fragment)));
+    assert_admits(&mut a, 1, &SET[..7]);
     let too_much = next(&a, 1, &[&SET[7..], SET].concat());
-    assert!(matches!(
-        a.apply(&too_much),
-        AdmissionOutcome::Refused(Refused::Framing(_))
-    ));
-    let last = next(&a, 1, &SET[7..]);
-    assert!(is_admitted(&a.apply(&last)));
+    assert!(matches!(refusal(a.apply(&too_much)), Refused::Framing(_)));
+    assert_admits(&mut a, 1, &SET[7..]);
 }
 
 #[test]
 fn a_released_epoch_is_fenced() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
-    assert_eq!(renew(&mut a, 1, 1), AdmissionOutcome::Done);
+    let mut a = journal_with_writer();
+    assert_eq!(renew(&mut a, 1, 1), Done);
     assert!(
-        matches!(
-            renew(&mut a, 1, 2),
-            AdmissionOutcome::Refused(Refused::Fenced { .. })
-        ),
+        matches!(refusal(renew(&mut a, 1, 2)), Refused::Fenced { .. }),
         "another process"
     );
     assert_eq!(
@@ -276,29 +253,25 @@ fn a_released_epoch_is_fenced() {
             epoch: epoch(1),
             holder: holder(1)
         }),
-        AdmissionOutcome::Done
+        Done
     );
     assert!(matches!(
-        renew(&mut a, 1, 1),
-        AdmissionOutcome::Refused(Refused::Fenced { released: true, .. })
+        refusal(renew(&mut a, 1, 1)),
+        Refused::Fenced { released: true, .. }
     ));
     let append = next(&a, 1, SET);
-    assert!(matches!(
-        a.apply(&append),
-        AdmissionOutcome::Refused(Refused::Fenced { .. })
-    ));
+    assert!(matches!(refusal(a.apply(&append)), Refused::Fenced { .. }));
 }
 
 #[test]
 fn h10_an_unused_epoch_keeps_the_last_writers_clock() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let ahead = Command::Renew {
         epoch: epoch(1),
         holder: holder(1),
         sent: WallTime::from_ms(90_000),
     };
-    assert_eq!(a.apply(&ahead), AdmissionOutcome::Done);
+    assert_eq!(a.apply(&ahead), Done);
     claim(&mut a, 2);
     let granted = claim(&mut a, 3);
     assert_eq!(granted.previous.unwrap().renewed_wall, WallTime::from_ms(90_000));
@@ -306,8 +279,7 @@ fn h10_an_unused_epoch_keeps_the_last_writers_clock() {
 
 #[test]
 fn a_session_stands_at_the_tail_and_outlives_its_epoch() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let session = Session {
         epoch: epoch(1),
         run_id: RunId::from_random([4; 20]),
@@ -319,40 +291,33 @@ fn a_session_stands_at_the_tail_and_outlives_its_epoch() {
         ..session.clone()
     };
     assert!(matches!(
-        a.apply(&Command::Session(elsewhere)),
-        AdmissionOutcome::Refused(Refused::SessionNotAtTail { .. })
+        refusal(a.apply(&Command::Session(elsewhere))),
+        Refused::SessionNotAtTail { .. }
     ));
-    assert_eq!(
-        a.apply(&Command::Session(session.clone())),
-        AdmissionOutcome::Done
-    );
+    assert_eq!(a.apply(&Command::Session(session.clone())), Done);
     assert_eq!(claim(&mut a, 2).session, Some(session.clone()));
     assert!(matches!(
-        a.apply(&Command::Session(session)),
-        AdmissionOutcome::Refused(Refused::Fenced { .. })
+        refusal(a.apply(&Command::Session(session))),
+        Refused::Fenced { .. }
     ));
 }
 
 #[test]
 fn bytes_are_taken_under_the_lineage_s_last_replid_only() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let step = LineageStep {
         replid: replid(1),
         from: Offset::ZERO,
         epoch: Some(epoch(1)),
     };
-    assert_eq!(a.apply(&Command::Lineage(step)), AdmissionOutcome::Done);
+    assert_eq!(a.apply(&Command::Lineage(step)), Done);
     assert_eq!(
         a.apply(&Command::Lineage(step)),
-        AdmissionOutcome::Done,
+        Done,
         "recorded twice is recorded"
     );
     let under_old = next(&a, 1, SET);
-    assert!(matches!(
-        a.apply(&under_old),
-        AdmissionOutcome::Refused(Refused::Lineage(_))
-    ));
+    assert!(matches!(refusal(a.apply(&under_old)), Refused::Lineage(_)));
     assert_eq!(a.lineage().map(Lineage::len), Some(2));
 }
 
@@ -427,14 +392,14 @@ proptest! {
             let outcome = a.apply(&command);
             log.push(command.clone());
             match (&outcome, &command) {
-                (AdmissionOutcome::Admitted { end, tail, .. }, Command::Append(e)) => {
+                (Admitted { end, tail, .. }, Command::Append(e)) => {
                     prop_assert_eq!(e.epoch.get(), current);
                     prop_assert_eq!(e.start.get(), bytes.len() as u64);
                     bytes.extend_from_slice(&e.payload);
                     prop_assert_eq!(end.get(), bytes.len() as u64);
                     whole = tail.get() as usize;
                 }
-                (AdmissionOutcome::Duplicate { end, .. }, Command::Append(e)) => {
+                (Duplicate { end, .. }, Command::Append(e)) => {
                     prop_assert_eq!(e.epoch.get(), current);
                     prop_assert!(bytes[e.start.get() as usize..end.get() as usize] == e.payload[..]);
                 }
@@ -518,19 +483,11 @@ fn adopted(checksum: u64) -> Adopt {
 
 #[test]
 fn h22_an_empty_journal_adopts_a_server_with_data() {
-    let mut a = new_journal();
-    claim(&mut a, 1);
+    let mut a = journal_with_writer();
     let adopt = adopted(9);
     let at = adopt.base.at();
-    assert_eq!(
-        a.apply(&Command::Adopt(adopt.clone())),
-        AdmissionOutcome::Adopted(at)
-    );
-    assert_eq!(
-        a.apply(&Command::Adopt(adopt.clone())),
-        AdmissionOutcome::Adopted(at),
-        "said twice"
-    );
+    assert_eq!(a.apply(&Command::Adopt(adopt.clone())), Adopted(at));
+    assert_eq!(a.apply(&Command::Adopt(adopt.clone())), Adopted(at), "said twice");
     let position = a.position();
     assert_eq!(
         (position.tail, position.pending_end, position.groups, position.db),
@@ -548,14 +505,12 @@ fn h22_an_empty_journal_adopts_a_server_with_data() {
         })
     };
     let next = a.apply(&entry(at, position.tail_chain));
-    assert!(
-        matches!(next, AdmissionOutcome::Admitted { frame, .. } if frame.first_txid.get() == 1 && frame.db == Db::new(3))
-    );
+    assert!(matches!(next, Admitted { frame, .. } if frame.first_txid.get() == 1 && frame.db == Db::new(3)));
     // The journal holds data now.
     for other in [adopt, adopted(10)] {
         assert!(matches!(
             a.apply(&Command::Adopt(other)),
-            AdmissionOutcome::Refused(Refused::Base(_)) | AdmissionOutcome::Adopted(_)
+            AdmissionOutcome::Refused(Refused::Base(_)) | Adopted(_)
         ));
         assert_ne!(a.position().tail, at, "nothing is taken back");
     }
@@ -567,14 +522,14 @@ fn h22_an_empty_journal_adopts_a_server_with_data() {
 fn h22_adoption_needs_the_current_writer_and_a_valid_base() {
     let mut a = new_journal();
     assert!(matches!(
-        a.apply(&Command::Adopt(adopted(9))),
-        AdmissionOutcome::Refused(Refused::NeverGranted(_))
+        refusal(a.apply(&Command::Adopt(adopted(9)))),
+        Refused::NeverGranted(_)
     ));
     claim(&mut a, 1);
     claim(&mut a, 2);
     assert!(matches!(
-        a.apply(&Command::Adopt(adopted(9))),
-        AdmissionOutcome::Refused(Refused::Fenced { .. })
+        refusal(a.apply(&Command::Adopt(adopted(9)))),
+        Refused::Fenced { .. }
     ));
     let current = |change: fn(&mut Base)| {
         let mut adopt = Adopt {
@@ -590,18 +545,12 @@ fn h22_adoption_needs_the_current_writer_and_a_valid_base() {
         |b| b.name.at = Offset::ZERO,
     ];
     for corruption in corruptions {
-        assert!(matches!(
-            a.apply(&current(corruption)),
-            AdmissionOutcome::Refused(Refused::Base(_))
-        ));
+        assert!(matches!(refusal(a.apply(&current(corruption))), Refused::Base(_)));
     }
     let start = (a.position().tail, a.position().tail_chain);
     a.apply(&append_at(2, start.0, start.1, SET));
     assert!(
-        matches!(
-            a.apply(&current(|_| ())),
-            AdmissionOutcome::Refused(Refused::Base(_))
-        ),
+        matches!(refusal(a.apply(&current(|_| ()))), Refused::Base(_)),
         "it holds a write"
     );
 }

@@ -23,7 +23,6 @@ fn chunk_count(bytes: u64) -> u64 {
     bytes.div_ceil(BASE_CHUNK_BYTES as u64)
 }
 
-/// Encodes the file.
 pub(super) fn encode(base: &Base, sums: &[u32]) -> Vec<u8> {
     let manifest = redoubt_proto::base(base).encode_to_vec();
     let mut b = Vec::with_capacity(MANIFEST_AT + manifest.len() + 4 * sums.len() + 4);

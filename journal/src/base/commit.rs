@@ -119,15 +119,11 @@ impl BaseChecker {
         let index = *found
             .first()
             .ok_or(BaseCheckError::NotThere { tail: position.tail })?;
-        let records = self
-            .storage
-            .read(index.log_index, index.log_index + 1, u64::MAX)
-            .await?;
+        let log_index = index.log_index;
+        let records = self.storage.read(log_index, log_index + 1, u64::MAX).await?;
         let contradiction = |detail: &str| BaseCheckError::Lies(format!("at {at} {detail}"));
         let record = records.into_iter().next();
-        let record = record.ok_or(ReadError::NotFound {
-            index: index.log_index,
-        })?;
+        let record = record.ok_or(ReadError::NotFound { index: log_index })?;
         let Ok(Command::Append(entry)) = Command::decode(&record.payload) else {
             return Err(contradiction(
                 "this node's log has something else than its index says",
@@ -138,19 +134,11 @@ impl BaseChecker {
             .and_then(|n| entry.payload.get(..n as usize));
         let before = before.ok_or_else(|| contradiction("this node's index has another entry"))?;
         // Count the transactions that ended before this entry. If the entry begins inside a transaction, that transaction is not counted.
-        let ended = index.first_txid.get() - 1;
-        if before.is_empty() && index.at_group_start {
-            return Ok(StreamPosition {
-                chain: entry.chain,
-                groups: ended,
-                db: index.db,
-            });
-        }
+        let mut transactions = index.first_txid.get() - 1;
         if !index.at_group_start {
             return Err(contradiction("a group is cut in two"));
         }
         let mut scanner = StreamScanner::with_db(index.db);
-        let mut transactions = ended;
         let scanned = scanner.scan(before, |_| transactions += 1);
         if scanned.is_err() || !scanner.at_boundary() {
             return Err(contradiction("a group is cut in two"));

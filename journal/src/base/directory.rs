@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A base must never take the space that the log needs. The space for an RDB is allocated before its first byte arrives, and an RDB that
-//! doesn't fit takes no space. An abandoned transfer is removed after a while, or at once if the log lacks space ([`BaseDirectory::remove_abandoned`]).
+//! doesn't fit takes no space. An abandoned transfer is removed after a while, or at once if the log lacks space
+//! ([`BaseDirectory::remove_abandoned`]).
 //!
 //! Storing a base has four steps: write and sync `part`, compare its checksum, rename it to `rdb`, and publish `sums`. After a crash at any
 //! step, the transfer resumes or restarts. Data that no checksum confirms is removed and never served.
@@ -33,7 +34,8 @@ use std::sync::{Arc, Weak};
 
 /// The maximum number of incomplete RDBs. A failed compaction may leave one behind.
 const PARTIAL_BASES_MAX: usize = 2;
-/// An abandoned transfer is removed after this many calls of [`BaseDirectory::remove_abandoned`]. That is ten minutes, at one call a second.
+/// An abandoned transfer is removed after this many calls of [`BaseDirectory::remove_abandoned`]. That is ten minutes, at one call a
+/// second.
 const ABANDONED_AFTER_CALLS: u32 = 600;
 /// After this many calls of `remove_abandoned`, a complete base has had enough time to become the journal's base.
 const SETTLED_AFTER_CALLS: u32 = 60;
@@ -123,10 +125,9 @@ impl BaseDirectory {
         let mut rest = Vec::new();
         for file in directory.files.list(&directory.dir)? {
             match parse_file_name(&file) {
-                Some((name, "sums")) => match directory.load(name) {
-                    Ok(Some(held)) => drop(directory.held.insert(name, held)),
-                    Ok(None) => rest.push(file),
-                    Err(e) => return Err(e),
+                Some((name, "sums")) => match directory.load(name)? {
+                    Some(held) => drop(directory.held.insert(name, held)),
+                    None => rest.push(file),
                 },
                 Some((_, "rdb" | "part")) => {}
                 // Remove our own leftovers, but leave files with foreign names alone.
@@ -259,13 +260,8 @@ impl BaseDirectory {
         log_lacks_space: bool,
     ) -> io::Result<BaseSpaceReport> {
         self.min_free_bytes = min_free_bytes;
-        let names = self.files.list(&self.dir)?;
-        let parts = names
-            .iter()
-            .filter_map(|f| parse_file_name(f).filter(|(_, e)| *e == "part"));
-        let parts = parts
-            .map(|(name, _)| name)
-            .filter(|name| !self.is_being_received(*name));
+        let parts = self.partial_bases()?.into_iter();
+        let parts = parts.filter(|name| !self.is_being_received(*name));
         let idle: BTreeSet<BaseName> = parts.chain(self.held.keys().copied()).collect();
         self.idle_calls.retain(|name, _| idle.contains(name));
         for name in idle {
@@ -305,7 +301,7 @@ impl BaseDirectory {
         let path = self.path(base.name, "part");
         let file = match self.files.open(&path, Mode::Write) {
             Err(e) if e.kind() == ErrorKind::NotFound => {
-                self.remove_oldest_files("part")?;
+                self.remove_oldest_parts()?;
                 self.files.open(&path, Mode::CreateNew)?
             }
             opened => opened?,
@@ -319,18 +315,21 @@ impl BaseDirectory {
         PartialBase::open(base, file, path)
     }
 
-    /// Removes the oldest files with this extension, so that a new file does not raise their number above `PARTIAL_BASES_MAX`.
-    fn remove_oldest_files(&self, extension: &str) -> io::Result<()> {
-        let all = self.files.list(&self.dir)?;
-        let matching = all
-            .iter()
-            .filter(|f| parse_file_name(f).is_some_and(|(_, e)| e == extension));
-        let matching: Vec<_> = matching.collect();
-        for file in matching
-            .iter()
-            .take((matching.len() + 1).saturating_sub(PARTIAL_BASES_MAX))
-        {
-            self.files.remove(&self.dir.join(file))?;
+    /// Returns the names of the incomplete RDBs, oldest first.
+    fn partial_bases(&self) -> io::Result<Vec<BaseName>> {
+        let files = self.files.list(&self.dir)?;
+        let parsed = files.iter().filter_map(|file| parse_file_name(file));
+        Ok(parsed
+            .filter(|(_, e)| *e == "part")
+            .map(|(name, _)| name)
+            .collect())
+    }
+
+    /// Removes the oldest incomplete RDBs, so that a new one does not raise their number above `PARTIAL_BASES_MAX`.
+    fn remove_oldest_parts(&self) -> io::Result<()> {
+        let parts = self.partial_bases()?;
+        for name in &parts[..(parts.len() + 1).saturating_sub(PARTIAL_BASES_MAX)] {
+            self.files.remove(&self.path(*name, "part"))?;
         }
         Ok(())
     }

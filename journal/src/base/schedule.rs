@@ -206,10 +206,8 @@ impl CompactionSchedule {
             if self.failures_by_replay.len() >= OFFERS_MAX {
                 self.failures_by_replay.clear();
             }
-            *self
-                .failures_by_replay
-                .entry((self.last.0.clone(), assignment.holder))
-                .or_default() += 1;
+            let replay = (self.last.0.clone(), assignment.holder);
+            *self.failures_by_replay.entry(replay).or_default() += 1;
         }
         let pause = PAUSE_MIN
             .saturating_mul(1 << self.failures.min(16))
@@ -220,25 +218,19 @@ impl CompactionSchedule {
     }
 
     fn least_loaded(&self) -> Option<HolderId> {
-        let idle = self
-            .offers
-            .values()
-            .filter(|(o, _)| o.folding == CompactionState::Idle);
+        let offers = self.offers.values().map(|(offer, _)| offer);
+        let idle = offers.filter(|o| o.folding == CompactionState::Idle);
         // A replay keeps its name across a restart. The holder id distinguishes two replays that have the same name.
         let rounds = |offer: &Offer| {
-            let of_name = self
-                .failures_by_replay
-                .iter()
-                .filter(|((name, _), _)| *name == offer.replay);
+            let failures = self.failures_by_replay.iter();
+            let of_name = failures.filter(|((name, _), _)| *name == offer.replay);
             let of_holder = self.failures_by_replay.get(&(offer.replay.clone(), offer.holder));
             (
                 of_name.map(|(_, failures)| failures).sum::<u32>() / ATTEMPTS_PER_REPLAY,
                 of_holder.map_or(0, |failures| failures / ATTEMPTS_PER_REPLAY),
             )
         };
-        idle.map(|(o, _)| (rounds(o), o.load, o.holder))
-            .min()
-            .map(|(_, _, holder)| holder)
+        Some(idle.min_by_key(|o| (rounds(o), o.load, o.holder))?.holder)
     }
 
     /// Returns one replay's name and reason, if all known replays report a failure.
@@ -247,13 +239,10 @@ impl CompactionSchedule {
             CompactionState::Failed(why) => Some((&*offer.replay, &**why)),
             _ => None,
         });
-        reasons
-            .next()
-            .flatten()
-            .filter(|_| reasons.all(|why| why.is_some()))
+        reasons.next()?.filter(|_| reasons.all(|why| why.is_some()))
     }
 
-    /// Returns `idle`, `wanted`, `folding` or `record_failure`.
+    /// Returns `idle`, `wanted`, `folding` or `failed`.
     pub fn state(&self) -> &'static str {
         match self.assignment {
             Some(_) => "folding",
@@ -290,6 +279,7 @@ impl CompactionSchedule {
 
 #[cfg(test)]
 mod tests {
+    use super::CompactionState::{Done, Failed};
     use super::*;
 
     fn at(seconds: u64) -> BootTime {
@@ -327,7 +317,7 @@ mod tests {
     #[test]
     fn the_state_is_failed_when_no_replay_can_compact() {
         let mut schedule = CompactionSchedule::default();
-        let unable = |n| offer(n, 0, CompactionState::Failed("too old".into()));
+        let unable = |n| offer(n, 0, Failed("too old".into()));
         assert!(!schedule.hear(unable(1), true, at(0)) && !schedule.hear(unable(1), true, at(5)));
         assert_eq!(
             (schedule.state(), schedule.last()),
@@ -371,7 +361,7 @@ mod tests {
             (schedule.state(), schedule.last()),
             ("folding", ("replay-2", "10 %"))
         );
-        assert!(!schedule.hear(offer(2, 0, CompactionState::Done), false, at(5)));
+        assert!(!schedule.hear(offer(2, 0, Done), false, at(5)));
         assert_eq!(schedule.state(), "idle");
         assert!(!schedule.hear(idle(2, 1), false, at(6)), "nothing is due");
     }
@@ -384,18 +374,18 @@ mod tests {
         assert!(schedule.hear(idle(1, 0), false, at(5)));
         assert!(schedule.hear(compaction(1), false, at(6)));
         schedule.want();
-        assert!(!schedule.hear(offer(1, 0, CompactionState::Done), false, at(7)));
+        assert!(!schedule.hear(offer(1, 0, Done), false, at(7)));
         assert!(
             schedule.hear(idle(1, 0), false, at(8)),
             "of what was written meanwhile"
         );
-        assert!(!schedule.hear(offer(1, 0, CompactionState::Failed("x".into())), false, at(9)));
+        assert!(!schedule.hear(offer(1, 0, Failed("x".into())), false, at(9)));
         schedule.want();
         assert!(
             schedule.hear(idle(1, 0), false, at(10)),
             "the one that failed was wanted"
         );
-        assert!(!schedule.hear(offer(1, 0, CompactionState::Done), false, at(11)));
+        assert!(!schedule.hear(offer(1, 0, Done), false, at(11)));
         assert!(!schedule.hear(idle(1, 0), false, at(12)));
         schedule.want();
         schedule.cancel_request();
@@ -409,11 +399,7 @@ mod tests {
         let mut now = 10;
         for pause in [5, 10, 20] {
             assert!(schedule.hear(idle(1, 0), true, at(now)));
-            assert!(!schedule.hear(
-                offer(1, 0, CompactionState::Failed("no disk".into())),
-                true,
-                at(now + 1)
-            ));
+            assert!(!schedule.hear(offer(1, 0, Failed("no disk".into())), true, at(now + 1)));
             assert_eq!((schedule.state(), schedule.last().1), ("failed", "no disk"));
             for second in 2..=pause {
                 assert!(
@@ -459,7 +445,7 @@ mod tests {
         schedule.want();
         assert_eq!(schedule.state(), "wanted");
         assert!(schedule.hear(idle(1, 0), false, at(4)));
-        assert!(!schedule.hear(offer(1, 0, CompactionState::Done), false, at(5)));
+        assert!(!schedule.hear(offer(1, 0, Done), false, at(5)));
         assert!(!schedule.hear(idle(1, 0), false, at(6)));
     }
 
@@ -474,11 +460,7 @@ mod tests {
             let last_resort_begins = (0..60).map(at).any(|now| {
                 if schedule.hear(idle(1, 1), true, now) {
                     attempts += 1;
-                    schedule.hear(
-                        offer(1, 1, CompactionState::Failed("no server".to_owned())),
-                        true,
-                        now,
-                    );
+                    schedule.hear(offer(1, 1, Failed("no server".to_owned())), true, now);
                 }
                 schedule.hear(last_resort.clone(), true, now)
             });

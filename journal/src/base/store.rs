@@ -1,4 +1,4 @@
-//! The async interface to the bases. Workers run the blocking jobs, one at a time.
+//! Provides the async interface to the bases. Workers run the blocking jobs, one at a time.
 
 use super::directory::{BaseDirectory, BaseSpaceReport, PartialBase, PutError, ReadBaseError};
 use crate::workers::RecurringJob;

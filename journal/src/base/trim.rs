@@ -62,13 +62,8 @@ impl Trimmer {
                 Err(_) => {}
             }
         }
-        let (is_short, abandoned) = {
-            let disks = self.conditions.disks();
-            (
-                disks.disk_budget.is_short,
-                disks.disk_budget.abandoned_bases.clone(),
-            )
-        };
+        let budget = self.conditions.disks().disk_budget.clone();
+        let (is_short, abandoned) = (budget.is_short, budget.abandoned_bases);
         if bases.last() != Some(&base) {
             if planted::on("h19_trims_without_the_base") {
                 bases.push(base.clone());
@@ -134,13 +129,9 @@ impl Trimmer {
 
     /// Trims as much of the log as possible while keeping everything from `from` on.
     async fn trim_to(&self, from: Offset) -> Result<(), String> {
-        let first_kept = match self
-            .pages
-            .read(&self.consensus.machine, Seek::Offset(from), 1)
-            .await
-            .map_err(|e| unreadable_log_message(&e))?
-            .first()
-        {
+        let (machine, pages) = (&self.consensus.machine, &self.pages);
+        let entries = pages.read(machine, Seek::Offset(from), 1).await;
+        let first_kept = match entries.map_err(|e| unreadable_log_message(&e))?.first() {
             Some(entry) => entry.log_index,
             None => self.consensus.state().next_index(),
         };
@@ -151,10 +142,7 @@ impl Trimmer {
                 true => start,
                 false => first_kept,
             };
-            let boundary = self
-                .pages
-                .first_boundary(&self.consensus.machine, start, last)
-                .await;
+            let boundary = pages.first_boundary(machine, start, last).await;
             // The file begins inside a transaction that is not finished yet.
             let Some(checkpoint) = boundary.map_err(|e| unreadable_log_message(&e))? else {
                 continue;

@@ -47,7 +47,7 @@ impl CopyTasks {
         self.host.config.dir.join(JOURNALS)
     }
 
-    /// Gives each copy on the disk a slot, so that its journal is never reported as unknown. Blocks.
+    /// Gives each copy on the disk a handle, so that its journal is never reported as unknown. Blocks.
     pub(crate) fn find_copies(&self) {
         match self.host.env.files().list(&self.dir()) {
             Ok(names) => {
@@ -84,7 +84,7 @@ impl CopyTasks {
 
     /// Closes all copies cleanly.
     pub(crate) async fn stop(self) {
-        self.host.named().iter().for_each(|slot| slot.stop());
+        self.host.named().iter().for_each(|handle| handle.stop());
         join_all(self.tasks.into_values()).await;
     }
 
@@ -95,16 +95,16 @@ impl CopyTasks {
         }
         self.tasks.retain(|_, task| !task.is_finished());
         for (number, entry) in catalog.journals() {
-            if host.slot_by_number(*number).is_none() && !self.tasks.contains_key(number) {
+            if host.copy_by_number(*number).is_none() && !self.tasks.contains_key(number) {
                 host.add(&CopyHandle::new(entry.name.clone(), *number));
             }
         }
         let disk = self.disk().await?;
-        for slot in host.named() {
-            self.tasks.entry(slot.number).or_insert_with(|| {
-                let span = slot.span.clone();
+        for handle in host.named() {
+            self.tasks.entry(handle.number).or_insert_with(|| {
+                let span = handle.span.clone();
                 host.env
-                    .spawn(run_copy(host.clone(), slot, disk.clone()).instrument(span))
+                    .spawn(run_copy(host.clone(), handle, disk.clone()).instrument(span))
             });
         }
         Ok(())
@@ -126,38 +126,36 @@ impl CopyTasks {
             }
             io::Result::Ok(disk)
         };
-        Ok(self
-            .disk
-            .insert(workers::run(&self.host.env, open).await??)
-            .clone())
+        let disk = workers::run(&self.host.env, open).await??;
+        Ok(self.disk.insert(disk).clone())
     }
 }
 
-/// Runs a named journal's copy until its slot is stopped, or removes it once the journal is deleted.
-async fn run_copy(host: Arc<Host>, slot: Arc<CopyHandle>, disk: SharedDisk) {
+/// Runs a named journal's copy until its handle is stopped, or removes it once the journal is deleted.
+async fn run_copy(host: Arc<Host>, handle: Arc<CopyHandle>, disk: SharedDisk) {
     let running = async {
-        if let Err(error) = lifecycle::run(&host, &slot, copy_config(&host, &slot, &disk)).await {
+        if let Err(error) = lifecycle::run(&host, &handle, copy_config(&host, &handle, &disk)).await {
             let why = with_causes(&error);
             tracing::error!("this journal is closed here until the node restarts; the others go on: {why}");
-            slot.state.send_replace(CopyState::Failed(why));
+            handle.state.send_replace(CopyState::Failed(why));
         }
     };
     let deleted = async {
         let mut catalogs = host.catalog.subscribe();
         tokio::select! {
             biased; // the next start removes what a stop leaves
-            () = slot.stopping() => return false,
-            _ = catalogs.wait_for(|catalog| catalog.is_deleted(slot.number)) => {}
+            () = handle.stopping() => return false,
+            _ = catalogs.wait_for(|catalog| catalog.is_deleted(handle.number)) => {}
         }
-        slot.stop();
-        host.remove(slot.number);
+        handle.stop();
+        host.remove(handle.number);
         true
     };
     if let ((), true) = tokio::join!(running, deleted) {
         let (files, dir) = (host.env.files().clone(), host.config.dir.join(JOURNALS));
         let remove = move || {
-            disk.forget(slot.number);
-            remove_copy(&*files, &dir, &slot.name, slot.number)
+            disk.forget(handle.number);
+            remove_copy(&*files, &dir, &handle.name, handle.number)
         };
         match workers::run(&host.env, remove).await.and_then(|removed| removed) {
             Ok(()) => tracing::info!("the journal is deleted, and its data is removed"),
@@ -168,24 +166,21 @@ async fn run_copy(host: Arc<Host>, slot: Arc<CopyHandle>, disk: SharedDisk) {
     }
 }
 
-fn copy_config(host: &Host, slot: &CopyHandle, disk: &SharedDisk) -> CopyConfig {
+fn copy_config(host: &Host, handle: &CopyHandle, disk: &SharedDisk) -> CopyConfig {
+    let journals = host.config.dir.join(JOURNALS);
     CopyConfig {
         env: host.env.clone().with_files(disk.files()),
         config: NodeConfig {
-            dir: host
-                .config
-                .dir
-                .join(JOURNALS)
-                .join(copy_dir(&slot.name, slot.number)),
+            dir: journals.join(copy_dir(&handle.name, handle.number)),
             storage: host.named_storage,
             ..host.config.clone()
         },
         disk_needs: host.disk_needs.clone(),
         named: Some(NamedJournal {
-            name: slot.name.clone(),
-            number: slot.number,
+            name: handle.name.clone(),
+            number: handle.number,
             metadata: match host.config.metadata {
-                MetadataStore::Sled => disk.metadata(slot.number),
+                MetadataStore::Sled => disk.metadata(handle.number),
                 MetadataStore::Memory => Arc::new(MapMetadata::default()),
             },
             peers: host.peers.clone(),

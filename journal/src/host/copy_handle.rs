@@ -1,5 +1,6 @@
 //! Holds the state through which requests reach one journal.
 
+use crate::ResponseStream;
 use crate::raft::{JournalCopy, RaftService};
 use crate::repair::RepairService;
 use crate::server::cells::Cells;
@@ -7,7 +8,7 @@ use crate::server::cluster::ClusterService;
 use crate::server::journal::JournalService;
 use crate::server::replicas::ReplicaReports;
 use crate::storage::{ClusterMembershipSeed, DiskTally};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use redoubt_types::JournalName;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -74,7 +75,7 @@ impl CopyHandle {
         }
     }
 
-    /// Waits until an attempt to open the copy has had a result, or the slot is stopped.
+    /// Waits until an attempt to open the copy has had a result, or the handle is stopped.
     pub(crate) async fn wait_for_first_open(&self) {
         let mut states = self.state.subscribe();
         tokio::select! {
@@ -90,18 +91,14 @@ impl CopyHandle {
     }
 
     pub(super) async fn stopping(&self) {
-        drop(
-            self.is_stopping
-                .subscribe()
-                .wait_for(|is_stopping| *is_stopping)
-                .await,
-        );
+        let mut is_stopping = self.is_stopping.subscribe();
+        drop(is_stopping.wait_for(|is_stopping| *is_stopping).await);
     }
 }
 
 /// An open copy and its services.
 pub(crate) struct OpenCopy {
-    pub(crate) node: Arc<JournalCopy>,
+    pub(crate) copy: Arc<JournalCopy>,
     pub(crate) journal: JournalService,
     pub(crate) cluster: ClusterService,
     pub(crate) raft: RaftService,
@@ -116,17 +113,17 @@ pub(crate) struct OpenCopy {
 impl OpenCopy {
     /// The copy counts as closed once the sender of `open_signal` is dropped.
     pub(super) fn new(
-        node: Arc<JournalCopy>,
+        copy: Arc<JournalCopy>,
         earlier_counters: DiskTally,
         open_signal: watch::Receiver<()>,
     ) -> Self {
         let (replica_reports, cells) = (Arc::new(ReplicaReports::default()), Arc::new(Cells::default()));
         OpenCopy {
-            journal: JournalService::new(node.clone(), replica_reports.clone(), cells.clone()),
-            cluster: ClusterService::new(node.clone(), replica_reports.clone(), cells, earlier_counters),
-            raft: RaftService::new(node.clone()),
+            journal: JournalService::new(copy.clone(), replica_reports.clone(), cells.clone()),
+            cluster: ClusterService::new(copy.clone(), replica_reports.clone(), cells, earlier_counters),
+            raft: RaftService::new(copy.clone()),
             span: Span::current(),
-            node,
+            copy,
             replica_reports,
             earlier_counters,
             open_signal,
@@ -140,10 +137,7 @@ impl OpenCopy {
     }
 
     /// Ends `responses` with an error when the copy is closed. The connection stays, since other journals use it.
-    pub(crate) fn while_open<T: Send + 'static>(
-        &self,
-        responses: BoxStream<'static, Result<T, Status>>,
-    ) -> BoxStream<'static, Result<T, Status>> {
+    pub(crate) fn while_open<T: Send + 'static>(&self, responses: ResponseStream<T>) -> ResponseStream<T> {
         let open_signal = self.open_signal.clone();
         // Add an error at the end. Without it, the client would take the stream for complete.
         let last = std::iter::once_with(move || open_signal.has_changed().err()).flatten();

@@ -1,4 +1,5 @@
-//! Runs one timer for all named journals, and sends each other node one heartbeat for all their Raft groups. `raft/election/heartbeat.rs` has the rules.
+//! Runs one timer for all named journals, and sends each other node one heartbeat for all their Raft groups. `raft/election/heartbeat.rs`
+//! has the rules.
 
 use super::Host;
 use futures_util::stream::{self, StreamExt};
@@ -25,23 +26,20 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
         let mut heartbeats: BTreeMap<String, Vec<GroupBeat>> = BTreeMap::new();
         // After a pause of this process, read the heartbeats that arrived meanwhile before starting any election.
         let mut elections_left = if was_paused { 0 } else { ELECTIONS_PER_TICK };
-        let mut slots = host.named();
+        let mut handles = host.named();
         // Rotate the order. Otherwise journals that can't elect a leader would always use up the limit of elections before the later
         // journals.
-        first = (first + ELECTIONS_PER_TICK) % slots.len().max(1);
-        slots.rotate_left(first);
-        for slot in slots {
-            let Ok(copy) = slot.open_copy() else { continue };
-            copy.node
-                .heartbeats
-                .heartbeat(&mut elections_left, |address, heartbeat| {
-                    heartbeats.entry(address).or_default().push(heartbeat)
-                });
+        first = (first + ELECTIONS_PER_TICK) % handles.len().max(1);
+        handles.rotate_left(first);
+        for handle in handles {
+            let Ok(open) = handle.open_copy() else { continue };
+            let queue = |address, heartbeat| heartbeats.entry(address).or_default().push(heartbeat);
+            open.copy.heartbeats.heartbeat(&mut elections_left, queue);
             if handover.is_none()
-                && let Some(to) = copy.node.heartbeats.better_leader()
+                && let Some(to) = open.copy.heartbeats.better_leader()
             {
-                let moving = async move { copy.node.transfer.hand_over_to(to).await };
-                handover = Some(host.env.spawn(moving.instrument(slot.span.clone())));
+                let moving = async move { open.copy.transfer.hand_over_to(to).await };
+                handover = Some(host.env.spawn(moving.instrument(handle.span.clone())));
             }
         }
         for (address, raft_groups) in heartbeats {
@@ -60,10 +58,14 @@ pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
 
 /// Passes the leadership of this node's journals to other nodes, so that their masters need not wait for an election when this node stops.
 pub(crate) async fn hand_over_all(host: &Host) {
-    let slots = std::iter::once(host.default.clone()).chain(host.named());
-    let handovers = stream::iter(slots).for_each_concurrent(ELECTIONS_PER_TICK, |slot| async move {
-        if let Ok(copy) = slot.open_copy() {
-            copy.node.transfer.hand_over().instrument(slot.span.clone()).await;
+    let handles = std::iter::once(host.default.clone()).chain(host.named());
+    let handovers = stream::iter(handles).for_each_concurrent(ELECTIONS_PER_TICK, |handle| async move {
+        if let Ok(open) = handle.open_copy() {
+            open.copy
+                .transfer
+                .hand_over()
+                .instrument(handle.span.clone())
+                .await;
         }
     });
     let _in_time = host.env.timeout(RPC_DEADLINE, handovers).await;
@@ -78,8 +80,11 @@ async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<Grou
         return host.peers.reconnect(&address);
     };
     for (heartbeat, heartbeat_response) in raft_groups.iter().zip(response.into_inner().groups) {
-        if let Some(Ok(copy)) = host.slot_by_number(heartbeat.number).map(|slot| slot.open_copy()) {
-            copy.node
+        if let Some(Ok(open)) = host
+            .copy_by_number(heartbeat.number)
+            .map(|handle| handle.open_copy())
+        {
+            open.copy
                 .heartbeats
                 .handle_heartbeat_response(heartbeat.to_node, heartbeat_response);
         }
@@ -89,14 +94,11 @@ async fn send_heartbeats(host: Arc<Host>, address: String, raft_groups: Vec<Grou
 /// Responds to another node's heartbeat for its Raft groups.
 pub(crate) fn respond(host: &Host, request: &BeatRequest) -> BeatResponse {
     let heartbeat_response = |heartbeat: &GroupBeat| {
-        let copy = host.slot_by_number(heartbeat.number)?.open_copy().ok()?;
-        Some(copy.node.heartbeats.response(heartbeat))
+        let open = host.copy_by_number(heartbeat.number)?.open_copy().ok()?;
+        Some(open.copy.heartbeats.response(heartbeat))
     };
+    let responses = request.groups.iter().map(heartbeat_response);
     BeatResponse {
-        groups: request
-            .groups
-            .iter()
-            .map(|heartbeat| heartbeat_response(heartbeat).unwrap_or_default())
-            .collect(),
+        groups: responses.map(Option::unwrap_or_default).collect(),
     }
 }

@@ -18,7 +18,7 @@ enum CloseReason {
     ForRepair,
 }
 
-/// A guard that resets the slot's state when dropped, so that the slot never keeps a directory locked.
+/// A guard that resets the handle's state when dropped, so that the handle never keeps a directory locked.
 struct StateGuard<'a>(&'a CopyHandle);
 
 impl Drop for StateGuard<'_> {
@@ -29,27 +29,27 @@ impl Drop for StateGuard<'_> {
 
 struct Lifecycle<'a> {
     host: &'a Host,
-    slot: &'a CopyHandle,
-    copy: CopyConfig,
+    handle: &'a CopyHandle,
+    config: CopyConfig,
     disk_counters: DiskTally,
     /// Whether nothing else runs yet, so that the runtime may block.
     may_block: bool,
 }
 
-/// Runs a copy until its slot is stopped.
+/// Runs a copy until its handle is stopped.
 ///
 /// # Errors
 /// When the copy can't be opened or must end. This process must not open it again, since a failed sync is final.
-pub(crate) async fn run(host: &Host, slot: &CopyHandle, copy: CopyConfig) -> Result<(), NodeError> {
+pub(crate) async fn run(host: &Host, handle: &CopyHandle, config: CopyConfig) -> Result<(), NodeError> {
     let mut lifecycle = Lifecycle {
         host,
-        slot,
-        may_block: copy.named.is_none(),
-        copy,
+        handle,
+        may_block: config.named.is_none(),
+        config,
         disk_counters: DiskTally::default(),
     };
-    while let Some(node) = lifecycle.open().await? {
-        if let CloseReason::Stopped = lifecycle.serve(node).await? {
+    while let Some(copy) = lifecycle.open().await? {
+        if let CloseReason::Stopped = lifecycle.serve(copy).await? {
             break;
         }
     }
@@ -58,8 +58,8 @@ pub(crate) async fn run(host: &Host, slot: &CopyHandle, copy: CopyConfig) -> Res
 
 impl<'a> Lifecycle<'a> {
     fn publish(&self, state: CopyState) -> StateGuard<'a> {
-        self.slot.state.send_replace(state);
-        StateGuard(self.slot)
+        self.handle.state.send_replace(state);
+        StateGuard(self.handle)
     }
 
     async fn run_blocking<T: Send + 'static>(
@@ -67,21 +67,21 @@ impl<'a> Lifecycle<'a> {
         job: fn(&CopyConfig) -> Result<T, NodeError>,
     ) -> Result<T, NodeError> {
         if std::mem::take(&mut self.may_block) {
-            return job(&self.copy);
+            return job(&self.config);
         }
-        let (_permit, copy) = (self.host.opening.acquire().await, self.copy.clone());
-        let done = workers::run(&self.host.env, move || job(&copy)).await;
+        let (_permit, config) = (self.host.opening.acquire().await, self.config.clone());
+        let done = workers::run(&self.host.env, move || job(&config)).await;
         done.map_err(|e| NodeError::Storage(e.to_string()))?
     }
 
-    /// Opens the copy, after a repair if needed. Returns `None` if the slot was stopped first.
+    /// Opens the copy, after a repair if needed. Returns `None` if the handle was stopped first.
     async fn open(&mut self) -> Result<Option<Arc<JournalCopy>>, NodeError> {
         let mut patched = Vec::new();
         loop {
             match self.run_blocking(CopyConfig::open_directory).await {
                 Ok(directory) => {
                     self.disk_counters.ranges_repaired += patched.len() as u64;
-                    return JournalCopy::start(self.copy.clone(), directory).await.map(Some);
+                    return JournalCopy::start(self.config.clone(), directory).await.map(Some);
                 }
                 // Repair each position only once. If the first repair did not help, a second one won't help either.
                 Err(NodeError::Open(
@@ -101,13 +101,8 @@ impl<'a> Lifecycle<'a> {
                         "there is no room on the disk to start; this node starts once there is: {e}"
                     );
                     let _waiting = self.publish(CopyState::WaitingForSpace);
-                    if self
-                        .host
-                        .env
-                        .timeout(FULL_DISK_RETRY, self.slot.stopping())
-                        .await
-                        .is_ok()
-                    {
+                    let stopped = self.host.env.timeout(FULL_DISK_RETRY, self.handle.stopping());
+                    if stopped.await.is_ok() {
                         return Ok(None);
                     }
                 }
@@ -116,44 +111,41 @@ impl<'a> Lifecycle<'a> {
         }
     }
 
-    /// Fills gaps of a log in which `rot` was found, and returns them. Returns `None` if the slot was stopped first.
+    /// Fills gaps of a log in which `rot` was found, and returns them. Returns `None` if the handle was stopped first.
     async fn repair(&mut self, rot: OpenError) -> Result<Option<Vec<Gap>>, NodeError> {
         tracing::error!("{rot}");
         let Some(repair) = self.run_blocking(Repair::open_copy).await? else {
             return Err(rot.into());
         };
         tracing::warn!("asks its peers for what is missing, and takes no part until it has that");
-        self.host.route(repair.cluster(), self.slot);
+        self.host.route(repair.cluster(), self.handle);
         let _repairing = self.publish(CopyState::Repairing(Arc::new(repair.service())));
         tokio::select! {
             biased; // an ordered stop is not a failure
-            () = self.slot.stopping() => Ok(None),
+            () = self.handle.stopping() => Ok(None),
             repaired = repair.run() => repaired.map(Some),
         }
     }
 
-    /// Serves until the slot is stopped, the copy fails, or its log needs a repair. Then closes the copy.
-    async fn serve(&mut self, node: Arc<JournalCopy>) -> Result<CloseReason, NodeError> {
+    /// Serves until the handle is stopped, the copy fails, or its log needs a repair. Then closes the copy.
+    async fn serve(&mut self, copy: Arc<JournalCopy>) -> Result<CloseReason, NodeError> {
         let (alive, closed) = watch::channel(());
-        let open = self.publish(CopyState::Open(Arc::new(OpenCopy::new(
-            node.clone(),
-            self.disk_counters,
-            closed,
-        ))));
+        let open = OpenCopy::new(copy.clone(), self.disk_counters, closed);
+        let open = self.publish(CopyState::Open(Arc::new(open)));
         let result = tokio::select! {
             biased; // an ordered stop is not a failure, whatever ends with it
-            () = self.slot.stopping() => Ok(CloseReason::Stopped),
+            () = self.handle.stopping() => Ok(CloseReason::Stopped),
             // An unreadable record also makes Raft fail, and a repair can fix that.
-            error = node.failed() => if node.can_be_repaired() { Ok(CloseReason::ForRepair) } else { Err(error) },
-            rot = node.must_step_aside() => {
+            error = copy.failed() => if copy.can_be_repaired() { Ok(CloseReason::ForRepair) } else { Err(error) },
+            rot = copy.must_step_aside() => {
                 tracing::warn!(path = %rot.path.display(), "steps aside, to repair what rotted");
                 Ok(CloseReason::ForRepair)
             }
-            error = self.follow_catalog(&node) => Err(error),
+            error = self.follow_catalog(&copy) => Err(error),
         };
         drop((open, alive));
-        let is_clean = node.shutdown().await;
-        self.disk_counters = self.disk_counters + node.disk_counters();
+        let is_clean = copy.shutdown().await;
+        self.disk_counters = self.disk_counters + copy.disk_counters();
         match result? {
             // A Raft instance that has not stopped may cast a vote that the next instance doesn't know of (H5).
             CloseReason::ForRepair if !is_clean => Err(NodeError::Raft("it did not end in order".into())),
@@ -163,32 +155,30 @@ impl<'a> Lifecycle<'a> {
 
     /// Applies the catalog to the copy: sets its quota, and lets it join its Raft group. The copy of `default` instead passes the catalog
     /// on to the other copies, after it has set its own quota.
-    async fn follow_catalog(&self, node: &JournalCopy) -> NodeError {
-        let is_default = self.slot.name.is_default();
+    async fn follow_catalog(&self, copy: &JournalCopy) -> NodeError {
+        let is_default = self.handle.name.is_default();
         let mut catalogs = if is_default {
-            node.catalog()
+            copy.catalog()
         } else {
             self.host.catalog.subscribe()
         };
-        let mut invitations = self.slot.invitation.subscribe();
+        let mut invitations = self.handle.invitation.subscribe();
         loop {
             let catalog = catalogs.borrow_and_update().clone();
-            node.usage().quota = catalog.quota(self.slot.number).unwrap_or_default();
-            let identity = node.identity().clone();
+            copy.usage().quota = catalog.quota(self.handle.number).unwrap_or_default();
+            let identity = copy.identity().clone();
             // A recreated copy has a new node id. It is not among the first voters, so it waits for an invitation (H6).
-            let seed = catalog
-                .journals()
-                .get(&self.slot.number)
-                .and_then(|entry| entry.seed.clone());
+            let entry = catalog.journals().get(&self.handle.number);
+            let seed = entry.and_then(|entry| entry.seed.clone());
             let seed = seed.filter(|seed| seed.members.iter().any(|member| member.node == identity.node));
             let seed = seed.or(invitations.borrow_and_update().clone());
             if is_default {
                 self.host.catalog.send_replace(catalog);
             } else if let Some(stored_seed) = identity.cluster {
-                self.host.route(stored_seed.cluster, self.slot);
+                self.host.route(stored_seed.cluster, self.handle);
             } else if let Some(seed) = seed {
-                self.host.route(seed.cluster, self.slot);
-                if let Err(why) = node.join_cluster(seed).await {
+                self.host.route(seed.cluster, self.handle);
+                if let Err(why) = copy.join_cluster(seed).await {
                     return NodeError::Raft(why);
                 }
                 tracing::info!(id = %identity.node, "this node has a new copy of the journal");

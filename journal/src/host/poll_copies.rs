@@ -45,16 +45,10 @@ impl Host {
     pub(crate) async fn list_journals_at(&self, address: &str) -> Result<ListJournalsResponse, Status> {
         let mut peer =
             CatalogClient::new(self.peers.channel(address)).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let response = self
-            .env
-            .timeout(
-                RESPONSE_TIMEOUT,
-                peer.list_journals(ListJournalsRequest::default()),
-            )
-            .await;
-        Ok(response
-            .map_err(|e| Status::unavailable(e.to_string()))??
-            .into_inner())
+        let call = peer.list_journals(ListJournalsRequest::default());
+        let response = self.env.timeout(RESPONSE_TIMEOUT, call).await;
+        let response = response.map_err(|e| Status::unavailable(e.to_string()))??;
+        Ok(response.into_inner())
     }
 
     /// Makes a survey. This needs a quorum to confirm that this node leads `default`, and voters that are not changing. Otherwise it
@@ -62,29 +56,23 @@ impl Host {
     pub(crate) async fn survey(&self) -> Option<Arc<Survey>> {
         let _guard = self.surveys.survey_lock.lock().await;
         let survey = async {
-            let node = self.default.open_copy().ok()?.node.clone();
-            node.leads().ok()?;
-            node.confirm().await.ok()?;
-            let catalog = node.state().catalog.clone();
-            let requests = node
-                .consensus
-                .settled_voters()?
-                .into_iter()
-                .map(|member| self.poll_voter(&node, member));
-            Some(Arc::new(Survey {
-                catalog,
-                voters: join_all(requests).await,
-            }))
+            let copy = self.default.open_copy().ok()?.copy.clone();
+            copy.leads().ok()?;
+            copy.confirm().await.ok()?;
+            let catalog = copy.state().catalog.clone();
+            let members = copy.consensus.settled_voters()?.into_iter();
+            let voters = join_all(members.map(|member| self.poll_voter(&copy, member))).await;
+            Some(Arc::new(Survey { catalog, voters }))
         };
         let survey = survey.await;
         self.surveys.latest.send_replace(survey.clone());
         survey
     }
 
-    async fn poll_voter(&self, node: &JournalCopy, member: SeedMember) -> Voter {
-        let is_this_node = node.identity().node == member.node;
+    async fn poll_voter(&self, copy: &JournalCopy, member: SeedMember) -> Voter {
+        let is_this_node = copy.identity().node == member.node;
         let response = match is_this_node {
-            true => Some(listing::list_journals(self, node)),
+            true => Some(listing::list_journals(self, copy)),
             false => self.list_journals_at(&member.address).await.ok(),
         };
         // Ignore a response with another node id, because another node may listen at that address by now (H6).
@@ -95,12 +83,10 @@ impl Host {
 
     /// The latest survey, if this node still leads and the voters are still the same.
     pub(crate) fn latest_survey(&self) -> Option<Arc<Survey>> {
-        let (survey, copy) = (
-            self.surveys.latest.borrow().clone()?,
-            self.default.open_copy().ok()?,
-        );
-        copy.node.leads().ok()?;
-        let voters = copy.node.consensus.settled_voters()?;
+        let survey = self.surveys.latest.borrow().clone()?;
+        let open = self.default.open_copy().ok()?;
+        open.copy.leads().ok()?;
+        let voters = open.copy.consensus.settled_voters()?;
         voters
             .iter()
             .eq(survey.voters.iter().map(|voter| &voter.member))
@@ -153,12 +139,8 @@ async fn seed(host: &Host, survey: &Survey, majority_since: &mut BTreeMap<u64, B
     };
     let earlier = std::mem::take(majority_since);
     let mut proposals = Vec::new();
-    for (number, _) in survey
-        .catalog
-        .journals()
-        .iter()
-        .filter(|(_, entry)| entry.seed.is_none())
-    {
+    let journals = survey.catalog.journals().iter();
+    for (number, _) in journals.filter(|(_, entry)| entry.seed.is_none()) {
         let Some(members) = survey.first_voters(*number) else {
             continue;
         };
@@ -173,7 +155,7 @@ async fn seed(host: &Host, survey: &Survey, majority_since: &mut BTreeMap<u64, B
                 members,
             };
             let command = Command::Catalog(CatalogChange::Seed(*number, seed));
-            proposals.push(default.node.propose_if(|_| Ok::<_, Infallible>(command)));
+            proposals.push(default.copy.propose_if(|_| Ok::<_, Infallible>(command)));
         }
     }
     // Ignore the results, because the next survey shows which proposals failed.

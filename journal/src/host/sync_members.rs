@@ -1,8 +1,8 @@
 //! Applies a change of the voters of `default` to the named journals, one journal at a time. It runs on the leader of `default`.
 //!
 //! Nothing is stored. Each step follows from the latest survey (a poll of all voters' copies), so a new leader continues where the old one
-//! stopped. Each journal's own leader takes the steps, under the rules of `raft/members.rs`. A request from an outdated survey can therefore
-//! cost time, but never data.
+//! stopped. Each journal's own leader takes the steps, under the rules of `raft/members.rs`. A request from an outdated survey can
+//! therefore cost time, but never data.
 
 use super::Host;
 use super::poll_copies::{MemberSync, Plan};
@@ -45,11 +45,8 @@ async fn sync_journal(host: &Host, number: u64) {
     let began = host.env.now();
     let (mut last_note, mut last_progress) = (String::new(), began);
     while let Some(Plan::Align(alignment)) = host.latest_survey().map(|survey| survey.plan(number)) {
-        let note = match host
-            .env
-            .timeout(STEP_DEADLINE, step(host, number, alignment))
-            .await
-        {
+        let stepped = host.env.timeout(STEP_DEADLINE, step(host, number, alignment));
+        let note = match stepped.await {
             Ok(Ok(response)) if response.done => return,
             Ok(Ok(response)) => response.note,
             Ok(Err(status)) => describe_status(&status),
@@ -72,12 +69,11 @@ async fn sync_journal(host: &Host, number: u64) {
 async fn step(host: &Host, number: u64, alignment: MemberSync) -> Result<AlignGroupResponse, Status> {
     let client_at = |address: &str| GroupsClient::new(host.peers.channel(address));
     for (address, join) in alignment.joins {
-        let joined = client_at(&address)
-            .join_group(JoinGroupRequest {
-                number,
-                join: Some(join),
-            })
-            .await?;
+        let request = JoinGroupRequest {
+            number,
+            join: Some(join),
+        };
+        let joined = client_at(&address).join_group(request).await?;
         if let Some(why) = joined.into_inner().refused {
             return Err(Status::unavailable(format!("{address}: {why}")));
         }
@@ -90,8 +86,6 @@ async fn step(host: &Host, number: u64, alignment: MemberSync) -> Result<AlignGr
         }),
         voters: alignment.voters,
     };
-    Ok(client_at(&alignment.leader.address)
-        .align_group(request)
-        .await?
-        .into_inner())
+    let mut leader = client_at(&alignment.leader.address);
+    Ok(leader.align_group(request).await?.into_inner())
 }

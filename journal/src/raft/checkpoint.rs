@@ -251,10 +251,7 @@ impl Checkpoint {
                 boundaries: boundaries
                     .map(|b| (Offset::new(b[0]), Chain::from_u64(b[1])))
                     .collect(),
-                base: match &m.base {
-                    Some(base) => Some(redoubt_proto::base_from(base).ok()?),
-                    None => None,
-                },
+                base: m.base.as_ref().map(redoubt_proto::base_from).transpose().ok()?,
                 begins: (Offset::new(m.begins), Chain::from_u64(m.begins_chain)),
                 events: m.events.into_iter().filter_map(event_from_wire).collect(),
             },
@@ -340,14 +337,14 @@ pub(crate) async fn original_cluster_id(
     loop {
         let records = storage.read(next, u64::MAX, GENESIS_READ_BYTES).await.ok()?;
         next = records.last()?.id.index + 1;
-        let commands = records.iter().filter(|r| r.kind == RecordKind::Normal);
-        let began = commands.filter_map(|r| match Command::decode(&r.payload) {
+        let mut commands = records.iter().filter(|r| r.kind == RecordKind::Normal);
+        let began = commands.find_map(|r| match Command::decode(&r.payload) {
             Ok(Command::Genesis(genesis)) => Some(genesis.cluster),
             _ => None,
         });
         // Two successive leaders may both have written a genesis. The first one wins.
-        if let Some(cluster) = began.take(1).next() {
-            return Some(cluster);
+        if began.is_some() {
+            return began;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A node's configuration and its errors.
+//! Defines a node's configuration and its errors.
 
 use super::checkpoint::CheckpointEvery;
 use crate::base::{CompactionThresholds, Retention};
@@ -171,7 +171,7 @@ pub(crate) fn raft_config(cluster: &str, is_named: bool) -> Result<Config, openr
         // follows all acknowledged entries (H1, H8).
         enable_leader_restore: Some(redoubt_env::planted::on("h08_leader_restored")),
         // The log is the journal, so no entry is removed before a base covers it. A snapshot is the state at the log's beginning. It is
-        // built only for trimming (`trim.rs`), and all entries that it covers are removed.
+        // built only for trimming (`base/trim.rs`), and all entries that it covers are removed.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
         purge_batch_size: 1,

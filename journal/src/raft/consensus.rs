@@ -33,7 +33,6 @@ pub(crate) struct Consensus {
 }
 
 impl Consensus {
-    /// Its identity.
     pub(crate) fn identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -49,13 +48,13 @@ impl Consensus {
     }
 
     /// Locks the table of the members' current addresses.
-    pub(crate) fn book(&self) -> MutexGuard<'_, AddressTable> {
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, AddressTable> {
         self.addresses.table()
     }
 
     /// Returns a member's current address.
     pub(crate) fn address_of(&self, id: u64, peer: &Peer) -> String {
-        self.book().address_of(id, &peer.address)
+        self.addresses().address_of(id, &peer.address)
     }
 
     pub(crate) fn raft(&self) -> Result<Raft, ProposeError> {
@@ -66,12 +65,8 @@ impl Consensus {
     pub(crate) fn raft_if_addressed(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<Raft, String> {
         {
             let identity = self.identity();
-            let cluster = identity
-                .cluster
-                .as_ref()
-                .map(|c| c.cluster.to_string())
-                .unwrap_or_default();
-            check_envelope(envelope, &cluster, identity.node)?;
+            let cluster = identity.cluster.as_ref().map(|c| c.cluster.to_string());
+            check_envelope(envelope, &cluster.unwrap_or_default(), identity.node)?;
         }
         self.raft().map_err(|e| e.to_string())
     }
@@ -142,7 +137,7 @@ impl Consensus {
     /// Whether this node leads, or a leader has reached it recently. This node's own calls to the leader prove nothing, because the leader
     /// may still use this node's former address.
     pub(crate) fn hears_leader(&self) -> bool {
-        self.role() == "leader" || self.book().has_recent_leader_contact(self.env.now())
+        self.role() == "leader" || self.addresses().has_recent_leader_contact(self.env.now())
     }
 
     /// Returns the voters with their current addresses, or `None` while the voters are changing.
@@ -151,13 +146,8 @@ impl Consensus {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let configs = membership.get_joint_config();
-        if configs.len() != 1
-            || configs
-                != metrics
-                    .committed_membership_config
-                    .membership()
-                    .get_joint_config()
-        {
+        let committed = metrics.committed_membership_config.membership();
+        if configs.len() != 1 || configs != committed.get_joint_config() {
             return None;
         }
         let voter = |id| {
@@ -172,7 +162,7 @@ impl Consensus {
     }
 
     /// Returns this copy's view of its Raft group. The fields of the message that don't concern Raft are left empty.
-    pub(crate) fn group(&self) -> v1::JournalCopy {
+    pub(crate) fn raft_status(&self) -> v1::JournalCopy {
         let node_id = self.identity().node.get();
         let mut copy = v1::JournalCopy {
             node_id,
@@ -180,11 +170,7 @@ impl Consensus {
             ..Default::default()
         };
         let Ok(raft) = self.raft() else { return copy };
-        copy.cluster_id = self
-            .identity()
-            .cluster
-            .as_ref()
-            .map(|seed| seed.cluster.to_string());
+        copy.cluster_id = self.identity().cluster.as_ref().map(|c| c.cluster.to_string());
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let stored = &metrics.membership_config;

@@ -1,4 +1,4 @@
-//! One node's copy of one journal: its storage, its identity, and Raft once it belongs to a cluster.
+//! This module holds one node's copy of one journal: its storage, its identity, and Raft once it belongs to a cluster.
 //!
 //! [`JournalCopy`] starts and stops the copy. Each other job has a type of its own, which does not know `JournalCopy`.
 
@@ -139,8 +139,8 @@ impl JournalCopy {
         self.storage.read(start, end, max_bytes).await
     }
 
-    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
-    /// yet.
+    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none
+    /// there yet.
     ///
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
@@ -257,10 +257,7 @@ impl JournalCopy {
     /// # Errors
     /// When the seed does not list this node, or the node belongs to another cluster.
     pub async fn bootstrap(&self, seed: ClusterMembershipSeed) -> Result<(), String> {
-        let (node, name) = {
-            let identity = self.identity();
-            (identity.node, identity.name.clone())
-        };
+        let Identity { node, name, .. } = self.identity().clone();
         if !seed.members.iter().any(|m| m.node == node && m.name == name) {
             return Err(format!(
                 "the membership does not list this node: {name} with id {node}"
@@ -350,20 +347,8 @@ impl JournalCopy {
             return Ok(());
         }
         // Every node gets the same first membership. A node whose log has already begun refuses it, which is harmless.
-        let members: BTreeMap<u64, Peer> = seed
-            .members
-            .iter()
-            .map(|m| {
-                (
-                    m.node.get(),
-                    Peer {
-                        name: m.name.clone(),
-                        address: m.address.clone(),
-                    },
-                )
-            })
-            .collect();
-        match raft.initialize(members).await {
+        let members = seed.members.iter().map(|m| (m.node.get(), Peer::of(m)));
+        match raft.initialize(BTreeMap::from_iter(members)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(e) => return Err(fatal(&e)),
         }
@@ -409,7 +394,7 @@ impl JournalCopy {
         self.proposer.propose(command).await
     }
 
-    /// Proposes the command that `decide` derives from the current state, and waits for its verdict.
+    /// Proposes the command that `decide` derives from the current state, and waits for its outcome.
     pub async fn propose_if<R>(
         &self,
         decide: impl FnOnce(&JournalState) -> Result<Command, R>,
@@ -433,7 +418,7 @@ impl JournalCopy {
 
     /// Returns the status of every member.
     pub fn standings(&self) -> Vec<MemberHealth> {
-        self.member_changes.standings()
+        self.member_changes.member_health()
     }
 
     /// Takes the next step of a membership change.
@@ -502,7 +487,7 @@ impl JournalCopy {
         self.compaction.commit_base(command).await
     }
 
-    /// Records a replay's offer to compact, and returns whether that replay has the turn.
+    /// Records a replay's offer to compact, and returns whether the compaction is assigned to that replay.
     pub fn hear_offer(&self, offer: Offer) -> Result<bool, ProposeError> {
         self.compaction.hear_offer(offer)
     }

@@ -40,8 +40,8 @@ impl Page {
         }
     }
 
-    /// Returns up to `entries_max` entries from `seek` on. The list is empty if this page has no more. Returns `None` if `seek` lies in another
-    /// page.
+    /// Returns up to `entries_max` entries from `seek` on. The list is empty if this page has no more. Returns `None` if `seek` lies in
+    /// another page.
     fn read(&self, seek: Seek, entries_max: usize) -> Option<Vec<IndexEntry>> {
         let found = self.index.read(seek, entries_max)?;
         let is_in_page = match seek {
@@ -86,8 +86,8 @@ impl Pages {
         }
     }
 
-    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none there
-    /// yet. `machine` is the live state, whose index has the newest entries.
+    /// Returns up to `entries_max` admitted entries of whole transactions, starting at `seek`. The list is empty if the journal has none
+    /// there yet. `machine` is the live state, whose index has the newest entries.
     ///
     /// # Errors
     /// When the index must be rebuilt from records that can't be read.
@@ -157,20 +157,14 @@ impl Pages {
         seek: Seek,
         cluster: Option<ClusterId>,
     ) -> Result<JournalState, ReadError> {
+        let state_at =
+            |checkpoint| JournalState::from_checkpoint(checkpoint, self.checkpoint_every, &self.env);
         let checkpoint = cluster.and_then(|c| Checkpoint::before(&self.storage, seek, c));
         if checkpoint.is_some() {
-            return Ok(JournalState::from_checkpoint(
-                checkpoint,
-                self.checkpoint_every,
-                &self.env,
-            ));
+            return Ok(state_at(checkpoint));
         }
         let Some(trimmed) = self.storage.trimmed() else {
-            return Ok(JournalState::from_checkpoint(
-                None,
-                self.checkpoint_every,
-                &self.env,
-            ));
+            return Ok(state_at(None));
         };
         // A trim may be about to move the beginning. A reader of the trimmed part then finds out at its next step.
         let beginning = machine.beginning().filter(|b| {
@@ -181,11 +175,7 @@ impl Pages {
                 }
         });
         let beginning = beginning.ok_or(ReadError::NotFound { index: trimmed.index })?;
-        Ok(JournalState::from_checkpoint(
-            Some(Checkpoint::clone(&beginning)),
-            self.checkpoint_every,
-            &self.env,
-        ))
+        Ok(state_at(Some(Checkpoint::clone(&beginning))))
     }
 
     /// Finds the first of the entries `from..=to` that does not begin inside a transaction, and returns the state before it. Returns `None`

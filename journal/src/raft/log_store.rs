@@ -6,7 +6,7 @@ use super::types::{
     Entry, LogId, TypeConfig, Vote, entry_from_disk, entry_to_disk, log_id_from_disk, log_id_to_disk,
     new_vote, vote_to_disk,
 };
-use crate::storage::{ReadError, Recovered, Storage};
+use crate::storage::{Recovered, Storage};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
@@ -38,11 +38,8 @@ impl LogStore {
     }
 
     async fn read(&self, start: u64, end: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
-        let records = self
-            .storage
-            .read(start, end, max_bytes)
-            .await
-            .map_err(read_error)?;
+        let records = self.storage.read(start, end, max_bytes).await;
+        let records = records.map_err(io::Error::other)?;
         records.into_iter().map(entry_from_disk).collect()
     }
 
@@ -56,10 +53,6 @@ impl LogStore {
         rx.await
             .unwrap_or_else(|_| Err(io::Error::other("the storage thread has ended")))
     }
-}
-
-fn read_error(e: ReadError) -> io::Error {
-    io::Error::other(e)
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
@@ -155,7 +148,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        // openraft purges only entries that a snapshot covers, and a snapshot is built only for entries that a base covers (`trim.rs`).
+        // openraft purges only entries that a snapshot covers, and a snapshot is built only for entries that a base covers
+        // (`base/trim.rs`).
         self.machine.trim(log_id).await
     }
 }

@@ -101,7 +101,7 @@ impl MemberChanges {
     }
 
     /// Returns the status of every member. The list is empty unless this node leads.
-    pub(crate) fn standings(&self) -> Vec<MemberHealth> {
+    pub(crate) fn member_health(&self) -> Vec<MemberHealth> {
         let Ok(raft) = self.consensus.raft() else {
             return Vec::new();
         };
@@ -109,11 +109,8 @@ impl MemberChanges {
         let members = self.consensus.members();
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let Some(replication) = metrics
-            .replication
-            .as_ref()
-            .filter(|_| metrics.current_leader == Some(me))
-        else {
+        let leads = metrics.current_leader == Some(me);
+        let Some(replication) = metrics.replication.as_ref().filter(|_| leads) else {
             return Vec::new();
         };
         let last = metrics.last_log_index.map_or(0, |index| index + 1);
@@ -124,14 +121,9 @@ impl MemberChanges {
             let (lacks, heard) = if id == me {
                 (Some(0), Some(Duration::ZERO))
             } else {
-                let log_length = replication
-                    .get(&id)
-                    .map(|m| m.as_ref().map_or(0, |id| id.index + 1));
+                let length = replication.get(&id).map(|m| m.map_or(0, |id| id.index + 1));
                 let heard = self.conditions.disks().last_report(id, now);
-                (
-                    log_length.map(|log_length| last.saturating_sub(log_length)),
-                    heard,
-                )
+                (length.map(|length| last.saturating_sub(length)), heard)
             };
             let votes = voters.contains(&id);
             MemberHealth {
@@ -160,9 +152,9 @@ impl MemberChanges {
             configs: membership.get_joint_config().clone(),
             members: membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect(),
         };
-        self.consensus.book().apply_membership(membership);
+        self.consensus.addresses().apply_membership(membership);
         let step = next_step(&membership_view, change, |name| {
-            self.consensus.book().was_removed(name)
+            self.consensus.addresses().was_removed(name)
         });
         let step = match step {
             Ok(step) => step,
@@ -182,7 +174,7 @@ impl MemberChanges {
             }
             Step::SetAddress(id, peer) => {
                 let text = format!("{} is at {}", peer.name, peer.address);
-                self.consensus.book().record_address(id, &peer.address);
+                self.consensus.addresses().record_address(id, &peer.address);
                 let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, peer)]));
                 self.proposer.write_members(&raft, &seen, moved, true).await?;
                 tracing::info!("the membership says so by now: {text}");
@@ -208,17 +200,11 @@ impl MemberChanges {
     ) -> Result<Result<ChangeProgress, String>, ProposeError> {
         let in_progress = |text: String| Ok(Ok(ChangeProgress::GoesOn(text)));
         let me = self.consensus.identity().node.get();
-        let members_health = self.standings();
-        let name = |id: u64| {
-            let member = members_health.iter().find(|s| s.node.get() == id);
-            member.map_or_else(|| format!("{id:016x}"), |s| s.peer.name.clone())
-        };
+        let members_health = self.member_health();
+        let member = |id: u64| members_health.iter().find(|m| m.node.get() == id);
+        let name = |id: u64| member(id).map_or_else(|| format!("{id:016x}"), |m| m.peer.name.clone());
         if let Some(new) = new {
-            let lacks = members_health
-                .iter()
-                .find(|s| s.node.get() == new)
-                .and_then(|s| s.lacks);
-            match lacks {
+            match member(new).and_then(|m| m.lacks) {
                 Some(lacks) if lacks <= LEARNER_LAG_MAX => {}
                 Some(lacks) => return in_progress(format!("{} lacks {lacks} entries of the log", name(new))),
                 None => return in_progress(format!("{} was not heard of yet", name(new))),
@@ -229,9 +215,9 @@ impl MemberChanges {
             return in_progress(describe_silent_voters(&silent));
         }
         if !has_joint_majority(std::slice::from_ref(&voters), |id| !silent.contains_key(&id)) {
-            let (responding_count, member) = (voters.len() - silent.len(), voters.len());
+            let (responding_count, voter_count) = (voters.len() - silent.len(), voters.len());
             let text = format!(
-                "{responding_count} of the {member} voters that there would be answer, and no majority: {}",
+                "{responding_count} of the {voter_count} voters that there would be answer, and no majority: {}",
                 describe_silent_voters(&silent)
             );
             // An addition can wait for the silent nodes to return. A removal is refused, since it would cost the quorum.
@@ -278,11 +264,8 @@ impl MemberChanges {
             return Ok(());
         };
         let me = self.consensus.identity().node;
-        let members = self
-            .consensus
-            .members()
-            .into_iter()
-            .filter(|(id, _)| voters.contains(&id.get()));
+        let members = self.consensus.members().into_iter();
+        let members = members.filter(|(id, _)| voters.contains(&id.get()));
         let requests = members.map(|(id, peer)| {
             let base = &base;
             async move {
@@ -297,15 +280,8 @@ impl MemberChanges {
             }
         });
         let responses = join_all(requests).await;
-        let holders: BTreeSet<u64> = responses
-            .iter()
-            .filter(|(_, a)| a.is_ok())
-            .map(|(id, _)| *id)
-            .collect();
-        let new_voter_holds_base = new.is_none_or(|new| holders.contains(&new));
-        if new_voter_holds_base
-            && has_joint_majority(std::slice::from_ref(voters), |id| holders.contains(&id))
-        {
+        let holds = |id| responses.iter().any(|(from, held)| *from == id && held.is_ok());
+        if new.is_none_or(holds) && has_joint_majority(std::slice::from_ref(voters), holds) {
             return Ok(());
         }
         let why: Vec<String> = responses.into_iter().filter_map(|(_, a)| a.err()).collect();

@@ -1,4 +1,4 @@
-//! The part of opening a journal that blocks on the disk.
+//! Opens a copy's directory, which is the part of a start that blocks on the disk.
 
 use super::config::{NodeConfig, NodeError, open_metadata};
 use super::transport::connections::Peers;

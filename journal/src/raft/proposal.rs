@@ -70,7 +70,7 @@ impl Proposer {
         Ok(PendingProposal(outcome))
     }
 
-    /// Proposes the command that `decide` derives from the current state, and waits for its verdict.
+    /// Proposes the command that `decide` derives from the current state, and waits for its outcome.
     ///
     /// # Errors
     /// `Ok(Err(_))` is the refusal of `decide`. `Err(_)` is as for [`Proposer::propose`] and [`PendingProposal::verdict`].

@@ -28,6 +28,7 @@ use redoubt_types::{Epoch, HolderId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use tonic::Response;
 
 /// A leader's request for confirmation, and the voters that have confirmed so far.
 #[derive(Debug)]
@@ -163,10 +164,8 @@ impl QuorumReads {
             membership: state.membership_state.effective().membership().clone(),
         });
         let read_index = read_index.await.map_err(ProposeError::NotReady)?;
-        let (term, me) = (
-            read_index.vote.leader_id.term,
-            self.consensus.identity().node.get(),
-        );
+        let term = read_index.vote.leader_id.term;
+        let me = self.consensus.identity().node.get();
         if !read_index.vote.committed || read_index.vote.leader_id.voted_for != me {
             return Err(ProposeError::NotLeader {
                 leader: self.consensus.leader(),
@@ -180,10 +179,8 @@ impl QuorumReads {
             })?;
         let mut quorum_check = QuorumCheck::new(term, read_index.membership.get_joint_config().clone());
         let mut has_quorum = quorum_check.record_vote(me, &read_index.vote);
-        let mut responses: FuturesUnordered<_> = read_index
-            .membership
-            .nodes()
-            .filter(|(id, _)| **id != me)
+        let others = read_index.membership.nodes().filter(|(id, _)| **id != me);
+        let mut responses: FuturesUnordered<_> = others
             .map(|(id, peer)| self.transport.vote_of(*id, peer))
             .collect();
         let mut why = String::new();
@@ -234,26 +231,16 @@ impl QuorumReads {
             let metrics = metrics.borrow_watched();
             let no_leader = || ProposeError::NotReady("no leader is known".into());
             let id = metrics.current_leader.ok_or_else(no_leader)?;
-            let peer = metrics
-                .membership_config
-                .membership()
-                .get_node(&id)
-                .ok_or_else(no_leader)?;
-            (id, self.consensus.address_of(id, peer))
+            let peer = metrics.membership_config.membership().get_node(&id);
+            (id, self.consensus.address_of(id, peer.ok_or_else(no_leader)?))
         };
         let request = v1::RaftReadIndexRequest {
             envelope: self.transport.envelope_to(leader),
             whole_log: false,
         };
-        let response = self
-            .transport
-            .peers
-            .shared_client(&address)
-            .read_index(request)
-            .await;
-        let response = response
-            .map_err(|e| ProposeError::NotReady(e.to_string()))?
-            .into_inner();
+        let mut client = self.transport.peers.shared_client(&address);
+        let response = client.read_index(request).await.map(Response::into_inner);
+        let response = response.map_err(|e| ProposeError::NotReady(e.to_string()))?;
         match (response.read, response.refused) {
             (Some(read), None) => Ok(log_id_from_wire(&read)),
             (_, why) => Err(ProposeError::NotReady(

@@ -1,4 +1,4 @@
-//! The state machine that openraft drives: admission, the offset index, and the leader's lease clock.
+//! Implements the state machine that openraft drives: admission, the offset index, and the leader's lease clock.
 
 use super::checkpoint::{Checkpoint, CheckpointEvery};
 use super::types::{Entry, LogId, StoredMembership, TypeConfig, log_id_to_disk};
@@ -126,17 +126,10 @@ impl JournalState {
 
     /// Returns the entries and bytes left until the next checkpoint is due. Both are at least 1.
     pub(crate) fn until_checkpoint(&self) -> CheckpointEvery {
+        let (every, since) = (self.checkpoint_every, self.since_checkpoint);
         CheckpointEvery {
-            entries: self
-                .checkpoint_every
-                .entries
-                .saturating_sub(self.since_checkpoint.entries)
-                .max(1),
-            bytes: self
-                .checkpoint_every
-                .bytes
-                .saturating_sub(self.since_checkpoint.bytes)
-                .max(1),
+            entries: every.entries.saturating_sub(since.entries).max(1),
+            bytes: every.bytes.saturating_sub(since.bytes).max(1),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Defines this journal's openraft types, and converts them to and from their disk and wire forms.
 
 use crate::admission::AdmissionOutcome;
-use crate::storage;
+use crate::storage::{self, RecordKind, SeedMember};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::impls::leader_id_std;
@@ -38,6 +38,25 @@ pub struct Peer {
     pub name: String,
     /// Where it listens, `host:port`.
     pub address: String,
+}
+
+impl Peer {
+    pub(crate) fn new(name: &str, address: &str) -> Peer {
+        let (name, address) = (name.to_owned(), address.to_owned());
+        Peer { name, address }
+    }
+
+    pub(crate) fn of(member: &SeedMember) -> Peer {
+        Peer::new(&member.name, &member.address)
+    }
+
+    pub(crate) fn to_wire(&self, node_id: u64) -> v1::Member {
+        v1::Member {
+            node_id,
+            name: self.name.clone(),
+            address: self.address.clone(),
+        }
+    }
 }
 
 openraft::declare_raft_types!(
@@ -131,56 +150,34 @@ pub(crate) fn membership_to_wire(membership: &Membership) -> v1::RaftMembership 
                 voters: c.iter().copied().collect(),
             })
             .collect(),
-        nodes: membership
-            .nodes()
-            .map(|(id, n)| v1::Member {
-                node_id: *id,
-                name: n.name.clone(),
-                address: n.address.clone(),
-            })
-            .collect(),
+        nodes: membership.nodes().map(|(id, peer)| peer.to_wire(*id)).collect(),
     }
 }
 
 pub(crate) fn membership_from_wire(message: v1::RaftMembership) -> io::Result<Membership> {
-    let configs: Vec<BTreeSet<u64>> = message
-        .configs
-        .into_iter()
-        .map(|c| c.voters.into_iter().collect())
-        .collect();
-    let nodes: BTreeMap<u64, Peer> = message
-        .nodes
-        .into_iter()
-        .map(|m| {
-            (
-                m.node_id,
-                Peer {
-                    name: m.name,
-                    address: m.address,
-                },
-            )
-        })
-        .collect();
-    Membership::new(configs, nodes).map_err(io::Error::other)
+    let configs = message.configs.into_iter().map(|c| BTreeSet::from_iter(c.voters));
+    let peer = |m: &v1::Member| (m.node_id, Peer::new(&m.name, &m.address));
+    let nodes: BTreeMap<u64, Peer> = message.nodes.iter().map(peer).collect();
+    Membership::new(configs.collect(), nodes).map_err(io::Error::other)
 }
 
 /// Returns an entry's kind and payload in their disk and wire form.
-fn kind_and_payload(entry: &Entry) -> (storage::RecordKind, Bytes) {
+fn kind_and_payload(entry: &Entry) -> (RecordKind, Bytes) {
     match &entry.payload {
-        EntryPayload::Blank => (storage::RecordKind::Blank, Bytes::new()),
-        EntryPayload::Normal(data) => (storage::RecordKind::Normal, data.0.clone()),
+        EntryPayload::Blank => (RecordKind::Blank, Bytes::new()),
+        EntryPayload::Normal(data) => (RecordKind::Normal, data.0.clone()),
         EntryPayload::Membership(m) => (
-            storage::RecordKind::Membership,
+            RecordKind::Membership,
             membership_to_wire(m).encode_to_vec().into(),
         ),
     }
 }
 
-fn decode_entry(id: LogId, kind: storage::RecordKind, payload: Bytes) -> io::Result<Entry> {
+fn decode_entry(id: LogId, kind: RecordKind, payload: Bytes) -> io::Result<Entry> {
     let payload = match kind {
-        storage::RecordKind::Blank => EntryPayload::Blank,
-        storage::RecordKind::Normal => EntryPayload::Normal(EncodedCommand(payload)),
-        storage::RecordKind::Membership => {
+        RecordKind::Blank => EntryPayload::Blank,
+        RecordKind::Normal => EntryPayload::Normal(EncodedCommand(payload)),
+        RecordKind::Membership => {
             let message = v1::RaftMembership::decode(payload).map_err(io::Error::other)?;
             EntryPayload::Membership(membership_from_wire(message)?)
         }
@@ -217,9 +214,9 @@ pub(crate) fn blank(index: u64) -> Entry {
 pub(crate) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
     let (kind, payload) = kind_and_payload(entry);
     let kind = match kind {
-        storage::RecordKind::Blank => WIRE_BLANK,
-        storage::RecordKind::Normal => WIRE_NORMAL,
-        storage::RecordKind::Membership => WIRE_MEMBERSHIP,
+        RecordKind::Blank => WIRE_BLANK,
+        RecordKind::Normal => WIRE_NORMAL,
+        RecordKind::Membership => WIRE_MEMBERSHIP,
     };
     v1::RaftEntry {
         id: Some(log_id_to_wire(&entry.log_id)),
@@ -229,14 +226,12 @@ pub(crate) fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
 }
 
 pub(crate) fn entry_from_wire(entry: v1::RaftEntry) -> io::Result<Entry> {
-    let id = entry
-        .id
-        .as_ref()
-        .ok_or_else(|| io::Error::other("a Raft entry has no id"))?;
+    let id = entry.id.as_ref();
+    let id = id.ok_or_else(|| io::Error::other("a Raft entry has no id"))?;
     let kind = match entry.kind {
-        WIRE_BLANK => storage::RecordKind::Blank,
-        WIRE_NORMAL => storage::RecordKind::Normal,
-        WIRE_MEMBERSHIP => storage::RecordKind::Membership,
+        WIRE_BLANK => RecordKind::Blank,
+        WIRE_NORMAL => RecordKind::Normal,
+        WIRE_MEMBERSHIP => RecordKind::Membership,
         other => {
             return Err(io::Error::other(format!(
                 "a Raft entry is of unknown kind {other}"

@@ -31,18 +31,9 @@ fn options() -> Options {
 }
 
 fn three_members() -> Membership {
-    let peer = |id: u64| Peer {
-        name: format!("n{id}"),
-        address: format!("h{id}:1"),
-    };
-    let ids = BTreeSet::from([1, 2, 3]);
-    Membership::new(
-        vec![ids.clone()],
-        ids.into_iter()
-            .map(|id| (id, peer(id)))
-            .collect::<BTreeMap<_, _>>(),
-    )
-    .unwrap()
+    let peer = |id: u64| Peer::new(&format!("n{id}"), &format!("h{id}:1"));
+    let nodes = BTreeMap::from([1, 2, 3].map(|id| (id, peer(id))));
+    Membership::new(vec![[1, 2, 3].into()], nodes).unwrap()
 }
 
 fn open(env: &Env) -> (Storage, Recovered) {
@@ -119,13 +110,8 @@ fn inspect(env: &Env) -> Survivor {
 }
 
 fn recover(env: &Env, survivor: &Survivor) -> Result<ClusterId, SurvivorError> {
-    survivor.rewrite_as_new_cluster(
-        env,
-        Path::new(DIR),
-        "new:1",
-        options(),
-        Arc::<MapMetadata>::default(),
-    )
+    let metadata = Arc::<MapMetadata>::default();
+    survivor.rewrite_as_new_cluster(env, Path::new(DIR), "new:1", options(), metadata)
 }
 
 fn assert_journal(survivor: &Survivor) {

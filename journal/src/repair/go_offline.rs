@@ -10,7 +10,7 @@
 use crate::raft::consensus::Consensus;
 use crate::raft::election::leader_transfer::LeaderTransfer;
 use crate::raft::transport::calls::Transport;
-use crate::raft::types::{Peer, has_joint_majority};
+use crate::raft::types::has_joint_majority;
 use crate::storage::{Rot, Storage};
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
@@ -69,31 +69,18 @@ impl RepairTrigger {
         let raft = self.consensus.raft().map_err(|e| e.to_string())?;
         let membership = raft.metrics().borrow_watched().membership_config.clone();
         let me = self.consensus.identity().node.get();
-        let others: Vec<(u64, Peer)> = membership
-            .membership()
-            .nodes()
-            .filter(|(id, _)| **id != me)
-            .map(|(id, peer)| (*id, peer.clone()))
-            .collect();
+        let others = membership.nodes().filter(|(id, _)| **id != me);
         let requests = others
-            .iter()
             .map(|(id, peer)| async move { self.transport.check_responds(*id, peer).await.map(|()| *id) });
         let responses = join_all(requests).await;
-        let responding: BTreeSet<u64> = responses
-            .iter()
-            .filter_map(|a| a.as_ref().ok().copied())
-            .collect();
+        let responding: BTreeSet<u64> = responses.iter().flatten().copied().collect();
         let configs = membership.membership().get_joint_config();
         if has_joint_majority(configs, |id| responding.contains(&id)) {
             Ok(())
         } else {
+            let (count, all) = (responding.len(), responses.len());
             let why: Vec<String> = responses.into_iter().filter_map(Result::err).collect();
-            Err(format!(
-                "{} of {} others answer {}",
-                responding.len(),
-                others.len(),
-                why.join(" ")
-            ))
+            Err(format!("{count} of {all} others answer {}", why.join(" ")))
         }
     }
 }

@@ -4,7 +4,7 @@ use super::{KnownPeers, fetch_refused, fetch_response, lock};
 use crate::raft::members::addresses::Caller;
 use crate::raft::transport::envelope::check_envelope;
 use crate::storage::Salvage;
-use futures_util::stream::BoxStream;
+use crate::{ResponseStream, RpcResult};
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;
 use redoubt_types::limits::RAFT_BATCH_BYTES_MAX;
@@ -40,81 +40,65 @@ impl RepairService {
             to_node: if to == 0 { self.caller.me.get() } else { to },
             ..e.clone()
         });
-        check_envelope(
-            addressed.as_ref(),
-            &self.caller.cluster.to_string(),
-            self.caller.me,
-        )?;
+        let cluster = self.caller.cluster.to_string();
+        check_envelope(addressed.as_ref(), &cluster, self.caller.me)?;
         let others = lock(&self.others).clone().into_iter();
-        let members = others.map(|(node_id, other)| v1::Member {
-            node_id,
-            name: other.name,
-            address: other.address,
-        });
+        let members = others.map(|(id, peer)| peer.to_wire(id));
         Ok(self.caller.build_response(members.collect(), false))
     }
 }
 
 /// Refuses a request with the status of an unreachable node. During a repair, only `FetchEntries` and `Meet` are served.
-fn unavailable<T>() -> Result<Response<T>, Status> {
+fn unavailable<T>() -> RpcResult<T> {
     Err(Status::unavailable("this node is repairing its log"))
 }
 
 #[tonic::async_trait]
 impl Raft for RepairService {
-    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
+    type AppendEntriesStream = ResponseStream<v1::RaftAppendResponse>;
 
     async fn append_entries(
         &self,
         _: Request<Streaming<v1::RaftAppendRequest>>,
-    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+    ) -> RpcResult<Self::AppendEntriesStream> {
         unavailable()
     }
 
-    async fn vote(&self, _: Request<v1::RaftVoteRequest>) -> Result<Response<v1::RaftVoteResponse>, Status> {
+    async fn vote(&self, _: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
         unavailable()
     }
 
-    async fn pre_vote(
-        &self,
-        _: Request<v1::RaftVoteRequest>,
-    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
+    async fn pre_vote(&self, _: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
         unavailable()
     }
 
     async fn transfer_leader(
         &self,
         _: Request<v1::RaftTransferRequest>,
-    ) -> Result<Response<v1::RaftTransferResponse>, Status> {
+    ) -> RpcResult<v1::RaftTransferResponse> {
         unavailable()
     }
 
-    async fn read_index(
-        &self,
-        _: Request<v1::RaftReadIndexRequest>,
-    ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
+    async fn read_index(&self, _: Request<v1::RaftReadIndexRequest>) -> RpcResult<v1::RaftReadIndexResponse> {
         unavailable()
     }
 
     async fn current_vote(
         &self,
         _: Request<v1::RaftCurrentVoteRequest>,
-    ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
+    ) -> RpcResult<v1::RaftCurrentVoteResponse> {
         unavailable()
     }
 
     async fn fetch_entries(
         &self,
         request: Request<v1::RaftFetchRequest>,
-    ) -> Result<Response<v1::RaftFetchResponse>, Status> {
+    ) -> RpcResult<v1::RaftFetchResponse> {
         let response = self.fetch(request.get_ref());
         Ok(Response::new(response.unwrap_or_else(fetch_refused)))
     }
 
-    async fn meet(
-        &self,
-        request: Request<v1::RaftMeetRequest>,
-    ) -> Result<Response<v1::RaftMeetResponse>, Status> {
+    async fn meet(&self, request: Request<v1::RaftMeetRequest>) -> RpcResult<v1::RaftMeetResponse> {
         let met = self.handle_meet(request.get_ref());
         Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
             refused: Some(why),
@@ -125,14 +109,11 @@ impl Raft for RepairService {
     async fn install_snapshot(
         &self,
         _: Request<v1::RaftSnapshotRequest>,
-    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
+    ) -> RpcResult<v1::RaftSnapshotResponse> {
         unavailable()
     }
 
-    async fn holds_base(
-        &self,
-        _: Request<v1::RaftHoldsBaseRequest>,
-    ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
+    async fn holds_base(&self, _: Request<v1::RaftHoldsBaseRequest>) -> RpcResult<v1::RaftHoldsBaseResponse> {
         unavailable()
     }
 }

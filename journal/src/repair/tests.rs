@@ -1,8 +1,8 @@
 //! Tests which of a peer's records are accepted as the missing ones.
 
+use super::FetchProgress::{Complete, Incomplete};
 use super::*;
-use crate::storage::{Execution, OpenError};
-use crate::storage::{MapMetadata, Options, RecordKind, Storage};
+use crate::storage::{Execution, MapMetadata, OpenError, Options, RecordKind, Storage};
 use bytes::Bytes;
 use redoubt_env::sim_files::SimFiles;
 use std::path::Path;
@@ -11,11 +11,7 @@ const DIR: &str = "/node";
 
 fn record(term: u64, index: u64) -> LogRecord {
     LogRecord {
-        id: LogId {
-            term,
-            leader: 0,
-            index,
-        },
+        id: id(term, index),
         kind: RecordKind::Normal,
         payload: Bytes::from(vec![index as u8 + 1; 500]),
     }
@@ -29,15 +25,7 @@ fn gap(terms: [u64; 10], lost: u64) -> Gap {
         execution: Execution::Immediate,
         ..Options::default()
     };
-    let open = || {
-        Storage::open(
-            &env,
-            Path::new(DIR),
-            "n1",
-            options,
-            Arc::new(MapMetadata::default()),
-        )
-    };
+    let open = || Storage::open(&env, Path::new(DIR), "n1", options, Arc::<MapMetadata>::default());
     let (storage, _) = open().unwrap();
     for (index, term) in (0..).zip(terms) {
         storage.append(vec![record(term, index)], Box::new(|done| done.unwrap()));
@@ -77,16 +65,16 @@ fn log(terms: [u64; 10]) -> impl Fn(u64) -> Option<LogId> + Copy {
 const EMPTY_LOG: fn(u64) -> Option<LogId> = |_| None;
 
 fn take(gap: Gap, response: v1::RaftFetchResponse) -> Result<(FetchProgress, Vec<LogRecord>), String> {
-    let mut gap_fetch = GapFetch::new(gap, 10);
-    let taken = gap_fetch.accept_response(response, EMPTY_LOG)?;
-    Ok((taken, gap_fetch.records))
+    let mut fetch = GapFetch::new(gap, 10);
+    let taken = fetch.accept_response(response, EMPTY_LOG)?;
+    Ok((taken, fetch.records))
 }
 
 #[test]
 fn a_committed_record_is_accepted() {
     let gap = gap([1, 1, 1, 1, 2, 2, 3, 3, 3, 3], 4);
     let result = take(gap, response((1, 3), vec![record(2, 4)], 5));
-    assert_eq!(result, Ok((FetchProgress::Complete, vec![record(2, 4)])));
+    assert_eq!(result, Ok((Complete, vec![record(2, 4)])));
 }
 
 #[test]
@@ -101,7 +89,7 @@ fn h07_a_record_that_may_yet_be_replaced_is_not_taken() {
 fn an_uncommitted_record_of_the_known_term_is_accepted() {
     let gap = gap([1; 10], 4);
     let result = take(gap, response((1, 3), vec![record(1, 4)], 0));
-    assert_eq!(result, Ok((FetchProgress::Complete, vec![record(1, 4)])));
+    assert_eq!(result, Ok((Complete, vec![record(1, 4)])));
 }
 
 #[test]
@@ -115,22 +103,18 @@ fn h07_only_a_committed_later_term_record_proves_a_truncation() {
             "below {committed_end}"
         );
     }
-    let mut gap_fetch = GapFetch::new(gap, 0);
-    let result = gap_fetch.accept_response(response((1, 3), vec![record(2, 4)], 5), EMPTY_LOG);
-    assert_eq!(result, Ok(FetchProgress::Complete));
-    assert_eq!((gap_fetch.records.len(), gap_fetch.gap.end_wanted(|| 0)), (0, 4));
+    let mut fetch = GapFetch::new(gap, 0);
+    let result = fetch.accept_response(response((1, 3), vec![record(2, 4)], 5), EMPTY_LOG);
+    assert_eq!(result, Ok(Complete));
+    assert_eq!((fetch.records.len(), fetch.gap.end_wanted(|| 0)), (0, 4));
     // The same truncation is also detected when the record before the gap differs.
     let terms = [1; 10];
     for (committed_end, taken) in [(3, false), (4, true)] {
-        let mut gap_fetch = GapFetch::new(gap, 0);
-        let stepped =
-            gap_fetch.accept_response(response((2, 3), vec![record(2, 4)], committed_end), log(terms));
-        assert_eq!(
-            (stepped, gap_fetch.next_index(), gap_fetch.end()),
-            (Ok(FetchProgress::Incomplete), 3, 3)
-        );
-        let result = gap_fetch.accept_response(response((1, 2), vec![], committed_end), log(terms));
-        assert_eq!(result == Ok(FetchProgress::Complete), taken, "{result:?}");
+        let mut fetch = GapFetch::new(gap, 0);
+        let stepped = fetch.accept_response(response((2, 3), vec![record(2, 4)], committed_end), log(terms));
+        assert_eq!((stepped, fetch.next_index(), fetch.end()), (Ok(Incomplete), 3, 3));
+        let result = fetch.accept_response(response((1, 2), vec![], committed_end), log(terms));
+        assert_eq!(result == Ok(Complete), taken, "{result:?}");
     }
 }
 
@@ -138,17 +122,14 @@ fn h07_only_a_committed_later_term_record_proves_a_truncation() {
 fn h07_another_history_is_not_taken() {
     let terms = [1, 1, 1, 2, 2, 2, 2, 2, 2, 2];
     let gap = gap(terms, 4);
-    let mut gap_fetch = GapFetch::new(gap, 0);
-    assert_eq!(
-        gap_fetch.accept_response(response((1, 3), vec![record(2, 4)], 10), log(terms)),
-        Ok(FetchProgress::Incomplete)
-    );
+    let mut fetch = GapFetch::new(gap, 0);
+    let progress = fetch.accept_response(response((1, 3), vec![record(2, 4)], 10), log(terms));
+    assert_eq!(progress, Ok(Incomplete));
     // This node's records are replaced from the point where both logs agree.
-    assert_eq!(gap_fetch.next_index(), 3);
-    let result =
-        gap_fetch.accept_response(response((1, 2), vec![record(1, 3), record(2, 4)], 10), log(terms));
-    assert_eq!(result, Ok(FetchProgress::Complete));
-    assert_eq!(gap_fetch.records, [record(1, 3), record(2, 4)]);
+    assert_eq!(fetch.next_index(), 3);
+    let result = fetch.accept_response(response((1, 2), vec![record(1, 3), record(2, 4)], 10), log(terms));
+    assert_eq!(result, Ok(Complete));
+    assert_eq!(fetch.records, [record(1, 3), record(2, 4)]);
 }
 
 #[test]
@@ -156,21 +137,17 @@ fn a_shorter_log_shows_where_the_logs_diverge() {
     let gap = gap([1; 10], 8);
     let shorter =
         |last: LogId, committed_end| fetch_response(vec![], None, Some(last), committed_end).unwrap();
-    let mut gap_fetch = GapFetch::new(gap, 0);
-    let refused = gap_fetch.accept_response(shorter(id(1, 5), 10), log([1; 10]));
+    let mut fetch = GapFetch::new(gap, 0);
+    let refused = fetch.accept_response(shorter(id(1, 5), 10), log([1; 10]));
     assert!(
         refused.unwrap_err().contains("ends with"),
         "it is the same so far"
     );
-    assert_eq!(
-        gap_fetch.accept_response(shorter(id(2, 5), 6), log([1; 10])),
-        Ok(FetchProgress::Incomplete)
-    );
-    assert_eq!((gap_fetch.next_index(), gap_fetch.end()), (5, 5));
-    assert_eq!(
-        gap_fetch.accept_response(response((1, 4), vec![], 6), log([1; 10])),
-        Ok(FetchProgress::Complete)
-    );
+    let progress = fetch.accept_response(shorter(id(2, 5), 6), log([1; 10]));
+    assert_eq!(progress, Ok(Incomplete));
+    assert_eq!((fetch.next_index(), fetch.end()), (5, 5));
+    let progress = fetch.accept_response(response((1, 4), vec![], 6), log([1; 10]));
+    assert_eq!(progress, Ok(Complete));
 }
 
 #[test]
@@ -185,7 +162,7 @@ fn h07_no_truncation_is_assumed_while_an_earlier_record_is_missing() {
     }
     assert_eq!(
         GapFetch::new(gap, 0).accept_response(shorter(6), log_with_gap),
-        Ok(FetchProgress::Incomplete)
+        Ok(Incomplete)
     );
 }
 
@@ -194,21 +171,15 @@ fn h07_an_unproven_truncation_is_dropped_for_the_next_peer() {
     // Records 4 to 6 are missing. One peer has two of them, committed, and then wrote a record of a later term while isolated.
     let mut gap = gap([1; 10], 6);
     gap = gap.stepped_back(4, 1, Some(id(1, 3)));
-    let mut gap_fetch = GapFetch::new(gap, 0);
+    let mut fetch = GapFetch::new(gap, 0);
     let cut_off = response((1, 3), vec![record(1, 4), record(1, 5), record(2, 6)], 6);
-    assert!(
-        gap_fetch
-            .accept_response(cut_off, EMPTY_LOG)
-            .unwrap_err()
-            .contains("to be committed")
-    );
-    gap_fetch.reset_for_next_peer(&gap);
-    assert_eq!((gap_fetch.next_index(), gap_fetch.end()), (6, 7));
-    assert_eq!(
-        gap_fetch.accept_response(response((1, 5), vec![record(1, 6)], 10), EMPTY_LOG),
-        Ok(FetchProgress::Complete)
-    );
-    assert_eq!(gap_fetch.records, [record(1, 4), record(1, 5), record(1, 6)]);
+    let refused = fetch.accept_response(cut_off, EMPTY_LOG);
+    assert!(refused.unwrap_err().contains("to be committed"));
+    fetch.reset_for_next_peer(&gap);
+    assert_eq!((fetch.next_index(), fetch.end()), (6, 7));
+    let progress = fetch.accept_response(response((1, 5), vec![record(1, 6)], 10), EMPTY_LOG);
+    assert_eq!(progress, Ok(Complete));
+    assert_eq!(fetch.records, [record(1, 4), record(1, 5), record(1, 6)]);
 }
 
 #[test]
@@ -216,20 +187,16 @@ fn only_unproven_records_are_fetched_from_the_next_peer() {
     let gap = gap([1, 1, 1, 1, 1, 1, 1, 1, 1, 1], 9);
     assert!(gap.is_open_ended(), "only a mark stands behind it");
     // The gap has space for more records than were lost, so the whole log is fetched.
-    let mut gap_fetch = GapFetch::new(gap, 12);
+    let mut fetch = GapFetch::new(gap, 12);
     let first = response((1, 8), vec![record(1, 9), record(1, 10)], 10);
-    assert_eq!(
-        gap_fetch.accept_response(first, EMPTY_LOG),
-        Ok(FetchProgress::Incomplete)
-    );
-    gap_fetch.reset_for_next_peer(&gap);
-    assert_eq!(gap_fetch.next_index(), 10, "one of the two was proven");
+    let progress = fetch.accept_response(first, EMPTY_LOG);
+    assert_eq!(progress, Ok(Incomplete));
+    fetch.reset_for_next_peer(&gap);
+    assert_eq!(fetch.next_index(), 10, "one of the two was proven");
     let second = response((1, 9), vec![record(1, 10), record(2, 11)], 12);
-    assert_eq!(
-        gap_fetch.accept_response(second, EMPTY_LOG),
-        Ok(FetchProgress::Complete)
-    );
-    assert_eq!(gap_fetch.records.len(), 3);
+    let progress = fetch.accept_response(second, EMPTY_LOG);
+    assert_eq!(progress, Ok(Complete));
+    assert_eq!(fetch.records.len(), 3);
     for bad in [vec![record(1, 10)], vec![record(0, 9)]] {
         let refused = GapFetch::new(gap, 12).accept_response(response((1, 8), bad, 12), EMPTY_LOG);
         assert!(refused.unwrap_err().contains("does not follow"));

@@ -18,27 +18,23 @@ const PROPOSED_BYTES_MAX: usize = 2 * APPEND_WINDOW_BYTES;
 
 /// Sends one response for each request, in order.
 pub(crate) fn serve_appends(
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     mut requests: impl Stream<Item = Result<v1::AppendRequest, Status>> + Send + Unpin + 'static,
 ) -> BoxStream<'static, Result<v1::AppendResponse, Status>> {
     // One task proposes in stream order, and the responses follow in the same order. The channel between them also limits the entries that
     // a stream has in flight.
     let (tx, rx) = mpsc::channel(2 * APPEND_WINDOW_ENTRIES);
     let byte_budget = Arc::new(Semaphore::new(PROPOSED_BYTES_MAX));
-    let proposing = node.env().clone().spawn(async move {
+    let proposing = copy.env().clone().spawn(async move {
         // An undecodable request has no id to respond to. Its error ends the stream, after the responses to all earlier requests.
         while let Some(request) = requests.next().await {
             let (broken, step) = match request {
                 Ok(request) => {
                     let bytes = request.entry.as_ref().map_or(0, |entry| entry.payload.len());
-                    let permit = byte_budget
-                        .clone()
-                        .acquire_many_owned(bytes.min(PROPOSED_BYTES_MAX) as u32)
-                        .await;
-                    (
-                        false,
-                        Ok((request.request_id, propose(&node, request).await, permit)),
-                    )
+                    let bytes = bytes.min(PROPOSED_BYTES_MAX) as u32;
+                    let permit = byte_budget.clone().acquire_many_owned(bytes).await;
+                    let id = request.request_id;
+                    (false, Ok((id, propose(&copy, request).await, permit)))
                 }
                 Err(status) => (true, Err(status)),
             };
@@ -81,10 +77,10 @@ fn decode_entry(e: Option<v1::Entry>) -> Result<AppendEntry, InvalidField> {
 }
 
 /// Proposes one append. Its order in the log is fixed when this returns.
-async fn propose(node: &JournalCopy, request: v1::AppendRequest) -> Result<PendingProposal, v1::Refusal> {
-    check(node, &request.cluster_id, &request.journal)?;
+async fn propose(copy: &JournalCopy, request: v1::AppendRequest) -> Result<PendingProposal, v1::Refusal> {
+    check(copy, &request.cluster_id, &request.journal)?;
     let entry = decode_entry(request.entry).map_err(invalid)?;
-    node.propose(&Command::Append(entry))
+    copy.propose(&Command::Append(entry))
         .await
         .map_err(proposal_refusal)
 }
@@ -94,7 +90,7 @@ async fn await_response(
     proposed: Result<PendingProposal, v1::Refusal>,
 ) -> v1::AppendResponse {
     use v1::append_response::Outcome;
-    let verdict = match proposed {
+    let outcome = match proposed {
         Ok(proposed) => proposed.verdict().await.map_err(proposal_refusal),
         Err(refused) => Err(refused),
     };
@@ -105,7 +101,7 @@ async fn await_response(
             tail: tail.get(),
         })
     };
-    let outcome = match verdict {
+    let outcome = match outcome {
         Ok(AdmissionOutcome::Admitted { end, tail, .. }) => admitted(end, tail, false),
         Ok(AdmissionOutcome::Duplicate { end, tail }) => admitted(end, tail, true),
         Ok(other) => Outcome::Refused(unexpected_outcome(&other)),

@@ -172,15 +172,13 @@ impl Access {
     /// Whether the caller's certificate has the role admin in `journal`.
     pub(crate) fn is_admin_of(&self, journal: &str) -> bool {
         let caller = self.peer.caller.as_ref();
-        caller.is_some_and(|caller_identity| caller_identity.may_in(Role::Admin, journal))
+        caller.is_some_and(|caller| caller.may_in(Role::Admin, journal))
     }
 
     /// Whether the caller has the needed role in `journal`.
     pub(crate) fn covers(&self, journal: &str) -> bool {
-        self.peer
-            .caller
-            .as_ref()
-            .is_none_or(|caller_identity| caller_identity.may_in(self.needed, journal))
+        let caller = self.peer.caller.as_ref();
+        caller.is_none_or(|caller| caller.may_in(self.needed, journal))
     }
 
     /// Refuses the request unless the caller has the needed role in the journal that the request's field `journal` names.
@@ -190,7 +188,7 @@ impl Access {
             other => other,
         };
         self.require(
-            |caller_identity| caller_identity.may_in(needed, journal),
+            |caller| caller.may_in(needed, journal),
             format_args!("the request needs the role {needed} of {journal:.64}"),
         )
     }
@@ -199,22 +197,17 @@ impl Access {
     pub(crate) fn require_all_journals(&self) -> Result<(), Status> {
         let needed = self.needed;
         self.require(
-            |caller_identity| caller_identity.may(needed),
+            |caller| caller.may(needed),
             format_args!("the request needs the role {needed} of all journals"),
         )
     }
 
     /// Refuses unless `is_allowed` accepts the caller. Without TLS every caller is accepted.
     fn require(&self, is_allowed: impl Fn(&Caller) -> bool, rule: fmt::Arguments<'_>) -> Result<(), Status> {
-        let Some(caller_identity) = self
-            .peer
-            .caller
-            .as_ref()
-            .filter(|caller_identity| !is_allowed(caller_identity))
-        else {
+        let Some(caller) = self.peer.caller.as_ref().filter(|caller| !is_allowed(caller)) else {
             return Ok(());
         };
-        let why = format!("{caller_identity}; {rule}");
+        let why = format!("{caller}; {rule}");
         let host = host_of(&self.peer.address);
         self.limited_log.warn(format!("refused: {why} (from {host})"));
         Err(Status::permission_denied(why))
@@ -230,7 +223,7 @@ fn admit(peer: &Arc<Peer>, path: &str, limited_log: &PacedLog) -> Result<Access,
         limited_log: limited_log.clone(),
     };
     access.require(
-        |caller_identity| caller_identity.may_in_some(needed),
+        |caller| caller.may_in_some(needed),
         format_args!("{method} is for the role {needed}"),
     )?;
     let Err((role, refusal)) = peer.admit(method, needed) else {
@@ -257,17 +250,13 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        let (peer, path) = (
-            request.extensions().get().ok_or_else(unknown_caller),
-            request.uri().path(),
-        );
+        let peer = request.extensions().get().ok_or_else(unknown_caller);
+        let path = request.uri().path();
         let admitted = peer.and_then(|peer| {
             let access = admit(peer, path, &self.limited_log)?;
             let meter = Meter::start(peer, path, access.needed);
-            Ok((
-                access,
-                meter.map_err(|e| Status::resource_exhausted(e.to_string()))?,
-            ))
+            let meter = meter.map_err(|e| Status::resource_exhausted(e.to_string()))?;
+            Ok((access, meter))
         });
         let (access, meter) = match admitted {
             Ok(admitted) => admitted,

@@ -2,7 +2,7 @@
 
 use super::replicas::ReplicaReports;
 use super::request::check;
-use super::responses::{admission_refusal, invalid, proposal_refusal, refusal};
+use super::responses::{invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
 use crate::admission::{AdmissionOutcome, Adopt, NewBase};
 use crate::base::commit::BaseCommand;
 use crate::base::{CompactionState, Incoming, Offer, PutError, ReadBaseError};
@@ -49,13 +49,10 @@ fn put_refusal(e: &PutError) -> v1::Refusal {
 }
 
 /// Streams a base's RDB from the requested byte on.
-pub(crate) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseRequest) -> GetBaseStream {
-    let requested_name = check(&node, &r.cluster_id, &r.journal).and_then(|()| {
-        let name = r
-            .name
-            .as_ref()
-            .ok_or_else(|| InvalidField::new("name", "is missing"));
-        name.map(redoubt_proto::base_name_from).map_err(invalid)
+pub(crate) fn get(copy: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseRequest) -> GetBaseStream {
+    let requested_name = check(&copy, &r.cluster_id, &r.journal).and_then(|()| {
+        let name = r.name.as_ref().map(redoubt_proto::base_name_from);
+        name.ok_or_else(|| invalid_field("name", "is missing"))
     });
     let event = |event| Ok(v1::GetBaseResponse { event: Some(event) });
     let name = match requested_name {
@@ -63,17 +60,15 @@ pub(crate) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseR
         Err(refused) => return stream::iter([event(Event::Refused(refused))]).boxed(),
     };
     let next = move |at: Option<(Arc<JournalCopy>, Arc<Account>, BaseName, u64)>| async move {
-        let (node, account, name, from) = at?;
+        let (copy, account, name, from) = at?;
         let _reading = match account.reserve(BASE_CHUNK_BYTES) {
             Ok(hold) => hold,
             Err(e) => {
-                return Some((
-                    event(Event::Refused(refusal(Reason::NotReady, e.to_string()))),
-                    None,
-                ));
+                let refused = refusal(Reason::NotReady, e.to_string());
+                return Some((event(Event::Refused(refused)), None));
             }
         };
-        match node.read_base(name, from).await {
+        match copy.read_base(name, from).await {
             Ok(bytes) if bytes.is_empty() => None,
             Ok(bytes) => {
                 let next_byte = from + bytes.len() as u64;
@@ -82,19 +77,19 @@ pub(crate) fn get(node: Arc<JournalCopy>, account: Arc<Account>, r: v1::GetBaseR
                     crc: payload_crc(&bytes),
                     bytes,
                 };
-                Some((event(Event::Chunk(chunk)), Some((node, account, name, next_byte))))
+                Some((event(Event::Chunk(chunk)), Some((copy, account, name, next_byte))))
             }
             Err(e) => Some((event(Event::Refused(read_refusal(&e))), None)),
         }
     };
-    stream::unfold(Some((node, account, name, r.start.unwrap_or(r.from))), next).boxed()
+    stream::unfold(Some((copy, account, name, r.start.unwrap_or(r.from))), next).boxed()
 }
 
 /// Lists this node's bases from which a restore can start.
-pub(crate) async fn list(node: &JournalCopy, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
-    let (beginning, _) = node.begins_at();
-    let (bases, refused) = match check(node, &r.cluster_id, &r.journal) {
-        Ok(()) => (node.bases_vouched_for().await, None),
+pub(crate) async fn list(copy: &JournalCopy, r: &v1::ListBasesRequest) -> v1::ListBasesResponse {
+    let (beginning, _) = copy.begins_at();
+    let (bases, refused) = match check(copy, &r.cluster_id, &r.journal) {
+        Ok(()) => (copy.bases_vouched_for().await, None),
         Err(refused) => (Vec::new(), Some(refused)),
     };
     v1::ListBasesResponse {
@@ -106,43 +101,35 @@ pub(crate) async fn list(node: &JournalCopy, r: &v1::ListBasesRequest) -> v1::Li
 
 /// Receives a base, whose `first` part has been read. The transfer ends when `closed` resolves.
 pub(crate) fn put(
-    node: &Arc<JournalCopy>,
+    copy: &Arc<JournalCopy>,
     closed: impl Future<Output = ()> + Send + 'static,
     first: NextPart,
     parts: Streaming<v1::PutBaseRequest>,
 ) -> PutBaseStream {
-    let (outcomes, outcome_receiver) = mpsc::channel(RESPONSE_QUEUE_MAX);
-    let received = receive_base(node.clone(), first, parts, outcomes);
-    let task = node.env().spawn(async move {
+    let (outcomes, receiver) = mpsc::channel(RESPONSE_QUEUE_MAX);
+    let received = receive_base(copy.clone(), first, parts, outcomes);
+    let task = copy.env().spawn(async move {
         tokio::select! {
             biased; // a closed copy's directory may be open again, and must not be written to
             () = closed => {}
             () = received => {}
         }
     });
-    let outcome_receiver = stream::unfold(
-        (outcome_receiver, task),
-        |(mut outcome_receiver, task)| async move {
-            let outcome = outcome_receiver.recv().await?;
-            Some((
-                Ok(v1::PutBaseResponse {
-                    outcome: Some(outcome),
-                }),
-                (outcome_receiver, task),
-            ))
-        },
-    );
-    outcome_receiver.boxed()
+    let responses = stream::unfold((receiver, task), |(mut receiver, task)| async move {
+        let outcome = Some(receiver.recv().await?);
+        Some((Ok(v1::PutBaseResponse { outcome }), (receiver, task)))
+    });
+    responses.boxed()
 }
 
 async fn receive_base(
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     first: NextPart,
     mut parts: Streaming<v1::PutBaseRequest>,
     outcomes: mpsc::Sender<Outcome>,
 ) {
     let received = async {
-        let started = begin(&node, first?).await?;
+        let started = begin(&copy, first?).await?;
         let Some(mut incoming) = started else {
             return Ok(());
         };
@@ -156,13 +143,11 @@ async fn receive_base(
             let next = incoming.came();
             if chunk.from != next {
                 let why = format!("begins at {}, where {next} is next", chunk.from);
-                return Err(invalid(InvalidField::new("chunk.from", why)));
+                return Err(invalid_field("chunk.from", why));
             }
             if payload_crc(&chunk.bytes) != chunk.crc {
-                return Err(refusal(
-                    Reason::Checksum,
-                    format!("a chunk at {next} was damaged on its way"),
-                ));
+                let why = format!("a chunk at {next} was damaged on its way");
+                return Err(refusal(Reason::Checksum, why));
             }
             let written = incoming.write(chunk.bytes).await;
             let (rest, durable) = written.map_err(|e| put_refusal(&e))?;
@@ -190,16 +175,16 @@ pub(crate) async fn next_part(parts: &mut Streaming<v1::PutBaseRequest>) -> Next
 }
 
 async fn begin(
-    node: &JournalCopy,
+    copy: &JournalCopy,
     part: Option<v1::put_base_request::Part>,
 ) -> Result<Option<Incoming>, v1::Refusal> {
     let Some(v1::put_base_request::Part::Start(start)) = part else {
-        return Err(invalid(InvalidField::new("start", "must come first")));
+        return Err(invalid_field("start", "must come first"));
     };
-    check(node, &start.cluster_id, &start.journal)?;
+    check(copy, &start.cluster_id, &start.journal)?;
     let base = decode_base(start.base.as_ref())?;
     // A base that is not newer than the journal's current base can never replace it, so skip the transfer.
-    if let Some(current) = node.state().admission.base()
+    if let Some(current) = copy.state().admission.base()
         && base.at() <= current.at()
         && base.name != current.name
     {
@@ -209,35 +194,32 @@ async fn begin(
         );
         return Err(refusal(Reason::BadBase, why));
     }
-    if let Some(quota) = node.usage().quota.disk_bytes.filter(|quota| base.bytes > *quota) {
+    if let Some(quota) = copy.usage().quota.disk_bytes.filter(|quota| base.bytes > *quota) {
         let why = format!(
             "the base has {} bytes, more than the journal's disk quota of {quota}",
             base.bytes
         );
         return Err(refusal(Reason::NoRoom, why));
     }
-    node.bases().begin(base).await.map_err(|e| put_refusal(&e))
+    copy.bases().begin(base).await.map_err(|e| put_refusal(&e))
 }
 
 fn decode_base(base: Option<&v1::Base>) -> Result<Base, v1::Refusal> {
     let base = base.ok_or_else(|| InvalidField::new("base", "is missing"));
     let base = base.and_then(redoubt_proto::base_from).map_err(invalid)?;
     if base.server.len() > TEXT_BYTES_MAX {
-        return Err(invalid(InvalidField::new("base.server", "is too long")));
+        return Err(invalid_field("base.server", "is too long"));
     }
     // Readers must pass a base's manifest on unchanged, so they can't escape a line break in it as they do in other text.
     if base.server.contains('\n') {
-        return Err(invalid(InvalidField::new(
-            "base.server",
-            "has more than one line",
-        )));
+        return Err(invalid_field("base.server", "has more than one line"));
     }
     Ok(base)
 }
 
 /// Makes the base in the request the journal's current base.
-pub(crate) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
-    check(node, &r.cluster_id, &r.journal)?;
+pub(crate) async fn commit(copy: &JournalCopy, r: v1::CommitBaseRequest) -> Result<(), v1::Refusal> {
+    check(copy, &r.cluster_id, &r.journal)?;
     let base = decode_base(r.base.as_ref())?;
     let name = base.name;
     let command = match r.adopt_as {
@@ -250,7 +232,7 @@ pub(crate) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Resu
             base,
         }),
     };
-    match node.commit_base(command).await.map_err(proposal_refusal)? {
+    match copy.commit_base(command).await.map_err(proposal_refusal)? {
         Ok(AdmissionOutcome::Done) => {
             tracing::info!(base = %name, "the journal has a new base");
             Ok(())
@@ -259,26 +241,22 @@ pub(crate) async fn commit(node: &JournalCopy, r: v1::CommitBaseRequest) -> Resu
             tracing::info!(base = %name, %at, "the journal begins with the dataset of a server that served before");
             Ok(())
         }
-        Ok(AdmissionOutcome::Refused(r)) => Err(admission_refusal(&r)),
-        Ok(other) => Err(refusal(Reason::NotReady, format!("the log answered {other:?}"))),
+        Ok(other) => Err(unexpected_outcome(&other)),
         Err(why) => Err(refusal(Reason::BadBase, why)),
     }
 }
 
 /// Handles a replay's offer to compact, and returns whether that replay should compact now.
 pub(crate) async fn offer(
-    node: &JournalCopy,
+    copy: &JournalCopy,
     replica_reports: &ReplicaReports,
     r: v1::OfferFoldRequest,
 ) -> Result<bool, v1::Refusal> {
-    check(node, &r.cluster_id, &r.journal)?;
+    check(copy, &r.cluster_id, &r.journal)?;
     let is_short = |text: &str| text.len() <= TEXT_BYTES_MAX;
     let names = |all: &[String]| all.len() <= DIFFERING_MAX && all.iter().all(|name| is_short(name));
     if !is_short(&r.replay) || !names(&r.differing) {
-        return Err(invalid(InvalidField::new(
-            "replay",
-            "or what it says is too long",
-        )));
+        return Err(invalid_field("replay", "or what it says is too long"));
     }
     let message: String = r.message.chars().take(TEXT_BYTES_MAX).collect();
     let compaction_state = match r.state() {
@@ -290,7 +268,7 @@ pub(crate) async fn offer(
     // A replay without a replica (load 0) compares its result with another replay's replica. If that replica listens on loopback, the
     // serving cell's replay would reach its own master at that address. A replay without a replica is then chosen last.
     let load = match r.load {
-        0 if replica_reports.has_loopback_replica(node.env()) => Offer::LAST_RESORT,
+        0 if replica_reports.has_loopback_replica(copy.env()) => Offer::LAST_RESORT,
         load => load,
     };
     let offer = Offer {
@@ -300,13 +278,13 @@ pub(crate) async fn offer(
         folding: compaction_state,
         differing: r.differing,
     };
-    node.hear_offer(offer).map_err(proposal_refusal)
+    copy.hear_offer(offer).map_err(proposal_refusal)
 }
 
 /// Requests a compaction.
-pub(crate) fn compact(node: &JournalCopy, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
-    check(node, &r.cluster_id, &r.journal)?;
-    match node.want_compaction().map_err(proposal_refusal)? {
+pub(crate) fn compact(copy: &JournalCopy, r: &v1::CompactRequest) -> Result<(), v1::Refusal> {
+    check(copy, &r.cluster_id, &r.journal)?;
+    match copy.want_compaction().map_err(proposal_refusal)? {
         true => Ok(()),
         false => Err(refusal(
             Reason::BadBase,

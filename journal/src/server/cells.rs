@@ -111,10 +111,8 @@ impl Cells {
         now: BootTime,
     ) -> Result<v1::Cell, String> {
         let mut reports = self.lock_reports();
-        let others = reports
-            .cells
-            .values()
-            .filter(|(cell, _)| cell.holder != from.get());
+        let cells = reports.cells.values();
+        let others = cells.clone().filter(|(cell, _)| cell.holder != from.get());
         let others: Vec<_> = others
             .filter(|(cell, _)| to.is_none_or(|to| cell.name == to))
             .collect();
@@ -132,15 +130,8 @@ impl Cells {
             return Err(match (reasons.is_empty(), to) {
                 (false, _) => format!("no other cell can take over: {}", reasons.join("; ")),
                 (true, Some(to)) => {
-                    let known: Vec<_> = reports
-                        .cells
-                        .values()
-                        .map(|(cell, _)| cell.name.as_str())
-                        .collect();
-                    format!(
-                        "there is no other cell called {to}; known are: {}",
-                        known.join(", ")
-                    )
+                    let known = Vec::from_iter(cells.map(|(cell, _)| cell.name.as_str())).join(", ");
+                    format!("there is no other cell called {to}; known are: {known}")
                 }
                 (true, None) => "there is no other cell that could take over".to_owned(),
             });
@@ -172,10 +163,8 @@ impl Cells {
 
     /// Returns when `holder` stopped serving in `epoch`, if it reported that to this leader.
     pub(crate) fn end_time(&self, epoch: Epoch, holder: HolderId) -> Option<WallTime> {
-        self.lock_reports()
-            .ended
-            .filter(|(known, _)| *known == (epoch, holder))
-            .map(|(_, at)| at)
+        let (known, at) = self.lock_reports().ended?;
+        (known == (epoch, holder)).then_some(at)
     }
 
     /// Returns how long `claimant` must wait before it takes the free lease of `writer`, because another cell is preferred.
@@ -249,6 +238,11 @@ mod tests {
         }
     }
 
+    /// How long the cell `claimant` must wait for the first epoch's lease at the time `ms`.
+    fn wait_of(cells: &Cells, claimant: u64, ms: u64) -> Option<Duration> {
+        cells.must_wait_for(id(claimant), &writer(Epoch::FIRST), at(ms))
+    }
+
     #[test]
     fn only_the_holder_can_report_when_its_epoch_ended() {
         let (cells, end) = (Cells::default(), WallTime::from_ms(5));
@@ -262,12 +256,8 @@ mod tests {
     fn a_handover_goes_to_the_named_cell_or_else_the_nearest() {
         let cells = Cells::default();
         let now = (Epoch::FIRST, id(1), Offset::new(50));
-        assert!(
-            cells
-                .plan(now, None, at(0))
-                .unwrap_err()
-                .contains("no other cell")
-        );
+        let why = cells.plan(now, None, at(0)).unwrap_err();
+        assert!(why.contains("no other cell"), "{why}");
         for (holder, offset, unfit) in [(1, 90, ""), (2, 50, ""), (3, 80, ""), (4, 99, "its link is down")] {
             cells.put(cell(holder, offset, unfit), at(0));
         }
@@ -280,20 +270,12 @@ mod tests {
         assert!(
             cells.must_hand_over(Epoch::FIRST, at(20)) && !cells.must_hand_over(Epoch::FIRST.next(), at(20))
         );
-        assert_eq!(cells.must_wait_for(id(2), &writer(Epoch::FIRST), at(20)), None);
-        assert!(
-            cells
-                .must_wait_for(id(1), &writer(Epoch::FIRST), at(20))
-                .is_some()
-        );
-        assert!(
-            cells
-                .must_wait_for(id(3), &writer(Epoch::FIRST), at(20))
-                .is_some()
-        );
+        assert_eq!(wait_of(&cells, 2, 20), None);
+        assert!(wait_of(&cells, 1, 20).is_some());
+        assert!(wait_of(&cells, 3, 20).is_some());
         // The handover expires, because the named cell may have died.
         assert!(!cells.must_hand_over(Epoch::FIRST, at(6000)));
-        assert_eq!(cells.must_wait_for(id(1), &writer(Epoch::FIRST), at(6000)), None);
+        assert_eq!(wait_of(&cells, 1, 6000), None);
     }
 
     #[test]
@@ -306,7 +288,7 @@ mod tests {
                 .unwrap();
             cells.put(cell(2, 89, ""), at(500));
             assert!(!cells.must_hand_over(Epoch::FIRST, at(500)));
-            assert_eq!(cells.must_wait_for(id(3), &writer(Epoch::FIRST), at(500)), None);
+            assert_eq!(wait_of(&cells, 3, 500), None);
             cells.put(cell(2, 90, ""), at(caught_up_at));
             assert_eq!(
                 cells.must_hand_over(Epoch::FIRST, at(caught_up_at + 4_000)),
@@ -321,15 +303,11 @@ mod tests {
         for (holder, offset) in [(2, 50), (3, 80)] {
             cells.put(cell(holder, offset, ""), at(0));
         }
-        assert!(
-            cells
-                .must_wait_for(id(2), &writer(Epoch::FIRST), at(100))
-                .is_some()
-        );
-        assert_eq!(cells.must_wait_for(id(3), &writer(Epoch::FIRST), at(100)), None);
-        assert_eq!(cells.must_wait_for(id(2), &writer(Epoch::FIRST), at(250)), None);
+        assert!(wait_of(&cells, 2, 100).is_some());
+        assert_eq!(wait_of(&cells, 3, 100), None);
+        assert_eq!(wait_of(&cells, 2, 250), None);
         // A writer that is not a cell waits for no cell.
-        assert_eq!(cells.must_wait_for(id(4), &writer(Epoch::FIRST), at(100)), None);
+        assert_eq!(wait_of(&cells, 4, 100), None);
         // A cell without a recent report delays no other cell.
         assert_eq!(
             cells.must_wait_for(id(2), &writer(Epoch::FIRST.next()), at(9000)),

@@ -10,13 +10,14 @@ use crate::host::catalog::{member_to_wire, seed_from_wire};
 use crate::raft::{JournalCopy, MemberHealth};
 use crate::storage::DiskTally;
 use crate::verify::{Found, live};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use crate::{ResponseStream, RpcResult};
+use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{cluster_id, node_id, replid, v1};
 use redoubt_types::Offset;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 use v1::Reason;
 
 /// The maximum number of findings that a check queues for its caller.
@@ -25,7 +26,7 @@ const CHECK_EVENT_QUEUE_MAX: usize = 16;
 const CONFIRM_WITHIN: Duration = Duration::from_millis(500);
 
 pub(crate) struct ClusterService {
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     replica_reports: Arc<ReplicaReports>,
     cells: Arc<Cells>,
     /// The counts of disk damage and repairs from before this copy was last opened.
@@ -48,13 +49,13 @@ fn check_event(found: Found) -> v1::CheckResponse {
 
 impl ClusterService {
     pub(crate) fn new(
-        node: Arc<JournalCopy>,
+        copy: Arc<JournalCopy>,
         replica_reports: Arc<ReplicaReports>,
         cells: Arc<Cells>,
         earlier_counters: DiskTally,
     ) -> Self {
         ClusterService {
-            node,
+            copy,
             replica_reports,
             cells,
             earlier_counters,
@@ -63,9 +64,9 @@ impl ClusterService {
     }
 
     fn disk_status(&self) -> v1::DiskStatus {
-        let counters = self.earlier_counters + self.node.disk_counters();
+        let counters = self.earlier_counters + self.copy.disk_counters();
         v1::DiskStatus {
-            condition: self.node.condition().name().to_owned(),
+            condition: self.copy.condition().name().to_owned(),
             rot_met: counters.rot_met,
             ranges_repaired: counters.ranges_repaired,
             copies_mended: counters.copies_mended,
@@ -74,8 +75,8 @@ impl ClusterService {
     }
 
     fn compaction_status(&self) -> v1::FoldStatus {
-        let (bytes_since_base, _) = self.node.since_base();
-        let schedule = self.node.compaction_schedule();
+        let (bytes_since_base, _) = self.copy.since_base();
+        let schedule = self.copy.compaction_schedule();
         let (replay, message) = schedule.last();
         v1::FoldStatus {
             state: schedule.state().to_owned(),
@@ -83,17 +84,17 @@ impl ClusterService {
             message: message.to_owned(),
             bytes_since_base,
             failures: schedule.failures(),
-            differing: self.replica_reports.differing(self.node.env(), &schedule),
+            differing: self.replica_reports.differing(self.copy.env(), &schedule),
         }
     }
 
     pub(crate) fn identity(&self) -> v1::IdentifyResponse {
-        let identity = self.node.identity();
+        let identity = self.copy.identity();
         let seed = identity.cluster.as_ref();
         v1::IdentifyResponse {
             node_id: identity.node.get(),
             name: identity.name.clone(),
-            address: self.node.config().address.clone(),
+            address: self.copy.config().address.clone(),
             cluster_id: seed.map(|s| s.cluster.to_string()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             // Return the seed (the first replid and members) that was stored at bootstrap. A node that joined later has no seed.
@@ -109,11 +110,7 @@ impl ClusterService {
 
 fn encode_member_health(s: MemberHealth) -> v1::MemberStanding {
     v1::MemberStanding {
-        member: Some(v1::Member {
-            node_id: s.node.get(),
-            name: s.peer.name,
-            address: s.peer.address,
-        }),
+        member: Some(s.peer.to_wire(s.node.get())),
         votes: s.votes,
         lacks_entries: s.lacks,
         heard_ms_ago: s.heard.map(|d| d.as_millis() as u64),
@@ -124,16 +121,16 @@ impl ClusterService {
     pub(crate) async fn check(
         &self,
         request: Request<v1::CheckRequest>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::CheckResponse, Status>>>, Status> {
+    ) -> RpcResult<ResponseStream<v1::CheckResponse>> {
         let r = request.into_inner();
         let check_guard = self.checking.clone().try_lock_owned();
-        let refused = match (check(&self.node, "", &r.journal), check_guard) {
+        let refused = match (check(&self.copy, "", &r.journal), check_guard) {
             (Err(refused), _) => refused,
             (_, Err(_)) => refusal(Reason::NotReady, "it is being checked already"),
             (Ok(()), Ok(check_guard)) => {
                 let (found, events) = mpsc::channel(CHECK_EVENT_QUEUE_MAX);
                 let until = Offset::new(r.until);
-                let task = self.node.env().spawn(live(self.node.clone(), until, found));
+                let task = self.copy.env().spawn(live(self.copy.clone(), until, found));
                 let events = stream::unfold(
                     (events, task, check_guard),
                     |(mut events, task, check_guard)| async move {
@@ -153,45 +150,32 @@ impl ClusterService {
     pub(crate) async fn bootstrap(
         &self,
         request: Request<v1::BootstrapRequest>,
-    ) -> Result<Response<v1::BootstrapResponse>, Status> {
+    ) -> RpcResult<v1::BootstrapResponse> {
         let refused = match seed_from_wire(&request.into_inner()) {
             Err(e) => Some(invalid(e)),
-            Ok(seed) => self
-                .node
-                .bootstrap(seed)
-                .await
-                .err()
-                .map(|why| refusal(Reason::WrongCluster, why)),
+            Ok(seed) => {
+                let why = self.copy.bootstrap(seed).await.err();
+                why.map(|why| refusal(Reason::WrongCluster, why))
+            }
         };
         Ok(Response::new(v1::BootstrapResponse { refused }))
     }
 
-    pub(crate) async fn join(
-        &self,
-        request: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinResponse>, Status> {
+    pub(crate) async fn join(&self, request: Request<v1::JoinRequest>) -> RpcResult<v1::JoinResponse> {
         let r = request.into_inner();
         let joined = async {
-            let read = || {
-                Ok((
-                    cluster_id("cluster_id", &r.cluster_id)?,
-                    replid("replid", &r.replid)?,
-                    node_id("node_id", r.node_id)?,
-                ))
-            };
-            let (cluster, replid, node) = read().map_err(invalid)?;
-            let joined = self.node.join(cluster, replid, node).await;
+            let cluster = cluster_id("cluster_id", &r.cluster_id).map_err(invalid)?;
+            let replid = replid("replid", &r.replid).map_err(invalid)?;
+            let id = node_id("node_id", r.node_id).map_err(invalid)?;
+            let joined = self.copy.join(cluster, replid, id).await;
             joined.map_err(|why| refusal(Reason::WrongCluster, why))
         };
         let refused = joined.await.err();
         Ok(Response::new(v1::JoinResponse { refused }))
     }
 
-    pub(crate) async fn status(
-        &self,
-        request: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusResponse>, Status> {
-        if meant(&request.get_ref().journal) != self.node.journal().as_str() {
+    pub(crate) async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
+        if meant(&request.get_ref().journal) != self.copy.journal().as_str() {
             // This node has no copy of that journal.
             return Ok(Response::new(v1::StatusResponse {
                 identity: Some(v1::IdentifyResponse {
@@ -205,37 +189,27 @@ impl ClusterService {
             }));
         }
         // Use a short timeout, so that a node that lags or has no leader is reported as such quickly.
-        let confirmed = self.node.env().timeout(CONFIRM_WITHIN, self.node.confirm()).await;
+        let confirmed = self.copy.env().timeout(CONFIRM_WITHIN, self.copy.confirm()).await;
         let confirmed = confirmed.is_ok_and(|confirmed| confirmed.is_ok());
-        let members = self.node.members().into_iter();
+        let members = self.copy.members().into_iter();
+        let health = self.copy.standings().into_iter();
         Ok(Response::new(v1::StatusResponse {
             identity: Some(self.identity()),
-            role: self.node.role().to_owned(),
-            leader: self.node.leader(),
-            description: describe(&self.node, confirmed),
-            members: members
-                .map(|(id, peer)| v1::Member {
-                    node_id: id.get(),
-                    name: peer.name,
-                    address: peer.address,
-                })
-                .collect(),
-            replicas: self.replica_reports.recent_reports(self.node.env()),
+            role: self.copy.role().to_owned(),
+            leader: self.copy.leader(),
+            description: describe(&self.copy, confirmed),
+            members: members.map(|(id, peer)| peer.to_wire(id.get())).collect(),
+            replicas: self.replica_reports.recent_reports(self.copy.env()),
             disk: Some(self.disk_status()),
-            fold: (self.node.role() == "leader").then(|| self.compaction_status()),
-            standings: self
-                .node
-                .standings()
-                .into_iter()
-                .map(encode_member_health)
-                .collect(),
+            fold: (self.copy.role() == "leader").then(|| self.compaction_status()),
+            standings: health.map(encode_member_health).collect(),
             // Cells report only to the leader, so any reports on another node are outdated.
-            cells: match self.node.role() {
-                "leader" => self.cells.all(self.node.env().now()),
+            cells: match self.copy.role() {
+                "leader" => self.cells.all(self.copy.env().now()),
                 _ => Vec::new(),
             },
-            is_open_to_all: is_open_to_all(self.node.config()),
-            replay_warnings: self.replica_reports.warnings(self.node.env()),
+            is_open_to_all: is_open_to_all(self.copy.config()),
+            replay_warnings: self.replica_reports.warnings(self.copy.env()),
         }))
     }
 }

@@ -1,10 +1,10 @@
-//! The standard gRPC services: health and reflection.
+//! Provides the standard gRPC services: health and reflection.
 
 use crate::host::Host;
 use redoubt_env::Task;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic_health::ServingStatus;
+use tonic_health::ServingStatus::{NotServing, Serving};
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::server::health_reporter;
 use tonic_reflection::server::{Builder, Error, v1, v1alpha};
@@ -21,24 +21,14 @@ pub(crate) fn health(host: &Arc<Host>) -> (HealthServer<impl Health>, Task<()>) 
     let (env, host) = (&host.env, host.clone());
     let update_task = env.spawn(async move {
         loop {
-            let confirmed = async { host.default.open_copy().ok()?.node.confirm().await.ok() };
-            let status = match host.env.timeout(CHECK_INTERVAL, confirmed).await {
-                Ok(Some(())) => ServingStatus::Serving,
-                _ => ServingStatus::NotServing,
-            };
+            let confirmed = async { host.default.open_copy().ok()?.copy.confirm().await.ok() };
+            let is_confirmed = matches!(host.env.timeout(CHECK_INTERVAL, confirmed).await, Ok(Some(())));
             let is_open =
-                host.default.open_copy().is_ok() || host.named().iter().any(|slot| slot.open_copy().is_ok());
-            reporter
-                .set_service_status(
-                    "",
-                    if is_open {
-                        ServingStatus::Serving
-                    } else {
-                        ServingStatus::NotServing
-                    },
-                )
-                .await;
-            reporter.set_service_status(JOURNAL_SERVICE, status).await;
+                host.default.open_copy().is_ok() || host.named().iter().any(|h| h.open_copy().is_ok());
+            for (service, is_serving) in [("", is_open), (JOURNAL_SERVICE, is_confirmed)] {
+                let status = if is_serving { Serving } else { NotServing };
+                reporter.set_service_status(service, status).await;
+            }
             host.env.sleep(CHECK_INTERVAL).await;
         }
     });

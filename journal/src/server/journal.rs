@@ -12,7 +12,8 @@ use super::watch_writer;
 use crate::admission::{AdmissionOutcome, AppendEntry, Command, Session};
 use crate::raft::JournalCopy;
 use crate::tail::{Cursor, TailEvent};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use crate::{ResponseStream, RpcResult};
+use futures_util::stream::{self, StreamExt};
 use redoubt_proto::{InvalidField, epoch, holder, lineage_step, lineage_step_from, lineage_to, run_id, v1};
 use redoubt_types::{Offset, WallTime};
 use std::sync::Arc;
@@ -26,28 +27,28 @@ const WARNINGS_MAX: usize = 8;
 const WARNING_BYTES_MAX: usize = 1024;
 
 pub(crate) struct JournalService {
-    pub(crate) node: Arc<JournalCopy>,
+    pub(crate) copy: Arc<JournalCopy>,
     replica_reports: Arc<ReplicaReports>,
     pub(crate) cells: Arc<Cells>,
 }
 
 /// Returns this node's view of the journal, or `None` before the journal has begun.
-pub(crate) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Description> {
-    let leader = node.leader();
-    let base = node.state().admission.base().cloned();
-    let holds_base = base.as_ref().is_some_and(|base| node.bases().holds(base));
-    let is_leader = node.role() == "leader";
+pub(crate) fn describe(copy: &JournalCopy, confirmed: bool) -> Option<v1::Description> {
+    let leader = copy.leader();
+    let base = copy.state().admission.base().cloned();
+    let holds_base = base.as_ref().is_some_and(|base| copy.bases().holds(base));
+    let is_leader = copy.role() == "leader";
     let (node_name, node_id, cluster) = {
-        let identity = node.identity();
+        let identity = copy.identity();
         let cluster = identity.cluster.as_ref()?.cluster;
         (identity.name.clone(), identity.node.get(), cluster)
     };
-    let state = node.state();
+    let state = copy.state();
     let lineage = state.admission.lineage()?;
     let writer = state.admission.writer();
     let remaining = writer
         .filter(|_| is_leader)
-        .map(|w| state.lease.remaining(w, node.env().now()));
+        .map(|w| state.lease.remaining(w, copy.env().now()));
     Some(v1::Description {
         cluster_id: cluster.to_string(),
         node_name,
@@ -65,12 +66,12 @@ pub(crate) fn describe(node: &JournalCopy, confirmed: bool) -> Option<v1::Descri
 
 impl JournalService {
     pub(crate) fn new(
-        node: Arc<JournalCopy>,
+        copy: Arc<JournalCopy>,
         replica_reports: Arc<ReplicaReports>,
         cells: Arc<Cells>,
     ) -> Self {
         JournalService {
-            node,
+            copy,
             replica_reports,
             cells,
         }
@@ -78,17 +79,16 @@ impl JournalService {
 
     /// Refuses a request that names another cluster or journal.
     pub(crate) fn check(&self, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
-        check(&self.node, cluster, journal)
+        check(&self.copy, cluster, journal)
     }
 
     async fn confirm_writer(&self, r: &v1::RenewWriterRequest) -> Result<(), v1::Refusal> {
         self.check(&r.cluster_id, &r.journal)?;
         let epoch = epoch("epoch", r.epoch).map_err(invalid)?;
         let holder = holder("holder", r.holder).map_err(invalid)?;
-        let writes = self.node.confirm_writer(epoch, holder).await;
-        writes
-            .map_err(proposal_refusal)?
-            .map_err(|r| admission_refusal(&r))
+        let writes = self.copy.confirm_writer(epoch, holder).await;
+        let writes = writes.map_err(proposal_refusal)?;
+        writes.map_err(|r| admission_refusal(&r))
     }
 
     /// Proposes a command that returns no value. Returns the refusal, or `None` if the command succeeded.
@@ -101,12 +101,8 @@ impl JournalService {
         let result = async {
             self.check(cluster, journal)?;
             let command = command.map_err(invalid)?;
-            match self
-                .node
-                .propose_if(|_| Ok::<_, v1::Refusal>(command))
-                .await
-                .map_err(proposal_refusal)??
-            {
+            let outcome = self.copy.propose_if(|_| Ok::<_, v1::Refusal>(command)).await;
+            match outcome.map_err(proposal_refusal)?? {
                 AdmissionOutcome::Done => Ok(()),
                 other => Err(unexpected_outcome(&other)),
             }
@@ -197,17 +193,13 @@ fn refusal_event(refused: v1::Refusal) -> Result<v1::TailResponse, Status> {
 
 /// The methods of the service. The methods that receive a stream of requests are in `appends.rs` and `base.rs`.
 impl JournalService {
-    pub(crate) async fn describe(
-        &self,
-        request: Request<v1::DescribeRequest>,
-    ) -> Result<Response<v1::DescribeResponse>, Status> {
+    pub(crate) async fn describe(&self, r: v1::DescribeRequest) -> v1::DescribeResponse {
         use v1::describe_response::Outcome;
-        let request = request.into_inner();
-        let outcome = match self.check(&request.cluster_id, &request.journal) {
+        let outcome = match self.check(&r.cluster_id, &r.journal) {
             Err(refused) => Outcome::Refused(refused),
             Ok(()) => {
-                let confirmed = request.confirm && self.node.confirm().await.is_ok();
-                match describe(&self.node, confirmed) {
+                let confirmed = r.confirm && self.copy.confirm().await.is_ok();
+                match describe(&self.copy, confirmed) {
                     Some(description) => Outcome::Description(description),
                     None => Outcome::Refused(refusal(
                         Reason::NotReady,
@@ -216,56 +208,36 @@ impl JournalService {
                 }
             }
         };
-        Ok(Response::new(v1::DescribeResponse {
+        v1::DescribeResponse {
             outcome: Some(outcome),
-        }))
+        }
     }
 
-    pub(crate) async fn acquire_writer(
-        &self,
-        request: Request<v1::AcquireWriterRequest>,
-    ) -> Result<Response<v1::AcquireWriterResponse>, Status> {
+    pub(crate) async fn acquire_writer(&self, r: v1::AcquireWriterRequest) -> v1::AcquireWriterResponse {
         use v1::acquire_writer_response::Outcome;
-        let outcome = match self.acquire(&request.into_inner()).await {
-            Ok(grant) => Outcome::Grant(grant),
-            Err(refused) => Outcome::Refused(refused),
-        };
-        Ok(Response::new(v1::AcquireWriterResponse {
-            outcome: Some(outcome),
-        }))
+        let grant = self.acquire(&r).await;
+        let outcome = Some(grant.map_or_else(Outcome::Refused, Outcome::Grant));
+        v1::AcquireWriterResponse { outcome }
     }
 
-    pub(crate) async fn renew_writer(
-        &self,
-        request: Request<v1::RenewWriterRequest>,
-    ) -> Result<Response<v1::RenewWriterResponse>, Status> {
-        let r = request.into_inner();
+    pub(crate) async fn renew_writer(&self, r: v1::RenewWriterRequest) -> v1::RenewWriterResponse {
         if r.only_confirm {
             let refused = self.confirm_writer(&r).await.err();
-            return Ok(Response::new(v1::RenewWriterResponse { refused }));
+            return v1::RenewWriterResponse { refused };
         }
         let command = epoch("epoch", r.epoch).and_then(|epoch| {
             let holder = holder("holder", r.holder)?;
-            Ok(Command::Renew {
-                epoch,
-                holder,
-                sent: WallTime::from_ms(r.sent_wall_ms),
-            })
+            let sent = WallTime::from_ms(r.sent_wall_ms);
+            Ok(Command::Renew { epoch, holder, sent })
         });
         let refused = self.propose_or_refuse(&r.cluster_id, &r.journal, command).await;
-        Ok(Response::new(v1::RenewWriterResponse { refused }))
+        v1::RenewWriterResponse { refused }
     }
 
-    pub(crate) async fn release_writer(
-        &self,
-        request: Request<v1::ReleaseWriterRequest>,
-    ) -> Result<Response<v1::ReleaseWriterResponse>, Status> {
-        let r = request.into_inner();
+    pub(crate) async fn release_writer(&self, r: v1::ReleaseWriterRequest) -> v1::ReleaseWriterResponse {
         let command = epoch("epoch", r.epoch).and_then(|epoch| {
-            Ok(Command::Release {
-                epoch,
-                holder: holder("holder", r.holder)?,
-            })
+            let holder = holder("holder", r.holder)?;
+            Ok(Command::Release { epoch, holder })
         });
         if let Ok(Command::Release { epoch, holder }) = &command
             && r.ended_wall_ms > 0
@@ -275,56 +247,38 @@ impl JournalService {
                 .record_end(*epoch, *holder, WallTime::from_ms(r.ended_wall_ms));
         }
         let refused = self.propose_or_refuse(&r.cluster_id, &r.journal, command).await;
-        Ok(Response::new(v1::ReleaseWriterResponse { refused }))
+        v1::ReleaseWriterResponse { refused }
     }
 
-    pub(crate) async fn record_session(
-        &self,
-        request: Request<v1::RecordSessionRequest>,
-    ) -> Result<Response<v1::RecordSessionResponse>, Status> {
-        let r = request.into_inner();
-        let refused = self
-            .propose_or_refuse(&r.cluster_id, &r.journal, decode_session(r.session.as_ref()))
-            .await;
-        Ok(Response::new(v1::RecordSessionResponse { refused }))
+    pub(crate) async fn record_session(&self, r: v1::RecordSessionRequest) -> v1::RecordSessionResponse {
+        let command = decode_session(r.session.as_ref());
+        let refused = self.propose_or_refuse(&r.cluster_id, &r.journal, command).await;
+        v1::RecordSessionResponse { refused }
     }
 
-    pub(crate) async fn record_lineage(
-        &self,
-        request: Request<v1::RecordLineageRequest>,
-    ) -> Result<Response<v1::RecordLineageResponse>, Status> {
-        let r = request.into_inner();
-        let refused = self
-            .propose_or_refuse(&r.cluster_id, &r.journal, decode_lineage(r.step.as_ref()))
-            .await;
-        Ok(Response::new(v1::RecordLineageResponse { refused }))
+    pub(crate) async fn record_lineage(&self, r: v1::RecordLineageRequest) -> v1::RecordLineageResponse {
+        let command = decode_lineage(r.step.as_ref());
+        let refused = self.propose_or_refuse(&r.cluster_id, &r.journal, command).await;
+        v1::RecordLineageResponse { refused }
     }
 
     pub(crate) async fn tail(
         &self,
         request: Request<v1::TailRequest>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::TailResponse, Status>>>, Status> {
+    ) -> RpcResult<ResponseStream<v1::TailResponse>> {
         let account = Access::from_request(&request)?.account();
         let r = request.into_inner();
+        let refuse = |refused| Ok(Response::new(stream::iter([refusal_event(refused)]).boxed()));
         if let Err(refused) = self.check(&r.cluster_id, &r.journal) {
-            return Ok(Response::new(stream::iter([refusal_event(refused)]).boxed()));
+            return refuse(refused);
         }
-        let opened = Cursor::open(
-            self.node.clone(),
-            Offset::new(r.start.unwrap_or(r.from)),
-            r.follow,
-        )
-        .await;
-        let (cursor, lineage, tail) = match opened {
+        let from = Offset::new(r.start.unwrap_or(r.from));
+        let (cursor, lineage, tail) = match Cursor::open(self.copy.clone(), from, r.follow).await {
             Ok(opened) => opened,
-            Err(e) => {
-                return Ok(Response::new(
-                    stream::iter([refusal_event(tail_refusal(e))]).boxed(),
-                ));
-            }
+            Err(e) => return refuse(tail_refusal(e)),
         };
         let (cluster_id, node_name) = {
-            let identity = self.node.identity();
+            let identity = self.copy.identity();
             let cluster = identity.cluster.as_ref().map(|c| c.cluster.to_string());
             (cluster.unwrap_or_default(), identity.name.clone())
         };
@@ -349,146 +303,97 @@ impl JournalService {
 
     pub(crate) async fn watch_writer(
         &self,
-        request: Request<v1::WatchWriterRequest>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::WatchWriterResponse, Status>>>, Status> {
-        let r = request.into_inner();
-        Ok(Response::new(match self.check(&r.cluster_id, &r.journal) {
-            Ok(()) => watch_writer::writer(self.node.clone()),
+        r: v1::WatchWriterRequest,
+    ) -> ResponseStream<v1::WatchWriterResponse> {
+        match self.check(&r.cluster_id, &r.journal) {
+            Ok(()) => watch_writer::writer(self.copy.clone()),
             Err(refused) => {
                 let event = Some(v1::watch_writer_response::Event::Refused(refused));
                 stream::iter([Ok(v1::WatchWriterResponse { event })]).boxed()
             }
-        }))
+        }
     }
 
     pub(crate) async fn watch_events(
         &self,
-        request: Request<v1::WatchEventsRequest>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::WatchEventsResponse, Status>>>, Status> {
-        let r = request.into_inner();
-        Ok(Response::new(match self.check(&r.cluster_id, &r.journal) {
-            Ok(()) => watch_writer::events(self.node.clone(), r.behind, r.follow),
+        r: v1::WatchEventsRequest,
+    ) -> ResponseStream<v1::WatchEventsResponse> {
+        match self.check(&r.cluster_id, &r.journal) {
+            Ok(()) => watch_writer::events(self.copy.clone(), r.behind, r.follow),
             Err(refused) => {
                 let event = Some(v1::watch_events_response::Event::Refused(refused));
                 stream::iter([Ok(v1::WatchEventsResponse { event })]).boxed()
             }
-        }))
+        }
     }
 
-    pub(crate) async fn report_cell(
-        &self,
-        request: Request<v1::ReportCellRequest>,
-    ) -> Result<Response<v1::ReportCellResponse>, Status> {
-        let r = request.into_inner();
+    pub(crate) async fn report_cell(&self, r: v1::ReportCellRequest) -> v1::ReportCellResponse {
         let result = self.record_cell_report(&r.cluster_id, &r.journal, r.cell);
-        Ok(Response::new(match result {
-            Ok(hand_over) => v1::ReportCellResponse {
-                refused: None,
-                hand_over,
-            },
-            Err(refused) => v1::ReportCellResponse {
-                refused: Some(refused),
-                hand_over: None,
-            },
-        }))
-    }
-
-    pub(crate) async fn hand_over(
-        &self,
-        request: Request<v1::HandOverRequest>,
-    ) -> Result<Response<v1::HandOverResponse>, Status> {
-        use v1::hand_over_response::Outcome;
-        let r = request.into_inner();
-        let outcome = match self.plan_hand_over(&r) {
-            Ok(to) => Outcome::To(to),
-            Err(refused) => Outcome::Refused(refused),
+        let (hand_over, refused) = match result {
+            Ok(epoch) => (epoch, None),
+            Err(refused) => (None, Some(refused)),
         };
-        Ok(Response::new(v1::HandOverResponse {
-            outcome: Some(outcome),
-        }))
+        v1::ReportCellResponse { refused, hand_over }
     }
 
-    pub(crate) async fn report_replicas(
-        &self,
-        request: Request<v1::ReportReplicasRequest>,
-    ) -> Result<Response<v1::ReportReplicasResponse>, Status> {
-        let r = request.into_inner();
+    pub(crate) async fn hand_over(&self, r: v1::HandOverRequest) -> v1::HandOverResponse {
+        use v1::hand_over_response::Outcome;
+        let outcome = Some(self.plan_hand_over(&r).map_or_else(Outcome::Refused, Outcome::To));
+        v1::HandOverResponse { outcome }
+    }
+
+    pub(crate) async fn report_replicas(&self, r: v1::ReportReplicasRequest) -> v1::ReportReplicasResponse {
         let refused = self.check(&r.cluster_id, &r.journal);
         let refused = refused.and_then(|()| check_report(&r).map_err(invalid)).err();
         let (mut differing, mut upstreams) = (Vec::new(), Vec::new());
         if refused.is_none() {
-            let mut schedule = self.node.compaction_schedule();
+            let (env, mut schedule) = (self.copy.env(), self.copy.compaction_schedule());
             for replica in &r.differing {
                 // Ignore a replay that no longer feeds this replica.
-                if !self
-                    .replica_reports
-                    .is_fed_by_another(self.node.env(), &r.replay, replica)
-                {
+                if !self.replica_reports.is_fed_by_another(env, &r.replay, replica) {
                     schedule.heard_differing(replica);
                 }
             }
             let reported = r.replicas.iter().map(|replica| &replica.address);
-            differing.extend(
-                reported
-                    .filter(|a| schedule.differing().any(|d| d == *a))
-                    .cloned(),
-            );
-            self.replica_reports.put(self.node.env(), r);
-            upstreams = super::replicas::upstreams(self.cells.all(self.node.env().now()));
+            let reported = reported.filter(|a| schedule.differing().any(|d| d == *a));
+            differing.extend(reported.cloned());
+            self.replica_reports.put(self.copy.env(), r);
+            upstreams = super::replicas::upstreams(self.cells.all(self.copy.env().now()));
         }
-        Ok(Response::new(v1::ReportReplicasResponse {
+        v1::ReportReplicasResponse {
             refused,
             differing,
             upstreams,
-        }))
+        }
     }
 
     pub(crate) async fn get_base(
         &self,
         request: Request<v1::GetBaseRequest>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::GetBaseResponse, Status>>>, Status> {
+    ) -> RpcResult<ResponseStream<v1::GetBaseResponse>> {
         let account = Access::from_request(&request)?.account();
-        Ok(Response::new(base::get(
-            self.node.clone(),
-            account,
-            request.into_inner(),
-        )))
+        let chunks = base::get(self.copy.clone(), account, request.into_inner());
+        Ok(Response::new(chunks))
     }
 
-    pub(crate) async fn commit_base(
-        &self,
-        request: Request<v1::CommitBaseRequest>,
-    ) -> Result<Response<v1::CommitBaseResponse>, Status> {
-        let refused = base::commit(&self.node, request.into_inner()).await.err();
-        Ok(Response::new(v1::CommitBaseResponse { refused }))
+    pub(crate) async fn commit_base(&self, r: v1::CommitBaseRequest) -> v1::CommitBaseResponse {
+        let refused = base::commit(&self.copy, r).await.err();
+        v1::CommitBaseResponse { refused }
     }
 
-    pub(crate) async fn offer_compaction(
-        &self,
-        request: Request<v1::OfferFoldRequest>,
-    ) -> Result<Response<v1::OfferFoldResponse>, Status> {
+    pub(crate) async fn offer_compaction(&self, r: v1::OfferFoldRequest) -> v1::OfferFoldResponse {
         use v1::offer_fold_response::Outcome;
-        let outcome = match base::offer(&self.node, &self.replica_reports, request.into_inner()).await {
-            Ok(is_chosen) => Outcome::Yours(is_chosen),
-            Err(refused) => Outcome::Refused(refused),
-        };
-        Ok(Response::new(v1::OfferFoldResponse {
-            outcome: Some(outcome),
-        }))
+        let is_chosen = base::offer(&self.copy, &self.replica_reports, r).await;
+        let outcome = Some(is_chosen.map_or_else(Outcome::Refused, Outcome::Yours));
+        v1::OfferFoldResponse { outcome }
     }
 
-    pub(crate) async fn list_bases(
-        &self,
-        request: Request<v1::ListBasesRequest>,
-    ) -> Result<Response<v1::ListBasesResponse>, Status> {
-        Ok(Response::new(base::list(&self.node, &request.into_inner()).await))
+    pub(crate) async fn list_bases(&self, r: v1::ListBasesRequest) -> v1::ListBasesResponse {
+        base::list(&self.copy, &r).await
     }
 
-    pub(crate) async fn compact(
-        &self,
-        request: Request<v1::CompactRequest>,
-    ) -> Result<Response<v1::CompactResponse>, Status> {
-        let refused = base::compact(&self.node, &request.into_inner()).err();
-        Ok(Response::new(v1::CompactResponse { refused }))
+    pub(crate) async fn compact(&self, r: v1::CompactRequest) -> v1::CompactResponse {
+        let refused = base::compact(&self.copy, &r).err();
+        v1::CompactResponse { refused }
     }
 }

@@ -2,11 +2,11 @@
 
 use super::journal::JournalService;
 use super::request::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, check_length};
-use super::responses::{self, invalid, proposal_refusal, refusal, unexpected_outcome};
+use super::responses::{self, invalid, invalid_field, proposal_refusal, refusal, unexpected_outcome};
 use crate::admission::{Acquire, AdmissionOutcome, Command, LeaseDecision, WriterState};
 use crate::raft::JournalState;
 use redoubt_proto::{InvalidField, holder, lineage_to, v1};
-use redoubt_types::{HolderId, WallTime};
+use redoubt_types::{Epoch, HolderId, WallTime};
 use std::time::Duration;
 use v1::Reason;
 
@@ -30,14 +30,14 @@ impl JournalService {
         let lease = Duration::from_millis(r.lease_ms);
         if !(LEASE_MIN..=LEASE_MAX).contains(&lease) {
             let why = format!("must be {LEASE_MIN:?} to {LEASE_MAX:?}, not {lease:?}");
-            return Err(invalid(InvalidField::new("lease_ms", why)));
+            return Err(invalid_field("lease_ms", why));
         }
         check_length("holder_name", &r.holder_name, NAME_BYTES_MAX).map_err(invalid)?;
         // The name, a tab and the address must together fit in the log entry.
         check_length("holder_address", &r.holder_address, NAME_BYTES_MAX - 1).map_err(invalid)?;
         self.wait_for_handover(requester).await;
         let claim = |state: &JournalState| self.claim(state, requester, r, lease);
-        match self.node.propose_if(claim).await.map_err(proposal_refusal)?? {
+        match self.copy.propose_if(claim).await.map_err(proposal_refusal)?? {
             AdmissionOutcome::Granted(g) => Ok(v1::Grant {
                 epoch: g.epoch.get(),
                 position: Some(responses::position(&g.position)),
@@ -55,14 +55,14 @@ impl JournalService {
 
     /// Makes the successor of a handover wait briefly for the lease, so that it gets the lease as soon as the writer releases it.
     async fn wait_for_handover(&self, requester: HolderId) {
-        let env = self.node.env();
+        let env = self.copy.env();
         let until = env.now().plus(HAND_OVER_WAIT);
-        let mut progress = self.node.progress();
+        let mut progress = self.copy.progress();
         loop {
             progress.mark_unchanged();
             let now = env.now();
             let remaining = {
-                let state = self.node.state();
+                let state = self.copy.state();
                 let writer = state.admission.writer();
                 let is_successor = writer.is_some_and(|w| self.cells.is_successor(requester, w.epoch, now));
                 match state.lease.decide(writer, requester, now) {
@@ -71,7 +71,7 @@ impl JournalService {
                     _ => return,
                 }
             };
-            if now >= until || self.node.leads().is_err() {
+            if now >= until || self.copy.leads().is_err() {
                 return;
             }
             // An isolated leader makes no progress, so wake up periodically to check the leadership.
@@ -85,10 +85,8 @@ impl JournalService {
     /// Returns how long `writer` may have served after its last renewal, by its own wall clock (H10). This is the whole lease, unless the
     /// writer reported when it stopped.
     fn served_after_renewal(&self, writer: &WriterState) -> Duration {
-        let ended = self
-            .cells
-            .end_time(writer.epoch, writer.holder)
-            .filter(|_| writer.released);
+        let ended = self.cells.end_time(writer.epoch, writer.holder);
+        let ended = ended.filter(|_| writer.released);
         // If the stop time is earlier than the renewal time, the renewal time came from another cell whose clock was ahead.
         let served_ms = ended.and_then(|at| at.ms().checked_sub(writer.renewed_wall.ms()));
         served_ms.map_or(writer.lease, |ms| Duration::from_millis(ms).min(writer.lease))
@@ -101,15 +99,16 @@ impl JournalService {
         r: &v1::AcquireWriterRequest,
         lease: Duration,
     ) -> Result<Command, v1::Refusal> {
-        let (writer, now) = (state.admission.writer(), self.node.env().now());
+        let (writer, now) = (state.admission.writer(), self.copy.env().now());
+        let lease_held = |message: String, remaining: Duration| v1::Refusal {
+            retry_after_ms: Some(remaining.as_millis() as u64 + 1),
+            ..refusal(Reason::LeaseHeld, message)
+        };
         let decision = state.lease.decide(writer, requester, now);
         if matches!(decision, LeaseDecision::Free { .. })
             && let Some(remaining) = writer.and_then(|w| self.cells.must_wait_for(requester, w, now))
         {
-            return Err(v1::Refusal {
-                retry_after_ms: Some(remaining.as_millis() as u64 + 1),
-                ..refusal(Reason::LeaseHeld, "another cell is to take over")
-            });
+            return Err(lease_held("another cell is to take over".into(), remaining));
         }
         match decision {
             LeaseDecision::Free { seen_renewals } => Ok(Command::Acquire(Acquire {
@@ -125,11 +124,7 @@ impl JournalService {
             LeaseDecision::Held { remaining } => {
                 let name = writer.map(|w| w.called()).unwrap_or_default();
                 let message = format!("{name:?} holds the lease for another {remaining:?}");
-                let retry_after_ms = Some(remaining.as_millis() as u64 + 1);
-                Err(v1::Refusal {
-                    retry_after_ms,
-                    ..refusal(Reason::LeaseHeld, message)
-                })
+                Err(lease_held(message, remaining))
             }
         }
     }
@@ -142,35 +137,33 @@ impl JournalService {
         cell: Option<v1::Cell>,
     ) -> Result<Option<u64>, v1::Refusal> {
         self.check(cluster, journal)?;
-        self.node.leads().map_err(proposal_refusal)?;
-        let cell = cell.ok_or_else(|| invalid(InvalidField::new("cell", "is missing")))?;
+        self.copy.leads().map_err(proposal_refusal)?;
+        let cell = cell.ok_or_else(|| invalid_field("cell", "is missing"))?;
         check_cell(&cell).map_err(invalid)?;
-        let (holder, now) = (cell.holder, self.node.env().now());
+        let (holder, now) = (cell.holder, self.copy.env().now());
         self.cells.put(cell, now);
-        let state = self.node.state();
-        let writer = state
-            .admission
-            .writer()
-            .filter(|w| w.holder.get() == holder && !w.released);
-        Ok(writer
-            .filter(|w| self.cells.must_hand_over(w.epoch, now))
-            .map(|w| w.epoch.get()))
+        let state = self.copy.state();
+        let writer = state.admission.writer().filter(|w| !w.released);
+        let epoch = writer.filter(|w| w.holder.get() == holder).map(|w| w.epoch);
+        Ok(epoch
+            .filter(|e| self.cells.must_hand_over(*e, now))
+            .map(Epoch::get))
     }
 
     pub(crate) fn plan_hand_over(&self, r: &v1::HandOverRequest) -> Result<v1::Cell, v1::Refusal> {
         self.check(&r.cluster_id, &r.journal)?;
-        self.node.leads().map_err(proposal_refusal)?;
-        let state = self.node.state();
+        self.copy.leads().map_err(proposal_refusal)?;
+        let state = self.copy.state();
         let writer = state.admission.writer().filter(|w| !w.released);
         let writer = writer.ok_or_else(|| refusal(Reason::NotReady, "nobody writes at the moment"))?;
         if r.to.as_deref() == Some(writer.called()) {
             let why = format!("{} serves already", writer.called());
-            return Err(invalid(InvalidField::new("to", why)));
+            return Err(invalid_field("to", why));
         }
         let planned = self.cells.plan(
             (writer.epoch, writer.holder, state.admission.position().tail),
             r.to.as_deref(),
-            self.node.env().now(),
+            self.copy.env().now(),
         );
         planned.map_err(|why| refusal(Reason::Invalid, why))
     }
@@ -182,11 +175,8 @@ fn check_cell(cell: &v1::Cell) -> Result<(), InvalidField> {
     check_length("cell.name", &cell.name, NAME_BYTES_MAX)?;
     check_length("cell.address", &cell.address, ADDRESS_BYTES_MAX)?;
     check_length("cell.sentinel", &cell.sentinel, ADDRESS_BYTES_MAX)?;
-    for text in cell
-        .upstream
-        .iter()
-        .flat_map(|u| [&u.address, &u.network, &u.cell_host])
-    {
+    let upstream = cell.upstream.iter();
+    for text in upstream.flat_map(|u| [&u.address, &u.network, &u.cell_host]) {
         check_length("cell.upstream", text, ADDRESS_BYTES_MAX)?;
     }
     check_length("cell.server", &cell.server, NAME_BYTES_MAX)?;

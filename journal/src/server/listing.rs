@@ -9,31 +9,25 @@ use redoubt_types::JournalName;
 /// Lists the catalog of `default`, with this node's copies.
 pub(crate) fn list_journals(host: &Host, default: &JournalCopy) -> v1::ListJournalsResponse {
     let catalog = default.state().catalog.clone();
-    let describe_journal = |name: &JournalName, number, slot: Option<&CopyHandle>| {
-        let state = slot.map_or(CopyState::Opening, |slot| slot.state.borrow().clone());
+    let describe_journal = |name: &JournalName, number, handle: Option<&CopyHandle>| {
+        let state = handle.map_or(CopyState::Opening, |handle| handle.state.borrow().clone());
         v1::ListedJournal {
             name: name.to_string(),
             number,
             quota: catalog.quota(number).map(redoubt_proto::quota),
             trouble: state.unavailable_reason().to_owned(),
             copy: match state {
-                CopyState::Open(open) => Some(describe_copy(&open.node)),
+                CopyState::Open(open) => Some(describe_copy(&open.copy)),
                 _ => None,
             },
             ..Default::default()
         }
     };
-    let mut journals = vec![describe_journal(
-        &host.default.name,
-        host.default.number,
-        Some(&host.default),
-    )];
-    for (number, entry) in catalog.journals() {
-        journals.push(describe_journal(
-            &entry.name,
-            *number,
-            host.slot_by_number(*number).as_deref(),
-        ));
+    let first = &host.default;
+    let mut journals = vec![describe_journal(&first.name, first.number, Some(first))];
+    for (&number, entry) in catalog.journals() {
+        let handle = host.copy_by_number(number);
+        journals.push(describe_journal(&entry.name, number, handle.as_deref()));
     }
     let node = v1::Member {
         node_id: default.identity().node.get(),
@@ -47,18 +41,18 @@ pub(crate) fn list_journals(host: &Host, default: &JournalCopy) -> v1::ListJourn
     }
 }
 
-fn describe_copy(node: &JournalCopy) -> v1::JournalCopy {
-    let raft_status = node.consensus.group();
-    let state = node.state();
+fn describe_copy(copy: &JournalCopy) -> v1::JournalCopy {
+    let raft_status = copy.consensus.raft_status();
+    let state = copy.state();
     let writer = state.admission.writer();
     let remaining = writer
         .filter(|_| raft_status.role == "leader")
-        .map(|writer| state.lease.remaining(writer, node.env().now()));
+        .map(|writer| state.lease.remaining(writer, copy.env().now()));
     v1::JournalCopy {
         tail: state.admission.position().tail.get(),
         writer: Some(responses::writer(writer, state.admission.session(), remaining)),
-        disk_bytes: node.usage().disk_bytes(),
-        condition: node.condition().name().to_owned(),
+        disk_bytes: copy.usage().disk_bytes(),
+        condition: copy.condition().name().to_owned(),
         ..raft_status
     }
 }

@@ -41,16 +41,16 @@ pub(crate) async fn page(host: Arc<Host>) -> Page {
         "Memory that the node holds for readers",
         host.budget.used() as u64,
     );
-    for slot in named {
-        page.merge(journal_page(&slot).await.of_journal(&slot.name));
+    for handle in named {
+        page.merge(journal_page(&handle).await.of_journal(&handle.name));
     }
     page
 }
 
-async fn journal_page(slot: &CopyHandle) -> Page {
+async fn journal_page(handle: &CopyHandle) -> Page {
     let mut page = Page::of("redoubt_journal");
-    let role = match &*slot.state.borrow() {
-        CopyState::Open(copy) => copy.node.role(),
+    let role = match &*handle.state.borrow() {
+        CopyState::Open(open) => open.copy.role(),
         CopyState::Failed(_) => "stopped",
         _ => ROLES[0],
     };
@@ -62,35 +62,35 @@ async fn journal_page(slot: &CopyHandle) -> Page {
         role,
     );
     page.gauge("is_leader", "Whether the node leads", role == "leader");
-    let Ok(copy) = slot.open_copy() else { return page };
-    let node = &copy.node;
+    let Ok(open) = handle.open_copy() else { return page };
+    let copy = &open.copy;
     page.gauge(
         "is_open_to_all",
         "Whether whoever reaches the node may read and write the journal, for want of TLS",
-        is_open_to_all(node.config()),
+        is_open_to_all(copy.config()),
     );
-    let tail = node.state().admission.position().tail;
-    add_stream_metrics(&mut page, node, role == "leader");
-    base(&mut page, node, tail);
+    let tail = copy.state().admission.position().tail;
+    add_stream_metrics(&mut page, copy, role == "leader");
+    base(&mut page, copy, tail);
     if role == "leader" {
-        add_compaction_metrics(&mut page, node, &copy.replica_reports);
+        add_compaction_metrics(&mut page, copy, &open.replica_reports);
     }
-    add_disk_metrics(&mut page, node, copy.earlier_counters);
-    add_replica_metrics(&mut page, node, &copy.replica_reports, tail);
-    add_quota_metrics(&mut page, node);
+    add_disk_metrics(&mut page, copy, open.earlier_counters);
+    add_replica_metrics(&mut page, copy, &open.replica_reports, tail);
+    add_quota_metrics(&mut page, copy);
     // One journal's slow disk must not hold up the page, so named journals report their last measurement.
-    let editlogs = match slot.name.is_default() {
-        true => node.editlogs_bytes().await.ok(),
-        false => Some(node.usage().editlogs_bytes),
+    let editlogs = match handle.name.is_default() {
+        true => copy.editlogs_bytes().await.ok(),
+        false => Some(copy.usage().editlogs_bytes),
     };
     page.gauge_if("editlogs_bytes", "Editlogs on this node's disk", editlogs);
-    let bases = node.bases_bytes();
+    let bases = copy.bases_bytes();
     page.gauge("bases_bytes", "Bases on this node's disk", bases);
     page
 }
 
-fn add_quota_metrics(page: &mut Page, node: &JournalCopy) {
-    let usage = *node.usage();
+fn add_quota_metrics(page: &mut Page, copy: &JournalCopy) {
+    let usage = *copy.usage();
     page.gauge_if(
         "disk_quota_bytes",
         "The journal's disk quota",
@@ -108,8 +108,8 @@ fn add_quota_metrics(page: &mut Page, node: &JournalCopy) {
     );
 }
 
-fn add_stream_metrics(page: &mut Page, node: &JournalCopy, is_leader: bool) {
-    let state = node.state();
+fn add_stream_metrics(page: &mut Page, copy: &JournalCopy, is_leader: bool) {
+    let state = copy.state();
     let position = state.admission.position();
     page.gauge(
         "beginning_offset_bytes",
@@ -135,7 +135,7 @@ fn add_stream_metrics(page: &mut Page, node: &JournalCopy, is_leader: bool) {
     let epoch = writer.map_or(0, |w| w.epoch.get());
     page.gauge("epoch", "The writer's epoch, 0 before the first", epoch);
     // Only the leader tracks how much of the lease remains.
-    let now = node.env().now();
+    let now = copy.env().now();
     let is_held = || writer.is_some_and(|w| !w.released && state.lease.remaining(w, now) > Duration::ZERO);
     page.gauge_if(
         "lease_held",
@@ -144,8 +144,8 @@ fn add_stream_metrics(page: &mut Page, node: &JournalCopy, is_leader: bool) {
     );
 }
 
-fn base(page: &mut Page, node: &JournalCopy, tail: Offset) {
-    let base = node.state().admission.base().cloned();
+fn base(page: &mut Page, copy: &JournalCopy, tail: Offset) {
+    let base = copy.state().admission.base().cloned();
     let at = base.as_ref().map_or(Offset::ZERO, Base::at);
     page.gauge(
         "base_offset_bytes",
@@ -158,18 +158,18 @@ fn base(page: &mut Page, node: &JournalCopy, tail: Offset) {
         tail.since(at).unwrap_or(0),
     );
     let Some(base) = base else { return };
-    let age_ms = node.env().wall().ms().saturating_sub(base.captured.ms());
+    let age_ms = copy.env().wall().ms().saturating_sub(base.captured.ms());
     page.gauge(
         "base_age_seconds",
         "How long ago the last bytes that the base covers were written",
         Duration::from_millis(age_ms),
     );
-    let holds = node.bases().holds(&base);
+    let holds = copy.bases().holds(&base);
     page.gauge("holds_base", "Whether this node holds the base", holds);
 }
 
-fn add_compaction_metrics(page: &mut Page, node: &JournalCopy, replica_reports: &ReplicaReports) {
-    let schedule = node.compaction_schedule();
+fn add_compaction_metrics(page: &mut Page, copy: &JournalCopy, replica_reports: &ReplicaReports) {
+    let schedule = copy.compaction_schedule();
     page.state(
         "compaction_state",
         "State of compaction: the current one is 1 (leader only)",
@@ -188,19 +188,19 @@ fn add_compaction_metrics(page: &mut Page, node: &JournalCopy, replica_reports: 
     page.gauge(
         "differing_replicas",
         "Live replicas that differ from the journal (leader only)",
-        replica_reports.differing(node.env(), &schedule).len() as u64,
+        replica_reports.differing(copy.env(), &schedule).len() as u64,
     );
 }
 
-fn add_disk_metrics(page: &mut Page, node: &JournalCopy, earlier_counters: DiskTally) {
+fn add_disk_metrics(page: &mut Page, copy: &JournalCopy, earlier_counters: DiskTally) {
     page.state(
         "disk_condition",
         "How this node's disk is: that one is 1",
         "condition",
         &CONDITIONS,
-        node.condition().name(),
+        copy.condition().name(),
     );
-    let counters = earlier_counters + node.disk_counters();
+    let counters = earlier_counters + copy.disk_counters();
     page.counter(
         "rot_met",
         "Times that a file could not be read as it was written",
@@ -219,13 +219,13 @@ fn add_disk_metrics(page: &mut Page, node: &JournalCopy, earlier_counters: DiskT
     page.counter("scrubs", "Times that all files were read again", counters.passes);
 }
 
-fn add_replica_metrics(page: &mut Page, node: &JournalCopy, replica_reports: &ReplicaReports, tail: Offset) {
-    let reports = replica_reports.recent_reports(node.env());
+fn add_replica_metrics(page: &mut Page, copy: &JournalCopy, replica_reports: &ReplicaReports, tail: Offset) {
+    let reports = replica_reports.recent_reports(copy.env());
     let adopting = reports.iter().flat_map(|status| &status.report);
     page.gauge(
         "adopting",
         "Whether a running server is being adopted, and nothing is durable yet",
-        node.state().admission.base().is_none()
+        copy.state().admission.base().is_none()
             && adopting.into_iter().any(|report| report.state == ADOPTING),
     );
     // Emit one series for each pair of replay and replica, even if the pair was reported twice.

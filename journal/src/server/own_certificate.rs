@@ -26,9 +26,9 @@ pub(crate) fn check(host: &Host) {
 
 /// The address at which the other members reach this node.
 fn member_address(host: &Host) -> Option<String> {
-    let node = &host.default.open_copy().ok()?.node;
-    let own_id = node.identity().node;
-    let (_, peer) = node.members().into_iter().find(|(id, _)| *id == own_id)?;
+    let copy = &host.default.open_copy().ok()?.copy;
+    let own_id = copy.identity().node;
+    let (_, peer) = copy.members().into_iter().find(|(id, _)| *id == own_id)?;
     Some(peer.address)
 }
 
@@ -84,18 +84,12 @@ mod tests {
             "::",
         ] {
             assert_eq!(problem_of(Role::Node, host), None, "{host}");
-            assert!(
-                problem_of(Role::Writer, host)
-                    .unwrap()
-                    .contains("has the role writer")
-            );
+            let problem = problem_of(Role::Writer, host).unwrap();
+            assert!(problem.contains("has the role writer"));
         }
         for host in ["10.0.0.4", "journal-2", "nodes.example", "a.b.nodes.example"] {
-            assert!(
-                problem_of(Role::Node, host)
-                    .unwrap()
-                    .contains(&format!("--node {host}"))
-            );
+            let problem = problem_of(Role::Node, host).unwrap();
+            assert!(problem.contains(&format!("--node {host}")));
         }
     }
 }

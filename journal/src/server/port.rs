@@ -1,4 +1,4 @@
-//! The node's only port. It serves gRPC. It also serves [`frames`] (Raft entries without HTTP/2) if a leader begins its connection with the
+//! Serves gRPC on the node's port. The port also serves [`frames`] (Raft entries without HTTP/2) if a leader begins its connection with the
 //! greeting of that protocol.
 
 use super::authorize::{Acceptor, AuthorizeLayer};
@@ -90,7 +90,7 @@ fn incoming(
 }
 
 /// Serves a leader's entries under the same rules as gRPC's `AppendEntries`.
-async fn serve_frames(framed: Framed, gate: AuthorizeLayer, router: Router) {
+async fn serve_frames(framed: Framed, authorizer: AuthorizeLayer, router: Router) {
     let Framed {
         mut conn,
         first_bytes,
@@ -99,7 +99,8 @@ async fn serve_frames(framed: Framed, gate: AuthorizeLayer, router: Router) {
     let served = async {
         frames::expect_greeting(first_bytes.as_slice().chain(&mut conn)).await?;
         // If the leader is refused here, it retries over gRPC and gets the reason in that response.
-        gate.admit(&peer, "/redoubt.v1.Raft/AppendEntries")
+        authorizer
+            .admit(&peer, "/redoubt.v1.Raft/AppendEntries")
             .map_err(io::Error::other)?;
         let respond = |requests| {
             async move { router.replicate(requests).await }
@@ -113,7 +114,7 @@ async fn serve_frames(framed: Framed, gate: AuthorizeLayer, router: Router) {
     }
 }
 
-fn server(gate: AuthorizeLayer) -> Server<Stack<AuthorizeLayer, Identity>> {
+fn server(authorizer: AuthorizeLayer) -> Server<Stack<AuthorizeLayer, Identity>> {
     Server::builder()
         .http2_keepalive_interval(Some(SILENCE_MAX))
         .http2_keepalive_timeout(Some(PING_DEADLINE))
@@ -124,7 +125,7 @@ fn server(gate: AuthorizeLayer) -> Server<Stack<AuthorizeLayer, Identity>> {
         // A leader cancels its request to one follower once another follower has responded. With many journals, a slow node therefore finds
         // many calls that were cancelled before it accepted them.
         .http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
-        .layer(gate)
+        .layer(authorizer)
 }
 
 /// Serves all journals. Dropping the future breaks all connections.
@@ -136,14 +137,14 @@ pub(crate) async fn serve(
     let router = Router(host.clone());
     let (health, _health_task) = health::health(host);
     let raft = RaftServer::new(router.clone()).max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-    let (gate, (to_frames, framed)) = (AuthorizeLayer::new(&host.env), mpsc::channel(LOBBY_MAX));
+    let (authorizer, (to_frames, framed)) = (AuthorizeLayer::new(&host.env), mpsc::channel(LOBBY_MAX));
     // No limit is needed here: the limits on waiting and admitted connections already bound the number of these tasks.
     let frames = ReceiverStream::new(framed).for_each_concurrent(None, |framed| {
         host.env
-            .spawn(serve_frames(framed, gate.clone(), router.clone()))
+            .spawn(serve_frames(framed, authorizer.clone(), router.clone()))
             .map(drop)
     });
-    let grpc = server(gate.clone())
+    let grpc = server(authorizer.clone())
         .add_service(health)
         .add_service(health::reflection()?)
         .add_service(health::older_reflection()?)

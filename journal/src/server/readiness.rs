@@ -54,20 +54,20 @@ impl Readiness {
 
     async fn are_others_down(&self) -> bool {
         match self.host.default.open_copy() {
-            Ok(default) => outage::are_others_down(&default.node).await,
+            Ok(default) => outage::are_others_down(&default.copy).await,
             Err(_) => false,
         }
     }
 
     async fn check(&self) -> Result<(), String> {
         let default = open_copy(&self.host.default)?;
-        default.node.reads.check_caught_up().await?;
-        if !default.node.consensus.hears_leader() {
+        default.copy.reads.check_caught_up().await?;
+        if !default.copy.consensus.hears_leader() {
             return Err("the leader does not reach this node".to_owned());
         }
         // The catalog is current now. It may list journals of which this node has no copy yet.
-        let catalog = default.node.catalog().borrow().clone();
-        self.passed().retain(|_, copy| copy.strong_count() > 0);
+        let catalog = default.copy.catalog().borrow().clone();
+        self.passed().retain(|_, open| open.strong_count() > 0);
         let mut checks = Vec::new();
         for (&number, entry) in catalog.journals() {
             let name = entry.name.clone();
@@ -89,23 +89,16 @@ impl Readiness {
     }
 
     async fn check_named(&self, number: u64) -> Result<(), String> {
-        let slot = self
-            .host
-            .slot_by_number(number)
-            .ok_or("this node has no copy yet")?;
-        let copy = open_copy(&slot)?;
-        let weak_copy = Arc::downgrade(&copy);
-        if self
-            .passed()
-            .get(&number)
-            .is_some_and(|passed| passed.ptr_eq(&weak_copy))
-        {
+        let handle = self.host.copy_by_number(number);
+        let open = open_copy(handle.as_deref().ok_or("this node has no copy yet")?)?;
+        let weak_copy = Arc::downgrade(&open);
+        if self.passed().get(&number).is_some_and(|p| p.ptr_eq(&weak_copy)) {
             return Ok(());
         }
-        if copy.node.identity().cluster.is_none() {
+        if open.copy.identity().cluster.is_none() {
             return Err("this node's copy is no member yet".to_owned());
         }
-        copy.node.reads.check_caught_up().await?;
+        open.copy.reads.check_caught_up().await?;
         self.passed().insert(number, weak_copy);
         Ok(())
     }
@@ -115,6 +108,6 @@ impl Readiness {
     }
 }
 
-fn open_copy(slot: &CopyHandle) -> Result<Arc<OpenCopy>, String> {
-    slot.open_copy().map_err(|closed| closed.message().to_owned())
+fn open_copy(handle: &CopyHandle) -> Result<Arc<OpenCopy>, String> {
+    handle.open_copy().map_err(|closed| closed.message().to_owned())
 }

@@ -35,6 +35,12 @@ struct Report {
     warnings: Vec<String>,
 }
 
+impl Report {
+    fn is_fresh(&self, now: BootTime) -> bool {
+        now.since(self.received_at) <= REPORT_AGE_MAX
+    }
+}
+
 /// The latest report of each replay, by name.
 #[derive(Default)]
 pub(crate) struct ReplicaReports(Mutex<BTreeMap<String, Report>>);
@@ -45,34 +51,29 @@ impl ReplicaReports {
     }
 
     pub(crate) fn put(&self, env: &Env, request: v1::ReportReplicasRequest) {
-        let mut reports_by_replay = self.lock();
-        let at = env.now();
-        reports_by_replay.insert(
-            request.replay,
-            Report {
-                received_at: at,
-                replicas: request.replicas,
-                differing: request.differing,
-                warnings: request.warnings,
-            },
-        );
-        if reports_by_replay.len() > REPLAYS_MAX
-            && let Some(oldest) = reports_by_replay
+        let mut reports = self.lock();
+        let report = Report {
+            received_at: env.now(),
+            replicas: request.replicas,
+            differing: request.differing,
+            warnings: request.warnings,
+        };
+        reports.insert(request.replay, report);
+        if reports.len() > REPLAYS_MAX
+            && let Some(oldest) = reports
                 .iter()
                 .min_by_key(|(_, report)| report.received_at)
                 .map(|(name, _)| name.clone())
         {
-            reports_by_replay.remove(&oldest);
+            reports.remove(&oldest);
         }
     }
 
     /// Whether any replica is reachable only from its own host. A replica that is still catching up counts too. The replay that feeds it
     /// waits for it, but another replay of an earlier release would fail at once.
     pub(crate) fn has_loopback_replica(&self, env: &Env) -> bool {
-        let mut reports = self
-            .recent_reports(env)
-            .into_iter()
-            .filter_map(|status| status.report);
+        let statuses = self.recent_reports(env).into_iter();
+        let mut reports = statuses.filter_map(|status| status.report);
         reports.any(|replica| is_loopback(host_of(&replica.address)))
     }
 
@@ -87,27 +88,17 @@ impl ReplicaReports {
             };
             report.replicas.iter().map(status).collect::<Vec<_>>()
         };
-        let reports_by_replay = self.lock();
-        let fresh = reports_by_replay
-            .iter()
-            .filter(|(_, report)| now.since(report.received_at) <= REPORT_AGE_MAX);
+        let reports = self.lock();
+        let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));
         fresh.flat_map(statuses_of).collect()
     }
 
     /// Returns the unsafe settings that replays reported recently, each with its replay's name.
     pub(crate) fn warnings(&self, env: &Env) -> Vec<String> {
-        let (reports_by_replay, now) = (self.lock(), env.now());
-        let fresh = reports_by_replay
-            .iter()
-            .filter(|(_, report)| now.since(report.received_at) <= REPORT_AGE_MAX);
-        fresh
-            .flat_map(|(replay, report)| {
-                report
-                    .warnings
-                    .iter()
-                    .map(move |text| format!("{replay}: {text}"))
-            })
-            .collect()
+        let (reports, now) = (self.lock(), env.now());
+        let fresh = reports.iter().filter(|(_, report)| report.is_fresh(now));
+        let texts = fresh.flat_map(|(replay, report)| report.warnings.iter().map(move |text| (replay, text)));
+        texts.map(|(replay, text)| format!("{replay}: {text}")).collect()
     }
 
     /// Whether a replay other than `replay` has recently reported that it feeds `replica`.
@@ -119,10 +110,8 @@ impl ReplicaReports {
 
     /// Returns the live replicas that differ from the journal, according to their own replays or to `schedule`.
     pub(crate) fn differing(&self, env: &Env, schedule: &CompactionSchedule) -> Vec<String> {
-        let (reports_by_replay, now) = (self.lock(), env.now());
-        let fresh = reports_by_replay
-            .values()
-            .filter(|report| now.since(report.received_at) <= REPORT_AGE_MAX);
+        let (reports, now) = (self.lock(), env.now());
+        let fresh = reports.values().filter(|report| report.is_fresh(now));
         let known = fresh.flat_map(|report| &report.differing);
         let all: BTreeSet<_> = known.chain(schedule.differing()).collect();
         all.into_iter().cloned().collect()

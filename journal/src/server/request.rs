@@ -21,13 +21,13 @@ pub(crate) fn meant(journal: &str) -> &str {
 }
 
 /// Refuses a request that names another cluster or journal.
-pub(crate) fn check(node: &JournalCopy, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
-    if meant(journal) != node.journal().as_str() {
-        return Err(wrong_journal_refusal(node, meant(journal)));
+pub(crate) fn check(copy: &JournalCopy, cluster: &str, journal: &str) -> Result<(), v1::Refusal> {
+    if meant(journal) != copy.journal().as_str() {
+        return Err(wrong_journal_refusal(copy, meant(journal)));
     }
-    let ours = node.identity().cluster.as_ref().map(|c| c.cluster.to_string());
+    let ours = copy.identity().cluster.as_ref().map(|c| c.cluster.to_string());
     match ours {
-        None if !node.journal().is_default() => Err(refusal(
+        None if !copy.journal().is_default() => Err(refusal(
             Reason::NotReady,
             "this node is not a member of the journal yet",
         )),
@@ -42,22 +42,18 @@ pub(crate) fn check(node: &JournalCopy, cluster: &str, journal: &str) -> Result<
 
 /// Builds the refusal for a request that names `journal` but reached another journal. A cell stops when its journal is reported as unknown.
 /// A node that may only be lagging must therefore give another reason.
-fn wrong_journal_refusal(node: &JournalCopy, journal: &str) -> v1::Refusal {
-    let (ours, catalog) = (node.journal().as_str(), node.state().catalog.clone());
-    let is_listed = catalog
-        .journals()
-        .values()
-        .any(|entry| entry.name.as_str() == journal);
-    let why = match node.role() {
-        _ if !node.journal().is_default() => {
+fn wrong_journal_refusal(copy: &JournalCopy, journal: &str) -> v1::Refusal {
+    let (ours, catalog) = (copy.journal().as_str(), copy.state().catalog.clone());
+    let mut entries = catalog.journals().values();
+    let is_listed = entries.any(|entry| entry.name.as_str() == journal);
+    let why = match copy.role() {
+        _ if !copy.journal().is_default() => {
             format!("this stream is for the journal {ours:?}, not {journal:?}")
         }
         "not bootstrapped" => return proposal_refusal(ProposeError::NotBootstrapped),
         role if role == "learner" || is_listed => {
-            return refusal(
-                Reason::NotReady,
-                format!("this node has no copy of the journal {journal:?} yet"),
-            );
+            let why = format!("this node has no copy of the journal {journal:?} yet");
+            return refusal(Reason::NotReady, why);
         }
         _ if catalog.journals().is_empty() => format!("there is no journal {journal:?}, only {ours:?}"),
         _ => format!("there is no journal {journal:?}: see redoubt journal list"),
@@ -68,10 +64,8 @@ fn wrong_journal_refusal(node: &JournalCopy, journal: &str) -> v1::Refusal {
 /// Refuses a text that is longer than `bytes_max`.
 pub(crate) fn check_length(field: &'static str, text: &str, bytes_max: usize) -> Result<(), InvalidField> {
     if text.len() > bytes_max {
-        return Err(InvalidField::new(
-            field,
-            format!("is longer than {bytes_max} bytes"),
-        ));
+        let why = format!("is longer than {bytes_max} bytes");
+        return Err(InvalidField::new(field, why));
     }
     Ok(())
 }

@@ -25,6 +25,10 @@ pub(crate) fn invalid(e: InvalidField) -> v1::Refusal {
     refusal(Reason::Invalid, e.to_string())
 }
 
+pub(crate) fn invalid_field(field: &'static str, why: impl Into<String>) -> v1::Refusal {
+    invalid(InvalidField::new(field, why))
+}
+
 pub(crate) fn proposal_refusal(e: ProposeError) -> v1::Refusal {
     let message = e.to_string();
     match e {
@@ -115,8 +119,8 @@ pub(crate) fn writer(
     }
 }
 
-pub(crate) fn unexpected_outcome(verdict: &AdmissionOutcome) -> v1::Refusal {
-    match verdict {
+pub(crate) fn unexpected_outcome(outcome: &AdmissionOutcome) -> v1::Refusal {
+    match outcome {
         AdmissionOutcome::Refused(r) => admission_refusal(r),
         other => refusal(Reason::NotReady, format!("the log answered {other:?}")),
     }

@@ -1,4 +1,4 @@
-//! The gRPC services of a process. They pass each request to its journal's copy, if the caller may use that journal.
+//! Implements the gRPC services of a process. They pass each request to its journal's copy, if the caller may use that journal.
 //!
 //! A wrong route can't mix journals: the copy checks the request's journal and cluster id again.
 
@@ -12,12 +12,9 @@ mod raft_groups;
 
 use super::authorize::Access;
 use crate::host::{Host, OpenCopy};
-use futures_util::stream::BoxStream;
+use crate::{ResponseStream, RpcResult};
 use std::sync::Arc;
-use tonic::{Request, Response, Status};
-
-type RpcResult<T> = Result<Response<T>, Status>;
-type ResponseStream<T> = BoxStream<'static, Result<T, Status>>;
+use tonic::{Request, Status};
 
 /// Implements every service of `redoubt.v1`.
 #[derive(Clone)]
@@ -28,7 +25,7 @@ impl Router {
     fn copy_for<T>(&self, request: &Request<T>, journal: fn(&T) -> &String) -> Result<Arc<OpenCopy>, Status> {
         let journal = journal(request.get_ref());
         Access::from_request(request)?.require_journal(journal)?;
-        self.0.slot_by_name(journal).open_copy()
+        self.0.copy_by_name(journal).open_copy()
     }
 
     /// The copy of `default`, for a request that concerns all journals.

@@ -1,18 +1,18 @@
 //! Streams the current writer, and the history of writers, to watchers.
 
 use super::responses::{self, proposal_refusal};
+use crate::ResponseStream;
 use crate::raft::{JournalCopy, WriterSummary, event_to_wire};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use redoubt_proto::v1;
 use redoubt_types::BootTime;
 use redoubt_types::limits::TAIL_MARK_EVERY;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use tonic::Status;
 
 /// One watcher of the writer.
 struct WriterWatch {
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     last_sent: Option<WriterSummary>,
     /// The time at which a quorum must confirm this node's state again.
     confirm_at: BootTime,
@@ -26,28 +26,28 @@ impl WriterWatch {
         if self.has_ended {
             return None;
         }
-        let mut changes = self.node.writer_changes();
+        let mut changes = self.copy.writer_changes();
         loop {
             changes.mark_unchanged();
-            let now = self.node.env().now();
+            let now = self.copy.env().now();
             // Confirm the first event too, since the watcher may send clients to that writer.
             let is_due = now >= self.confirm_at;
-            if is_due && let Err(error) = self.node.confirm().await {
+            if is_due && let Err(error) = self.copy.confirm().await {
                 self.has_ended = true;
                 return Some(Event::Refused(proposal_refusal(error)));
             }
-            let current = WriterSummary::of(&self.node.state());
+            let current = WriterSummary::of(&self.copy.state());
             if is_due || self.last_sent != Some(current) {
                 if is_due {
                     self.confirm_at = now.plus(TAIL_MARK_EVERY);
                 }
                 self.last_sent = Some(current);
-                let state = self.node.state();
+                let state = self.copy.state();
                 let (writer, session) = (state.admission.writer(), state.admission.session());
                 return Some(Event::Writer(responses::writer(writer, session, None)));
             }
             let wait = self.confirm_at.since(now);
-            let changed = self.node.env().timeout(wait, changes.changed()).await;
+            let changed = self.copy.env().timeout(wait, changes.changed()).await;
             if changed.is_ok_and(|alive| alive.is_err()) {
                 return None;
             }
@@ -56,9 +56,9 @@ impl WriterWatch {
 }
 
 /// Streams the current writer until the caller disconnects or this node loses its quorum.
-pub(crate) fn writer(node: Arc<JournalCopy>) -> BoxStream<'static, Result<v1::WatchWriterResponse, Status>> {
+pub(crate) fn writer(copy: Arc<JournalCopy>) -> ResponseStream<v1::WatchWriterResponse> {
     let watch = WriterWatch {
-        node,
+        copy,
         last_sent: None,
         confirm_at: BootTime::default(),
         has_ended: false,
@@ -72,40 +72,34 @@ pub(crate) fn writer(node: Arc<JournalCopy>) -> BoxStream<'static, Result<v1::Wa
 
 /// Streams the events whose numbers are greater than `last_number`. With `follow`, it also streams future events.
 pub(crate) fn events(
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     last_number: u64,
     follow: bool,
-) -> BoxStream<'static, Result<v1::WatchEventsResponse, Status>> {
+) -> ResponseStream<v1::WatchEventsResponse> {
     use v1::watch_events_response::Event;
-    let start = (node, last_number, VecDeque::new(), false);
+    let start = (copy, last_number, VecDeque::new(), false);
     stream::unfold(
         start,
-        move |(node, mut last_number, mut ready, mut has_ended)| async move {
-            let mut progress = node.progress();
+        move |(copy, mut last_number, mut ready, mut has_ended)| async move {
+            let mut progress = copy.progress();
             loop {
                 progress.mark_unchanged();
                 if let Some(event) = ready.pop_front() {
-                    let event = Some(event);
-                    return Some((
-                        Ok(v1::WatchEventsResponse { event }),
-                        (node, last_number, ready, has_ended),
-                    ));
+                    let response = v1::WatchEventsResponse { event: Some(event) };
+                    return Some((Ok(response), (copy, last_number, ready, has_ended)));
                 }
                 if has_ended {
                     return None;
                 }
                 // Only a one-time listing needs a confirmation. With `follow`, later events arrive as they are applied.
-                if !follow && let Err(error) = node.confirm().await {
+                if !follow && let Err(error) = copy.confirm().await {
                     ready.push_back(Event::Refused(proposal_refusal(error)));
                 }
                 {
-                    let state = node.state();
+                    let state = copy.state();
                     let events = state.admission.events();
-                    ready.extend(
-                        events
-                            .behind(last_number)
-                            .map(|event| Event::Happened(event_to_wire(event))),
-                    );
+                    let later = events.behind(last_number).map(event_to_wire);
+                    ready.extend(later.map(Event::Happened));
                     last_number = last_number.max(events.last());
                 }
                 has_ended = !follow;

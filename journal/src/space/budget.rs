@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Compaction is due when fewer than this many editlogs would fit beside the next base.
 const EARLY_EDITLOGS: u64 = 4;
-/// A compaction that only frees space is worthwhile once the stream after the base has `1 / GAINED_PART` of the base's size.
+/// A compaction that only frees space is worthwhile once the stream after the base has `1 / GAIN_DIVISOR` of the base's size.
 const GAIN_DIVISOR: u64 = 8;
 /// An allowance for the small files beside a base's RDB.
 const BASE_OVERHEAD_BYTES: u64 = 1024 * 1024;
@@ -97,8 +97,8 @@ struct BaseSizes {
 }
 
 impl DiskBudget {
-    /// Returns the forecast for a node with `bytes_since_base` bytes of stream after its newest base, and `free` bytes on its disk. `compact_at_bytes` is the
-    /// usual threshold for compaction.
+    /// Returns the forecast for a node with `bytes_since_base` bytes of stream after its newest base, and `free` bytes on its disk.
+    /// `compact_at_bytes` is the usual threshold for compaction.
     ///
     /// A dataset rarely grows by more than the bytes written, and most writes overwrite existing data. So the expected growth is capped.
     /// Otherwise a node that has long gone without compaction would stop at half of a large disk.
@@ -167,24 +167,19 @@ impl DiskSpace {
         };
         let compact_at_bytes = self.config.fold_after.bytes;
         let (bytes_since_base, free) = (self.since_base().0, base_space.volume.free);
-        let budget = DiskBudget::forecast(bases, bytes_since_base, free, editlog, compact_at_bytes);
+        let forecast = |bases| DiskBudget::forecast(bases, bytes_since_base, free, editlog, compact_at_bytes);
+        let budget = forecast(bases);
         self.storage.keep_space_for(budget.next_base);
         let hears_of_commits = self.consensus.leading().is_ok()
-            || self.consensus.book().has_recent_leader_contact(self.env.now());
+            || self
+                .consensus
+                .addresses()
+                .has_recent_leader_contact(self.env.now());
         let abandoned_bases = abandoned_bases(base_space.settled, base_space.refused, hears_of_commits);
         // Ignore the refused base here. It may be too large ever to fit, and the other journals must not lose their history because of it.
-        let usual = DiskBudget::forecast(
-            BaseSizes { refused: 0, ..bases },
-            bytes_since_base,
-            free,
-            editlog,
-            compact_at_bytes,
-        );
-        self.disk_needs.record_need(
-            self.consensus.number,
-            shortage_threshold(usual.next_base, editlog),
-            free,
-        );
+        let usual = forecast(BaseSizes { refused: 0, ..bases });
+        let need = shortage_threshold(usual.next_base, editlog);
+        self.disk_needs.record_need(self.consensus.number, need, free);
         let is_short =
             budget.is_short || self.disk_needs.is_short() || self.quota.usage().is_short(bases.newest);
         self.conditions.disks().disk_budget = DiskBudget {
@@ -195,8 +190,8 @@ impl DiskSpace {
         self.quota.measure_disk().await
     }
 
-    /// Whether this leader should compact to free space, with `bytes_since_base` bytes of stream after the base. Compaction is due at once if data is
-    /// waiting for space. It is also due when a disk will soon lack space for a base, but only if there is enough to gain.
+    /// Whether this leader should compact to free space, with `bytes_since_base` bytes of stream after the base. Compaction is due at once
+    /// if data is waiting for space. It is also due when a disk will soon lack space for a base, but only if there is enough to gain.
     pub(crate) fn should_compact_for_space(&self, bytes_since_base: u64) -> bool {
         let Ok((raft, term)) = self.consensus.leading() else {
             return false;

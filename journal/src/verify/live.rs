@@ -36,15 +36,15 @@ pub enum Found {
     Chain(Chain),
 }
 
-/// Checks `node` up to journal offset `until`, and sends reports to `found`. Stops if that channel closes.
-pub async fn live(node: Arc<JournalCopy>, until: Offset, found: mpsc::Sender<Found>) {
-    let measured = node.clone();
-    let log_bytes = workers::run(node.env(), move || measured.log_bytes().unwrap_or_default()).await;
+/// Checks `copy` up to journal offset `until`, and sends reports to `found`. Stops if that channel closes.
+pub async fn live(copy: Arc<JournalCopy>, until: Offset, found: mpsc::Sender<Found>) {
+    let measured = copy.clone();
+    let log_bytes = workers::run(copy.env(), move || measured.log_bytes().unwrap_or_default()).await;
     let mut check = LiveCheck {
-        reported_at: node.env().now(),
+        reported_at: copy.env().now(),
         bytes: 0,
         total_bytes: log_bytes.unwrap_or_default() + until.get(),
-        node,
+        copy,
         reports: found,
     };
     if let Err(e) = check.check_files().await {
@@ -60,7 +60,7 @@ pub async fn live(node: Arc<JournalCopy>, until: Offset, found: mpsc::Sender<Fou
 }
 
 struct LiveCheck {
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
     reports: mpsc::Sender<Found>,
     bytes: u64,
     total_bytes: u64,
@@ -75,7 +75,7 @@ impl LiveCheck {
 
     async fn add_progress(&mut self, bytes: u64) {
         self.bytes += bytes;
-        let now = self.node.env().now();
+        let now = self.copy.env().now();
         if now.since(self.reported_at) >= REPORT_INTERVAL {
             self.reported_at = now;
             let (bytes, of) = (self.bytes, self.total_bytes);
@@ -86,9 +86,9 @@ impl LiveCheck {
     /// Reads every file, on a worker.
     async fn check_files(&mut self) -> Result<(), String> {
         let (read, mut reads) = mpsc::channel(16);
-        let node = self.node.clone();
-        let check = move || node.check(&mut |bytes| read.blocking_send(bytes).is_ok());
-        let done = workers::run(self.node.env(), check);
+        let copy = self.copy.clone();
+        let check = move || copy.check(&mut |bytes| read.blocking_send(bytes).is_ok());
+        let done = workers::run(self.copy.env(), check);
         while let Some(bytes) = reads.recv().await {
             self.add_progress(bytes).await;
             if self.reports.is_closed() {
@@ -114,17 +114,17 @@ impl LiveCheck {
 
     /// Reads the journal up to `until` as a tail does, and computes its chain.
     async fn compute_chain(&mut self, until: Offset) -> Result<Chain, Found> {
-        let mut progress = self.node.progress();
+        let mut progress = self.copy.progress();
         let reached = async { progress.wait_for(|p| p.tail >= until).await.is_ok() };
-        if !matches!(self.node.env().timeout(CATCH_UP_TIMEOUT, reached).await, Ok(true)) {
-            let tail = self.node.progress().borrow().tail;
+        if !matches!(self.copy.env().timeout(CATCH_UP_TIMEOUT, reached).await, Ok(true)) {
+            let tail = self.copy.progress().borrow().tail;
             return Err(Found::Unchecked(format!(
                 "the node is at offset {tail} only, not at {until}"
             )));
         }
         // Start at the log's beginning. The trimmed part can't be read, so trust the base that covers it.
         loop {
-            let (from, chain) = self.node.begins_at();
+            let (from, chain) = self.copy.begins_at();
             if from > until {
                 return Err(Found::Unchecked(format!(
                     "the log was trimmed beyond offset {until} meanwhile"
@@ -139,9 +139,9 @@ impl LiveCheck {
 
     /// Whether a trim explains a failed read. Records disappear before the node's state shows the new beginning, so this waits a while.
     async fn is_trimmed_beyond(&self, from: Offset) -> bool {
-        let env = self.node.env();
+        let env = self.copy.env();
         let trimmed = async {
-            while self.node.begins_at().0 <= from {
+            while self.copy.begins_at().0 <= from {
                 env.sleep(TRIM_POLL_INTERVAL).await;
             }
         };
@@ -157,9 +157,9 @@ impl LiveCheck {
     ) -> Result<Chain, Found> {
         let unchecked = |e: &dyn std::fmt::Display| Found::Unchecked(e.to_string());
         let damaged = |e: &dyn std::fmt::Display| Found::Damage(e.to_string());
-        let opened = Cursor::open(self.node.clone(), at, true).await;
+        let opened = Cursor::open(self.copy.clone(), at, true).await;
         let (mut cursor, ..) = opened.map_err(|e| unchecked(&e))?;
-        let mut slice = TimeSlice::new(self.node.env());
+        let mut slice = TimeSlice::new(self.copy.env());
         while at < until {
             slice.yield_if_used_up().await;
             let entry = match cursor.next().await {

@@ -1,4 +1,4 @@
-//! The errors of storing and reading a base.
+//! Defines the errors of storing and reading a base.
 
 use redoubt_env::files::is_out_of_space;
 use redoubt_types::BaseName;

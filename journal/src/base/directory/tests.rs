@@ -93,12 +93,8 @@ fn a_base_with_a_wrong_checksum_is_never_held() {
     assert_eq!(read_all(&mut directory, &base).unwrap(), bytes);
     let longer = [&bytes[..], b"x"].concat();
     let other = base_of(10, &bytes);
-    let error = directory
-        .begin(&other)
-        .unwrap()
-        .unwrap()
-        .write(&longer)
-        .unwrap_err();
+    let mut part = directory.begin(&other).unwrap().unwrap();
+    let error = part.write(&longer).unwrap_err();
     assert!(error.to_string().contains("more than"), "{error}");
 }
 
@@ -219,7 +215,7 @@ fn h04_a_base_that_does_not_fit_takes_no_space() {
     let mut part = directory.begin(&base).unwrap().unwrap();
     files.set_capacity(Some(files.used_space()));
     part.write(&bytes).unwrap();
-    // The `checksums` file doesn't fit, so the base is removed.
+    // The `sums` file doesn't fit, so the base is removed.
     assert!(matches!(directory.finish(part), Err(PutError::NoRoom(_))));
     assert_eq!(files.paths(), [] as [PathBuf; 0]);
     files.set_capacity(Some(size + 12 * 4096));
@@ -283,13 +279,7 @@ fn h19_no_failed_call_leaves_a_partial_base_held() {
     let whole = SimFiles::new(8);
     run_lifecycle(&whole).unwrap();
     let (first, second) = (rdb(1), rdb(2));
-    let bytes_of = |base: &Base| {
-        if base.at() == Offset::new(1) {
-            &first
-        } else {
-            &second
-        }
-    };
+    let bytes_of = |base: &Base| if base.at().get() == 1 { &first } else { &second };
     for nth in 1..=whole.all_calls() {
         for (fault, cut) in [(Fault::Io, false), (Fault::Io, true), (Fault::NoSpace, true)] {
             let files = SimFiles::new(8);

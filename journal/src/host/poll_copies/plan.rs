@@ -81,11 +81,8 @@ impl Voter {
 impl Survey {
     /// The journals that are not done, in order of creation.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = (u64, &JournalName)> {
-        let journals = self
-            .catalog
-            .journals()
-            .iter()
-            .map(|(number, entry)| (*number, &entry.name));
+        let journals = self.catalog.journals().iter();
+        let journals = journals.map(|(number, entry)| (*number, &entry.name));
         journals.filter(|(number, _)| self.plan(*number) != Plan::Done)
     }
 
@@ -115,28 +112,22 @@ impl Survey {
     /// despite that rule. It must stay only if later surveys could not find the journal without it.
     pub(crate) fn journal_depending_on(&self, leaving: NodeId) -> Option<&JournalName> {
         let depends = |number: u64| {
-            let members = self
-                .best_copy(number)
-                .and_then(|copy| copy.membership.clone())
-                .unwrap_or_default();
+            let best = self.best_copy(number);
+            let members = best.and_then(|copy| copy.membership.clone()).unwrap_or_default();
             let staying = self.voters.iter().filter(|voter| voter.member.node != leaving);
             let staying: Vec<_> = staying
                 .filter_map(|voter| voter.wanted_member(number, &members.nodes))
                 .collect();
             members.configs.is_empty()
                 || members.configs.iter().any(|config| {
-                    let votes = staying
-                        .iter()
-                        .filter(|m| config.voters.contains(&m.node_id))
-                        .count();
+                    let is_voter = |m: &&Member| config.voters.contains(&m.node_id);
+                    let votes = staying.iter().filter(is_voter).count();
                     votes == 0 || (2 * votes < config.voters.len() && self.has_responded(leaving))
                 })
         };
         let is_seeded = |number| {
-            self.catalog
-                .journals()
-                .get(&number)
-                .is_some_and(|entry| entry.seed.is_some())
+            let entry = self.catalog.journals().get(&number);
+            entry.is_some_and(|entry| entry.seed.is_some())
         };
         self.unfinished()
             .find(|(number, _)| is_seeded(*number) && depends(*number))
@@ -151,17 +142,10 @@ impl Survey {
             return None;
         }
         let members = self.voters.iter().map(|voter| {
-            let node = voter
-                .copy(number)
-                .and_then(|copy| NodeId::new(copy.node_id))
-                .unwrap_or(voter.member.node);
-            (
-                node,
-                SeedMember {
-                    node,
-                    ..voter.member.clone()
-                },
-            )
+            let mut member = voter.member.clone();
+            let id = voter.copy(number).and_then(|copy| NodeId::new(copy.node_id));
+            member.node = id.unwrap_or(member.node);
+            (member.node, member)
         });
         let by_id: BTreeMap<_, _> = members.collect();
         (by_id.len() == self.voters.len()).then(|| by_id.into_values().collect())
@@ -201,18 +185,10 @@ impl Survey {
         let wanted = |voter: &Voter| voter.wanted_member(number, &membership.nodes);
         let mut voters: Vec<_> = self.voters.iter().filter_map(wanted).collect();
         let is_missing = |voter: &&Voter| wanted(voter).is_none_or(|m| m.node_id == voter.member.node.get());
-        let missing = self
-            .voters
-            .iter()
-            .find(is_missing)
-            .map(|voter| voter.why_no_copy(number));
+        let missing = self.voters.iter().find(is_missing).map(|v| v.why_no_copy(number));
         // Other members can be repaired while a node is missing, but the journal must not lose voters because of that node.
-        if voters.len() < self.voters.len()
-            && membership
-                .configs
-                .iter()
-                .any(|config| config.voters.len() > voters.len())
-        {
+        let would_shrink = membership.configs.iter().any(|c| c.voters.len() > voters.len());
+        if voters.len() < self.voters.len() && would_shrink {
             return Err(missing.unwrap_or_default());
         }
         voters.sort_by_key(|member| member.node_id);

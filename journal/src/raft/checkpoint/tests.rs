@@ -118,9 +118,9 @@ impl TestNode {
         };
         self.storage
             .append(vec![entry_to_disk(&entry)], Box::new(|done| done.unwrap()));
-        let verdict = self.machine.apply_entry(&entry).unwrap();
-        assert_eq!(self.reference.apply(&entry, &self.env).unwrap(), verdict);
-        verdict
+        let outcome = self.machine.apply_entry(&entry).unwrap();
+        assert_eq!(self.reference.apply(&entry, &self.env).unwrap(), outcome);
+        outcome
     }
 
     fn command(&mut self, command: &Command) -> AdmissionOutcome {

@@ -35,17 +35,17 @@ impl JournalCopy {
     /// # Errors
     /// When the directory is locked, damaged below what is known durable, or of an unknown format.
     pub async fn open(env: Env, config: NodeConfig) -> Result<Arc<JournalCopy>, NodeError> {
-        let copy = CopyConfig::for_default_journal(env, config);
-        let directory = copy.open_directory()?;
-        JournalCopy::start(copy, directory).await
+        let setup = CopyConfig::for_default_journal(env, config);
+        let directory = setup.open_directory()?;
+        JournalCopy::start(setup, directory).await
     }
 
     /// The part of [`JournalCopy::open`] that does not block.
     pub(crate) async fn start(
-        copy: CopyConfig,
+        setup: CopyConfig,
         directory: OpenDirectory,
     ) -> Result<Arc<JournalCopy>, NodeError> {
-        let (env, every) = (&copy.env, copy.config.checkpoint_every);
+        let (env, every) = (&setup.env, setup.config.checkpoint_every);
         let (storage, recovered) = (&directory.storage, &directory.recovered);
         let committed = recovered.committed.as_ref().map(log_id_from_disk);
         let beginning = match &recovered.beginning {
@@ -56,30 +56,26 @@ impl JournalCopy {
         let checkpoint = began_as.and_then(|c| Checkpoint::newest(storage, committed, c));
         let state = JournalState::from_checkpoint(checkpoint.or_else(|| beginning.clone()), every, env);
         let machine = StateMachine::new(env.clone(), storage.clone(), state, beginning);
-        let node = Arc::new(JournalCopy::assemble(copy, directory, machine));
-        let leadership_task = node
-            .env
-            .spawn(JournalCopy::watch_disk_condition(Arc::downgrade(&node)));
-        let bases = node.env.spawn(JournalCopy::maintain_bases(Arc::downgrade(&node)));
-        let scrub = node.env.spawn(JournalCopy::scrub_bases(Arc::downgrade(&node)));
-        let space_task = node
-            .env
-            .spawn(JournalCopy::watch_free_space(Arc::downgrade(&node)));
-        let address_task = node
-            .env
-            .spawn(JournalCopy::track_addresses(Arc::downgrade(&node)));
-        let stewards = vec![leadership_task, bases, scrub, space_task, address_task];
-        *node.upkeep_tasks.lock().unwrap_or_else(PoisonError::into_inner) = stewards;
-        let seed = node.identity().cluster.clone();
+        let copy = Arc::new(JournalCopy::assemble(setup, directory, machine));
+        let (env, weak) = (&copy.env, || Arc::downgrade(&copy));
+        let tasks = vec![
+            env.spawn(JournalCopy::watch_disk_condition(weak())),
+            env.spawn(JournalCopy::maintain_bases(weak())),
+            env.spawn(JournalCopy::scrub_bases(weak())),
+            env.spawn(JournalCopy::watch_free_space(weak())),
+            env.spawn(JournalCopy::track_addresses(weak())),
+        ];
+        *copy.upkeep_tasks.lock().unwrap_or_else(PoisonError::into_inner) = tasks;
+        let seed = copy.identity().cluster.clone();
         if let Some(seed) = seed {
-            node.start_raft(&seed).await?;
+            copy.start_raft(&seed).await?;
         }
-        Ok(node)
+        Ok(copy)
     }
 
     /// Creates the copy's jobs. Each job gets only jobs that were created before it.
-    fn assemble(copy: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
-        let (env, config, named) = (copy.env, Arc::new(copy.config), copy.named);
+    fn assemble(setup: CopyConfig, directory: OpenDirectory, machine: StateMachine) -> JournalCopy {
+        let (env, config, named) = (setup.env, Arc::new(setup.config), setup.named);
         let (storage, bases, conditions) = (directory.storage, directory.bases, Conditions::default());
         let pages = Arc::new(Pages::new(env.clone(), storage.clone(), config.checkpoint_every));
         let peers = named
@@ -115,7 +111,7 @@ impl JournalCopy {
             bases: bases.clone(),
             conditions: conditions.clone(),
             quota,
-            disk_needs: copy.disk_needs,
+            disk_needs: setup.disk_needs,
         });
         let heartbeats = Arc::new(Heartbeats {
             env: env.clone(),
@@ -123,7 +119,7 @@ impl JournalCopy {
             space: space.clone(),
             storage: storage.clone(),
             is_named: named.is_some(),
-            heartbeat_state: Mutex::default(),
+            state: Mutex::default(),
             quiet: watch::Sender::new(false),
         });
         let proposer = Arc::new(Proposer {

@@ -15,19 +15,19 @@ const CHECK_SPACE_EVERY: Duration = Duration::from_secs(1);
 const CHECK_ADDRESS_EVERY: Duration = Duration::from_millis(500);
 
 impl JournalCopy {
-    /// Hands over the leadership whenever the disk's condition requires it, for as long as the node lives.
-    pub(super) async fn watch_disk_condition(node: Weak<JournalCopy>) {
-        while let Some(node) = node.upgrade() {
-            let pause = node.transfer.look().await;
-            node.pause_upkeep(pause).await;
+    /// Hands over the leadership whenever the disk's condition requires it, for as long as the copy lives.
+    pub(super) async fn watch_disk_condition(copy: Weak<JournalCopy>) {
+        while let Some(copy) = copy.upgrade() {
+            let pause = copy.transfer.check_disk().await;
+            copy.pause_upkeep(pause).await;
         }
     }
 
-    /// Fetches and repairs bases and trims the log, for as long as the node lives.
-    pub(super) async fn maintain_bases(node: Weak<JournalCopy>) {
+    /// Fetches and repairs bases and trims the log, for as long as the copy lives.
+    pub(super) async fn maintain_bases(copy: Weak<JournalCopy>) {
         let mut last_logged = String::new();
-        while let Some(node) = node.upgrade() {
-            match node.check_and_trim_bases().await {
+        while let Some(copy) = copy.upgrade() {
+            match copy.check_and_trim_bases().await {
                 Ok(()) => last_logged.clear(),
                 // Log each reason once, rather than each attempt.
                 Err(why) if why != last_logged => {
@@ -37,18 +37,18 @@ impl JournalCopy {
                 Err(_) => {}
             }
             if last_logged.is_empty() {
-                node.pause_upkeep(CHECK_BASES_EVERY).await;
+                copy.pause_upkeep(CHECK_BASES_EVERY).await;
                 continue;
             }
-            let env = node.env().clone();
-            drop(node);
+            let env = copy.env().clone();
+            drop(copy);
             env.sleep(CHECK_BASES_EVERY).await;
         }
     }
 
-    /// Rereads all bases periodically, for as long as the node lives. This finds damage while other nodes still have intact copies.
-    pub(super) async fn scrub_bases(node: Weak<JournalCopy>) {
-        while let Some(held) = node.upgrade() {
+    /// Rereads all bases periodically, for as long as the copy lives. This finds damage while other nodes still have intact copies.
+    pub(super) async fn scrub_bases(copy: Weak<JournalCopy>) {
+        while let Some(held) = copy.upgrade() {
             let (env, every) = (held.env().clone(), held.config().storage.scrub_every);
             let chunks_per_second =
                 (held.config().storage.scrub_bytes_per_second / BASE_CHUNK_BYTES as u64).max(1);
@@ -57,44 +57,44 @@ impl JournalCopy {
             // Sleep for a random time between half the interval and the whole interval, so that a node's journals do not all read at once.
             env.sleep(every - every / 2048 * (env.random_nonzero() % 1024) as u32)
                 .await;
-            let bases = node.upgrade().map(|node| node.bases().held().borrow().clone());
+            let bases = copy.upgrade().map(|copy| copy.bases().held().borrow().clone());
             for base in bases.unwrap_or_default() {
                 for at in (0..base.bytes).step_by(BASE_CHUNK_BYTES) {
-                    let Some(node) = node.upgrade() else { return };
+                    let Some(copy) = copy.upgrade() else { return };
                     // The read itself records any damage. Skip a base that has been removed.
-                    if let Err(ReadBaseError::NotHeld(_)) = node.read_base(base.name, at).await {
+                    if let Err(ReadBaseError::NotHeld(_)) = copy.read_base(base.name, at).await {
                         break;
                     }
-                    drop(node);
+                    drop(copy);
                     env.sleep(pause).await;
                 }
             }
         }
     }
 
-    /// Checks the free space periodically, for as long as the node lives.
-    pub(super) async fn watch_free_space(node: Weak<JournalCopy>) {
-        while let Some(node) = node.upgrade() {
-            if let Err(why) = node.space.check_free_space().await {
+    /// Checks the free space periodically, for as long as the copy lives.
+    pub(super) async fn watch_free_space(copy: Weak<JournalCopy>) {
+        while let Some(copy) = copy.upgrade() {
+            if let Err(why) = copy.space.check_free_space().await {
                 tracing::warn!("how much room the next base has is not known: {why}");
             }
-            node.pause_upkeep(CHECK_SPACE_EVERY).await;
+            copy.pause_upkeep(CHECK_SPACE_EVERY).await;
         }
     }
 
-    /// Keeps the members' addresses up to date for as long as the node lives.
-    pub(super) async fn track_addresses(node: Weak<JournalCopy>) {
-        let mut looks = None;
-        while let Some(node) = node.upgrade() {
-            let looks = looks.get_or_insert_with(|| ProbeHistory::new(node.env.now()));
-            node.addresses.check_addresses(looks).await;
+    /// Keeps the members' addresses up to date for as long as the copy lives.
+    pub(super) async fn track_addresses(copy: Weak<JournalCopy>) {
+        let mut history = None;
+        while let Some(copy) = copy.upgrade() {
+            let history = history.get_or_insert_with(|| ProbeHistory::new(copy.env.now()));
+            copy.addresses.check_addresses(history).await;
             // Check often at first: a node with a copied directory must find out before it can stand for election.
-            let pause = if node.consensus.raft().is_ok() {
+            let pause = if copy.consensus.raft().is_ok() {
                 CHECK_ADDRESS_EVERY
             } else {
                 CHECK_ADDRESS_EVERY / 10
             };
-            node.pause_upkeep(pause).await;
+            copy.pause_upkeep(pause).await;
         }
     }
 

@@ -85,7 +85,7 @@ fn trigger_without_waiting(trigger: impl Future) {
     tokio::task::unconstrained(trigger).now_or_never();
 }
 
-/// Sends and answers a copy's group heartbeats, and starts its elections.
+/// Sends and answers a copy's shared heartbeats, and starts its elections.
 pub(crate) struct Heartbeats {
     pub(crate) env: Env,
     pub(crate) consensus: Arc<Consensus>,
@@ -93,16 +93,14 @@ pub(crate) struct Heartbeats {
     pub(crate) storage: Storage,
     /// `false` for the journal `default`, which uses openraft's own timers.
     pub(crate) is_named: bool,
-    pub(crate) heartbeat_state: Mutex<HeartbeatState>,
+    pub(crate) state: Mutex<HeartbeatState>,
     /// Whether the upkeep tasks may sleep.
     pub(crate) quiet: watch::Sender<bool>,
 }
 
 impl Heartbeats {
     pub(crate) fn heartbeat_state(&self) -> MutexGuard<'_, HeartbeatState> {
-        self.heartbeat_state
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn sends_heartbeats(&self, metrics: &Metrics) -> bool {
@@ -118,16 +116,12 @@ impl Heartbeats {
         let (now, metrics) = (self.env.now(), raft.metrics());
         let metrics = metrics.borrow_watched();
         if self.sends_heartbeats(&metrics) {
-            let mut heartbeat_state = self.heartbeat_state();
-            heartbeat_state.follows_since = Some(now);
+            let mut state = self.heartbeat_state();
+            state.follows_since = Some(now);
             // Send the commit of the previous tick, because under load every follower lags slightly.
-            let committed_end =
-                std::mem::replace(&mut heartbeat_state.committed_end, committed_end(&metrics));
-            for (id, peer) in metrics
-                .membership_config
-                .nodes()
-                .filter(|(id, _)| **id != metrics.id)
-            {
+            let committed_end = std::mem::replace(&mut state.committed_end, committed_end(&metrics));
+            let members = metrics.membership_config.nodes();
+            for (id, peer) in members.filter(|(id, _)| **id != metrics.id) {
                 let heartbeat = v1::GroupBeat {
                     number: self.consensus.number,
                     from_node: metrics.id,
@@ -140,11 +134,8 @@ impl Heartbeats {
             }
         }
         let since = *self.heartbeat_state().follows_since.get_or_insert(now);
-        let last_leader_contact = self
-            .consensus
-            .book()
-            .leader_contact_at()
-            .map_or(since, |at| at.max(since));
+        let contact = self.consensus.addresses().leader_contact_at();
+        let last_leader_contact = contact.map_or(since, |at| at.max(since));
         let is_leaderless = now.since(last_leader_contact) >= LEADER_SILENCE_MAX;
         if !is_leaderless {
             self.heartbeat_state().election = None;
@@ -156,8 +147,8 @@ impl Heartbeats {
     }
 
     fn is_election_due(&self, metrics: &Metrics, last_leader_contact: BootTime, now: BootTime) -> bool {
-        let (mut heartbeat_state, term) = (self.heartbeat_state(), metrics.current_term);
-        let timer = heartbeat_state
+        let (mut state, term) = (self.heartbeat_state(), metrics.current_term);
+        let timer = state
             .election
             .get_or_insert_with(|| ElectionTimer::new(last_leader_contact, self.rank(metrics), term));
         timer.is_due(term, now, || self.env.random_nonzero())
@@ -172,12 +163,8 @@ impl Heartbeats {
 
     /// Responds to a leader's shared heartbeat.
     pub(crate) fn response(&self, heartbeat: &v1::GroupBeat) -> v1::GroupEcho {
-        let Some(raft) = self
-            .consensus
-            .raft()
-            .ok()
-            .filter(|_| self.consensus.identity().node.get() == heartbeat.to_node)
-        else {
+        let raft = self.consensus.raft().ok();
+        let Some(raft) = raft.filter(|_| self.consensus.identity().node.get() == heartbeat.to_node) else {
             return v1::GroupEcho::default();
         };
         let metrics = raft.metrics();
@@ -186,7 +173,7 @@ impl Heartbeats {
             (metrics.current_leader, metrics.current_term) == (Some(heartbeat.from_node), heartbeat.term);
         if follows {
             self.consensus
-                .book()
+                .addresses()
                 .record_leader_contact(self.env.now(), heartbeat.life);
         }
         let kind = match follows {
@@ -202,16 +189,11 @@ impl Heartbeats {
 
     /// Handles a follower's response to a shared heartbeat.
     pub(crate) fn handle_heartbeat_response(&self, follower: u64, response: v1::GroupEcho) {
-        let (now, kind, condition) = (
-            self.env.now(),
-            response.kind(),
-            Condition::from_wire(response.condition),
-        );
+        let (now, kind) = (self.env.now(), response.kind());
+        let condition = Condition::from_wire(response.condition);
         if matches!(kind, Kind::Behind | Kind::Level) {
-            self.space
-                .conditions
-                .disks()
-                .record_report(follower, condition, now);
+            let conditions = &self.space.conditions;
+            conditions.disks().record_report(follower, condition, now);
         }
         self.heartbeat_state()
             .probation
@@ -237,7 +219,12 @@ impl Heartbeats {
                 id == metrics.id || is_recent(self.space.conditions.disks().last_report(id, now))
             })
         } else {
-            is_recent(self.consensus.book().leader_contact_at().map(|at| now.since(at)))
+            is_recent(
+                self.consensus
+                    .addresses()
+                    .leader_contact_at()
+                    .map(|at| now.since(at)),
+            )
         };
         has_leader.then(|| v1::RaftVoteResponse {
             vote: Some(vote_to_wire(&metrics.vote)),
@@ -303,14 +290,14 @@ impl Heartbeats {
         let is_well = is_membership_stable(metrics)
             && self.space.condition() == Condition::Well
             && self.space.quota.usage().admits_data().is_ok()
-            && !self.consensus.book().has_moved();
-        let mut heartbeat_state = self.heartbeat_state();
-        heartbeat_state.ticks += 1;
-        if !is_well || heartbeat_state.activity != activity {
-            (heartbeat_state.activity, heartbeat_state.active_at) = (activity, now);
+            && !self.consensus.addresses().has_moved();
+        let mut state = self.heartbeat_state();
+        state.ticks += 1;
+        if !is_well || state.activity != activity {
+            (state.activity, state.active_at) = (activity, now);
         }
-        now.since(heartbeat_state.active_at) >= QUIET_AFTER
-            && !(heartbeat_state.ticks + self.consensus.number).is_multiple_of(QUIET_UPKEEP_EVERY_TICKS)
+        now.since(state.active_at) >= QUIET_AFTER
+            && !(state.ticks + self.consensus.number).is_multiple_of(QUIET_UPKEEP_EVERY_TICKS)
     }
 
     fn set_quiet(&self, is_quiet: bool) {

@@ -26,7 +26,8 @@ pub(crate) struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    pub(crate) async fn look(&self) -> Duration {
+    /// Hands the leadership over if this node's disk is unwell and a follower's disk is well. Returns the pause until the next check.
+    pub(crate) async fn check_disk(&self) -> Duration {
         let condition = self.space.condition();
         if condition == Condition::Well {
             return CHECK_DISK_EVERY;
@@ -45,10 +46,8 @@ impl LeaderTransfer {
     /// election chooses the leader.
     pub(crate) async fn hand_over(&self) {
         let is_well = |id| self.space.conditions.disks().is_well(id, self.env.now());
-        if let Some(to) = self
-            .most_advanced_follower(is_well)
-            .or_else(|| self.most_advanced_follower(|_| true))
-        {
+        let well = self.most_advanced_follower(is_well);
+        if let Some(to) = well.or_else(|| self.most_advanced_follower(|_| true)) {
             self.hand_over_to(to).await;
         }
     }

@@ -101,16 +101,10 @@ impl AddressTable {
 
     /// Returns the members whose address differs from the membership's.
     pub(super) fn moved_members(&self) -> BTreeMap<u64, Peer> {
-        let moved = self.discovered.iter().filter_map(|(id, address)| {
-            let name = self.members.get(id)?.name.clone();
-            Some((
-                *id,
-                Peer {
-                    name,
-                    address: address.clone(),
-                },
-            ))
-        });
+        let moved = self
+            .discovered
+            .iter()
+            .filter_map(|(id, address)| Some((*id, Peer::new(&self.members.get(id)?.name, address))));
         moved.collect()
     }
 
@@ -126,13 +120,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn membership(nodes: &[(u64, &str, &str)]) -> Membership {
-        let peers = nodes.iter().map(|(id, name, address)| {
-            let peer = Peer {
-                name: (*name).to_owned(),
-                address: (*address).to_owned(),
-            };
-            (*id, peer)
-        });
+        let peers = nodes.iter().map(|(id, name, at)| (*id, Peer::new(name, at)));
         let voters: BTreeSet<u64> = nodes.iter().map(|(id, ..)| *id).collect();
         Membership::new(vec![voters], peers.collect::<BTreeMap<_, _>>()).unwrap()
     }

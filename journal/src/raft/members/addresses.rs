@@ -23,7 +23,7 @@ use crate::raft::members::address_table::LOST_AFTER;
 use crate::raft::proposal::Proposer;
 use crate::raft::transport::connections::Peers;
 use crate::raft::transport::envelope::{describe_status, envelope};
-use crate::raft::types::StoredMembership;
+use crate::raft::types::{Peer, StoredMembership};
 use futures_util::future::join_all;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
@@ -80,18 +80,13 @@ struct AddressRefusal {
     is_duplicate: bool,
 }
 
-impl AddressRefusal {
-    fn because(why: String) -> Self {
-        AddressRefusal {
-            why,
-            is_duplicate: false,
-        }
-    }
-}
-
 impl Caller {
-    /// Calls the node `to` at `address`. If `to` is `None`, any node of the cluster may respond. With `announces_address`, the call also announces this
-    /// node's address.
+    fn as_member(&self) -> v1::Member {
+        Peer::new(&self.name, &self.address).to_wire(self.me.get())
+    }
+
+    /// Calls the node `to` at `address`. If `to` is `None`, any node of the cluster may respond. With `announces_address`, the call also
+    /// announces this node's address.
     ///
     /// # Errors
     /// When the wanted node does not respond there.
@@ -104,11 +99,7 @@ impl Caller {
     ) -> Result<MeetResponse, String> {
         let request = v1::RaftMeetRequest {
             envelope: Some(envelope(self.cluster, self.me, to.unwrap_or(0))),
-            caller: announces_address.then(|| v1::Member {
-                node_id: self.me.get(),
-                name: self.name.clone(),
-                address: self.address.clone(),
-            }),
+            caller: announces_address.then(|| self.as_member()),
             life: self.process_nonce,
         };
         let deadline = if announces_address {
@@ -116,10 +107,8 @@ impl Caller {
         } else {
             CALL_BACK_DEADLINE
         };
-        let response = self
-            .env
-            .timeout(deadline, peers.shared_client(address).meet(request))
-            .await;
+        let mut client = peers.shared_client(address);
+        let response = self.env.timeout(deadline, client.meet(request)).await;
         let response = response.map_err(|e| e.to_string())?;
         let response = response.map_err(|status| describe_status(&status))?.into_inner();
         let from = response
@@ -145,11 +134,7 @@ impl Caller {
         caller_is_unknown: bool,
     ) -> v1::RaftMeetResponse {
         v1::RaftMeetResponse {
-            from: Some(v1::Member {
-                node_id: self.me.get(),
-                name: self.name.clone(),
-                address: self.address.clone(),
-            }),
+            from: Some(self.as_member()),
             life: self.process_nonce,
             members,
             stranger: caller_is_unknown,
@@ -157,8 +142,8 @@ impl Caller {
         }
     }
 
-    /// Verifies the new address of member `member`, whose known address is `old_address`. Returns whether `old_address` was silent, which means that a
-    /// paused process may still be there.
+    /// Verifies the new address of member `member`, whose known address is `old_address`. Returns whether `old_address` was silent, which
+    /// means that a paused process may still be there.
     ///
     /// # Errors
     /// When the new address is unreachable, or another process has the same identity.
@@ -181,11 +166,7 @@ impl Caller {
         let (at_new_address, at_old_address) = tokio::join!(at_new_address, at_old_address);
         let (is_silent, at_old_address) = (at_old_address.is_err(), at_old_address.ok().flatten());
         let is_other = |met: &&MeetResponse| met.process_nonce != process_nonce;
-        let other = at_new_address
-            .as_ref()
-            .ok()
-            .filter(is_other)
-            .map(|_| address.as_str());
+        let other = at_new_address.iter().find(is_other).map(|_| address.as_str());
         let other = other.or_else(|| at_old_address.as_ref().filter(is_other).map(|_| old_address));
         if let Some(at) = other
             && !redoubt_env::planted::on("h06_copied_directory")
@@ -200,9 +181,10 @@ impl Caller {
         }
         match at_new_address {
             Ok(_) => Ok(is_silent),
-            Err(why) => Err(AddressRefusal::because(format!(
-                "{name} can't be reached at {address}: {why}"
-            ))),
+            Err(why) => Err(AddressRefusal {
+                why: format!("{name} can't be reached at {address}: {why}"),
+                is_duplicate: false,
+            }),
         }
     }
 }
@@ -275,26 +257,23 @@ impl AddressKeeper {
             let metrics = metrics.borrow_watched();
             let committed =
                 metrics.committed_membership_config.log_id() == metrics.membership_config.log_id();
-            (
-                metrics.membership_config.clone(),
-                committed,
-                metrics.current_leader,
-            )
+            let stored = metrics.membership_config.clone();
+            (stored, committed, metrics.current_leader)
         };
         let membership = stored.membership();
         let now = self.env.now();
         // openraft names the last leader that it voted for, even if that leader no longer reaches this node.
         let last_leader_contact = {
-            let mut book = self.consensus.book();
-            book.apply_membership(membership);
-            book.last_leader_contact.map_or(history.since, |(at, _)| at)
+            let mut table = self.consensus.addresses();
+            table.apply_membership(membership);
+            table.last_leader_contact.map_or(history.since, |(at, _)| at)
         };
         let is_lost = now.since(last_leader_contact) >= LOST_AFTER;
         let listed = membership.get_node(&me);
         let moved = listed.is_some_and(|peer| peer.address != caller.address);
         if leader == Some(me) {
             if moved {
-                self.consensus.book().record_address(me, &caller.address);
+                self.consensus.addresses().record_address(me, &caller.address);
             }
             let is_due = history
                 .last_duplicate_check
@@ -309,10 +288,8 @@ impl AddressKeeper {
             }
             let (led, ()) = tokio::join!(self.update_membership(&raft, &stored, committed, history), ask);
             if let Err(why) = led {
-                history.log_warning(
-                    format!("the membership is not brought up to date yet: {why}"),
-                    now,
-                );
+                let text = format!("the membership is not brought up to date yet: {why}");
+                history.log_warning(text, now);
             }
         } else if moved || is_lost {
             self.announce_address(&caller, moved, history).await;
@@ -338,14 +315,11 @@ impl AddressKeeper {
             history.unfinished_change_checks = 0;
             tracing::info!("finishes a change of members that was cut short");
             let voters = configs.last().cloned().unwrap_or_default();
-            return self
-                .proposer
-                .write_members(raft, stored, voters, false)
-                .await
-                .map_err(|e| e.to_string());
+            let written = self.proposer.write_members(raft, stored, voters, false).await;
+            return written.map_err(|e| e.to_string());
         }
         history.unfinished_change_checks = 0;
-        let mut moved = self.consensus.book().moved_members();
+        let mut moved = self.consensus.addresses().moved_members();
         if !committed || moved.is_empty() {
             return Ok(());
         }
@@ -368,14 +342,9 @@ impl AddressKeeper {
         if moved.is_empty() {
             return Ok(());
         }
-        let descriptions: Vec<String> = moved
-            .values()
-            .map(|p| format!("{} is at {}", p.name, p.address))
-            .collect();
-        let written = self
-            .proposer
-            .write_members(raft, stored, ChangeMembers::SetNodes(moved), true)
-            .await;
+        let descriptions = Vec::from_iter(moved.values().map(|p| format!("{} is at {}", p.name, p.address)));
+        let change = ChangeMembers::SetNodes(moved);
+        let written = self.proposer.write_members(raft, stored, change, true).await;
         written.map_err(|e| e.to_string())?;
         tracing::info!("the membership says so by now: {}", descriptions.join(", "));
         Ok(())
@@ -426,12 +395,12 @@ impl AddressKeeper {
             match met {
                 Ok(met) => {
                     {
-                        let mut book = self.consensus.book();
-                        book.record_address(met.from.node_id, &address);
+                        let mut table = self.consensus.addresses();
+                        table.record_address(met.from.node_id, &address);
                         let me = caller.me.get();
                         let lost = |id: u64| id != me && !found.contains(&id);
                         for other in met.members.iter().filter(|m| lost(m.node_id)) {
-                            book.record_address(other.node_id, &other.address);
+                            table.record_address(other.node_id, &other.address);
                         }
                     }
                     if met.caller_is_unknown {
@@ -463,10 +432,10 @@ impl AddressKeeper {
             return false;
         };
         let leader = raft.metrics().borrow_watched().current_leader;
-        let (book, now) = (self.consensus.book(), self.env.now());
+        let (table, now) = (self.consensus.addresses(), self.env.now());
         leader == Some(id)
-            && book.has_recent_leader_contact(now)
-            && book
+            && table.has_recent_leader_contact(now)
+            && table
                 .last_leader_contact
                 .is_some_and(|(_, led)| led != process_nonce)
     }
@@ -475,7 +444,10 @@ impl AddressKeeper {
     ///
     /// # Errors
     /// When the call is not for this node.
-    pub(crate) async fn met(&self, request: v1::RaftMeetRequest) -> Result<v1::RaftMeetResponse, String> {
+    pub(crate) async fn handle_meet(
+        &self,
+        request: v1::RaftMeetRequest,
+    ) -> Result<v1::RaftMeetResponse, String> {
         let caller = self.caller().ok_or("this node belongs to no cluster yet")?;
         let envelope = request.envelope.ok_or("field `envelope` is missing")?;
         let cluster = caller.cluster.to_string();
@@ -496,34 +468,31 @@ impl AddressKeeper {
         }
         let members = self.consensus.members();
         let known = members.iter().find(|(id, _)| id.get() == envelope.from_node);
-        let wire = members.iter().map(|(id, peer)| v1::Member {
-            node_id: id.get(),
-            name: peer.name.clone(),
-            address: peer.address.clone(),
-        });
+        let wire = members.iter().map(|(id, peer)| peer.to_wire(id.get()));
         let caller_is_unknown = known.is_none() && !members.is_empty();
-        let mut answer = caller.build_response(wire.collect(), caller_is_unknown);
+        let mut response = caller.build_response(wire.collect(), caller_is_unknown);
         let announced = request
             .caller
             .filter(|member| member.node_id == envelope.from_node);
         if let (Some(member), Some((id, peer))) = (announced, known) {
-            match caller
-                .verify(&self.peers, &member, request.life, &peer.address)
-                .await
-            {
+            let verified = caller.verify(&self.peers, &member, request.life, &peer.address);
+            match verified.await {
                 // The leader may only be paused, and the caller may be a copy of it. A node that really moved will call again.
                 Ok(true) if self.is_led_by(id.get(), request.life) => {
                     let (name, at) = (&peer.name, &peer.address);
-                    answer.refused = Some(format!("{name} led from {at} a moment ago"));
+                    response.refused = Some(format!("{name} led from {at} a moment ago"));
                 }
-                Ok(_) => self.consensus.book().record_address(id.get(), &member.address),
+                Ok(_) => self
+                    .consensus
+                    .addresses()
+                    .record_address(id.get(), &member.address),
                 Err(AddressRefusal { why, is_duplicate }) => {
                     tracing::warn!("{} is not taken to be at {}: {why}", member.name, member.address);
-                    answer.refused = Some(why);
-                    answer.twin = is_duplicate;
+                    response.refused = Some(why);
+                    response.twin = is_duplicate;
                 }
             }
         }
-        Ok(answer)
+        Ok(response)
     }
 }

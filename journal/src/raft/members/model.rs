@@ -16,7 +16,7 @@ use super::plan::{Change, MembershipView, Step, next_step};
 use crate::raft::types::{Peer, has_joint_majority};
 use crate::storage::SeedMember;
 use redoubt_types::NodeId;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 /// A set of the nodes 0 to 7, with one bit each.
 type NodeSet = u8;
@@ -42,14 +42,14 @@ impl Config {
         self.previous_voters.unwrap_or(0) | self.voters | self.learners
     }
 
+    /// The previous voters, if there are any, and the voters.
+    fn voter_sets(self) -> impl Iterator<Item = NodeSet> {
+        self.previous_voters.into_iter().chain([self.voters])
+    }
+
     /// Whether `nodes` are a majority of the voters, and of the previous voters if there are any.
     fn is_quorum(self, nodes: NodeSet) -> bool {
-        let sets: Vec<BTreeSet<u64>> = self
-            .previous_voters
-            .into_iter()
-            .chain([self.voters])
-            .map(|s| ids(s).collect())
-            .collect();
+        let sets: Vec<BTreeSet<u64>> = self.voter_sets().map(|s| ids(s).collect()).collect();
         has_joint_majority(&sets, |id| nodes >> id & 1 == 1)
     }
 }
@@ -73,14 +73,11 @@ struct Node {
 
 impl Node {
     fn config(&self) -> Option<(usize, Config)> {
-        self.log
-            .iter()
-            .enumerate()
-            .rev()
-            .find_map(|(i, (_, payload))| match payload {
-                Payload::Members(config) => Some((i, *config)),
-                _ => None,
-            })
+        let mut newest_first = self.log.iter().enumerate().rev();
+        newest_first.find_map(|(i, (_, payload))| match payload {
+            Payload::Members(config) => Some((i, *config)),
+            _ => None,
+        })
     }
 }
 
@@ -127,15 +124,8 @@ fn config_after_step(config: Config, change: &Change, rules: &Rules) -> Option<C
     let to_node_ids = |set: NodeSet| ids(set).map(|id| id + 1).collect::<BTreeSet<u64>>();
     let to_model_ids = |set: BTreeSet<u64>| node_set(set.into_iter().map(|id| id - 1));
     let membership = MembershipView {
-        configs: config
-            .previous_voters
-            .into_iter()
-            .chain([config.voters])
-            .map(to_node_ids)
-            .collect(),
-        members: ids(config.all_members())
-            .map(|id| (id + 1, peer(id)))
-            .collect::<BTreeMap<_, _>>(),
+        configs: config.voter_sets().map(to_node_ids).collect(),
+        members: ids(config.all_members()).map(|id| (id + 1, peer(id))).collect(),
     };
     let step = next_step(&membership, change, |_| true).ok()?;
     let learners = config.learners;
@@ -167,14 +157,12 @@ fn config_after_step(config: Config, change: &Change, rules: &Rules) -> Option<C
 
 impl ClusterState {
     fn new(rules: &Rules) -> ClusterState {
-        let first = (
-            0,
-            Payload::Members(Config {
-                previous_voters: None,
-                voters: rules.voters,
-                learners: 0,
-            }),
-        );
+        let config = Config {
+            previous_voters: None,
+            voters: rules.voters,
+            learners: 0,
+        };
+        let first = (0, Payload::Members(config));
         let node = |id: u64| Node {
             log: if rules.voters >> id & 1 == 1 {
                 vec![first]
@@ -284,12 +272,8 @@ impl ClusterState {
             if follower.term > node.term || usize::from(log_lengths[to]) == node.log.len() {
                 continue;
             }
-            let common_prefix = follower
-                .log
-                .iter()
-                .zip(&node.log)
-                .take_while(|(a, b)| a == b)
-                .count();
+            let pairs = follower.log.iter().zip(&node.log);
+            let common_prefix = pairs.take_while(|(a, b)| a == b).count();
             let mut cluster = self.clone();
             let follower = &mut cluster.nodes[to];
             follower.term = node.term;
@@ -318,11 +302,8 @@ impl ClusterState {
                 (0..5).filter(|n| usize::from(log_lengths[*n as usize]) >= end),
             ))
         };
-        let ends = (committed + 1..=node.log.len()).rev();
-        let Some(end) = ends
-            .into_iter()
-            .find(|end| node.log[end - 1].0 == node.term && carried(*end))
-        else {
+        let mut ends = (committed + 1..=node.log.len()).rev();
+        let Some(end) = ends.find(|end| node.log[end - 1].0 == node.term && carried(*end)) else {
             return Ok(());
         };
         node.leader_state = Some((end, log_lengths));
@@ -383,14 +364,14 @@ fn no_interleaving_of_membership_changes_loses_a_committed_entry() {
         ],
         ..replace()
     };
-    for (payload, rules) in [
+    for (name, rules) in [
         ("a replacement", replace()),
         ("an alignment beside an outdated one", outdated),
         ("two changes at once", two),
     ] {
-        let states = explore(&rules).unwrap_or_else(|lost| panic!("{payload}: {lost}"));
-        println!("{payload}: {states} states");
-        assert!(states > 1000, "{payload}: {states} states");
+        let states = explore(&rules).unwrap_or_else(|lost| panic!("{name}: {lost}"));
+        println!("{name}: {states} states");
+        assert!(states > 1000, "{name}: {states} states");
     }
 }
 

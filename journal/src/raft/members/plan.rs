@@ -12,7 +12,7 @@
 //! | 1 2 3 and 1 2 3 4 | `Finish`: the leader died between the two halves |
 //! | 1 2 3 4 | `Done` |
 
-use super::super::types::Peer;
+use crate::raft::types::Peer;
 use crate::storage::SeedMember;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -128,13 +128,6 @@ impl MembershipView {
     }
 }
 
-fn peer(m: &SeedMember) -> Peer {
-    Peer {
-        name: m.name.clone(),
-        address: m.address.clone(),
-    }
-}
-
 /// Returns the next step towards `change`. `was_removed` says whether a member of that name was removed recently.
 ///
 /// # Errors
@@ -178,7 +171,7 @@ pub(crate) fn next_step(
                     format_node_id(responding_id)
                 )),
                 Some(known) if known.address == at.address => Ok(Step::Done),
-                _ => Ok(Step::SetAddress(id, peer(at))),
+                _ => Ok(Step::SetAddress(id, Peer::of(at))),
             }
         }
         Change::Replace { old, new } => replace(membership, old, new, was_removed),
@@ -192,20 +185,18 @@ fn align(membership: &MembershipView, wanted: &[SeedMember]) -> Result<Step, Str
         return Err("no voter is named".to_owned());
     }
     let mut voters = membership.voters();
-    let unwanted = || {
-        membership
-            .members
-            .iter()
-            .filter(|(id, _)| !wanted.iter().any(|m| m.node.get() == **id))
-    };
+    let is_wanted = |id: &u64| wanted.iter().any(|m| m.node.get() == *id);
+    let unwanted = || membership.members.iter().filter(|(id, _)| !is_wanted(id));
     if let Some((learner, _)) = unwanted().find(|(id, _)| !voters.contains(id)) {
         return Ok(Step::RemoveLearner(*learner));
     }
     for member in wanted {
         let id = member.node.get();
         match membership.members.get(&id) {
-            None => return Ok(Step::AddLearner(id, peer(member))),
-            Some(known) if known.address != member.address => return Ok(Step::SetAddress(id, peer(member))),
+            None => return Ok(Step::AddLearner(id, Peer::of(member))),
+            Some(known) if known.address != member.address => {
+                return Ok(Step::SetAddress(id, Peer::of(member)));
+            }
             Some(_) => {}
         }
     }
@@ -220,7 +211,7 @@ fn align(membership: &MembershipView, wanted: &[SeedMember]) -> Result<Step, Str
         return Ok(Step::Done);
     }
     // Remove all unwanted voters at once. After a single removal, the remaining dead voters might still prevent a majority.
-    voters.retain(|id| wanted.iter().any(|m| m.node.get() == *id));
+    voters.retain(is_wanted);
     Ok(Step::SetVoters { voters, new: None })
 }
 
@@ -228,16 +219,13 @@ fn add(membership: &MembershipView, new: &SeedMember) -> Result<Step, String> {
     let id = new.node.get();
     if let Some(known) = membership.members.get(&id) {
         return Ok(match membership.voters().contains(&id) {
-            _ if known.address != new.address => Step::SetAddress(id, peer(new)),
+            _ if known.address != new.address => Step::SetAddress(id, Peer::of(new)),
             true => Step::Done,
             false => membership.promote_step(id, None),
         });
     }
-    if let Some(other) = membership
-        .members
-        .values()
-        .find(|p| p.name == new.name || p.address == new.address)
-    {
+    let mut members = membership.members.values();
+    if let Some(other) = members.find(|p| p.name == new.name || p.address == new.address) {
         return Err(format!(
             "{} at {} is a member already, and not this node ({}): if that one is gone for good, replace {} by the new one",
             other.name,
@@ -251,7 +239,7 @@ fn add(membership: &MembershipView, new: &SeedMember) -> Result<Step, String> {
             "there are {MEMBERS_MAX} members already, as many as there can be"
         ));
     }
-    Ok(Step::AddLearner(id, peer(new)))
+    Ok(Step::AddLearner(id, Peer::of(new)))
 }
 
 fn replace(
@@ -261,17 +249,14 @@ fn replace(
     was_removed: impl Fn(&str) -> bool,
 ) -> Result<Step, String> {
     let id = new.node.get();
-    let others: Vec<u64> = membership
-        .ids_named(old)
-        .into_iter()
-        .filter(|other| *other != id)
-        .collect();
+    let mut others = membership.ids_named(old);
+    others.retain(|other| *other != id);
     let known = membership.members.get(&id);
     let votes = membership.voters().contains(&id);
     if let Some(known) = known
         && known.address != new.address
     {
-        return Ok(Step::SetAddress(id, peer(new)));
+        return Ok(Step::SetAddress(id, Peer::of(new)));
     }
     match (&others[..], known) {
         ([], Some(known)) if known.name == old || was_removed(old) => Ok(match votes {
@@ -286,7 +271,7 @@ fn replace(
         )),
         ([], _) => Err(membership.unknown_member_message(old)),
         ([_], Some(_)) if votes => Err(format!("{} is a voter already", new.name)),
-        ([_], None) => Ok(Step::AddLearner(id, peer(new))),
+        ([_], None) => Ok(Step::AddLearner(id, Peer::of(new))),
         ([old], Some(_)) => Ok(match membership.voters().contains(old) {
             true => membership.promote_step(id, Some(*old)),
             false => Step::RemoveLearner(*old),
@@ -302,11 +287,11 @@ mod tests {
     use super::*;
     use redoubt_types::NodeId;
 
-    fn roll(configs: &[&[u64]], learners: &[u64]) -> MembershipView {
+    fn view(configs: &[&[u64]], learners: &[u64]) -> MembershipView {
         let configs: Vec<BTreeSet<u64>> = configs.iter().map(|c| c.iter().copied().collect()).collect();
         let all = configs.iter().flatten().chain(learners);
         MembershipView {
-            members: all.map(|id| (*id, peer(&node(*id)))).collect(),
+            members: all.map(|id| (*id, Peer::of(&node(*id)))).collect(),
             configs,
         }
     }
@@ -319,8 +304,8 @@ mod tests {
         }
     }
 
-    fn next(roll: &MembershipView, change: &Change) -> Result<Step, String> {
-        next_step(roll, change, |name| name == "n9")
+    fn next(view: &MembershipView, change: &Change) -> Result<Step, String> {
+        next_step(view, change, |name| name == "n9")
     }
 
     fn vote(voters: &[u64], new: Option<u64>) -> Result<Step, String> {
@@ -332,63 +317,62 @@ mod tests {
 
     #[test]
     fn an_alignment_reaches_any_voters_from_any_members() {
-        let ids = |set: u64| {
-            (1..=4)
-                .filter(|id| set >> (id - 1) & 1 == 1)
-                .collect::<Vec<u64>>()
-        };
+        let ids = |set: u64| Vec::from_iter((1..=4).filter(|id: &u64| set >> (id - 1) & 1 == 1));
         for (from, learners, to) in (0..4096)
             .map(|n| (n & 15, n >> 4 & 15, n >> 8))
             .filter(|(from, _, to)| from * to > 0)
         {
-            let mut roll = roll(&[&ids(from)], &ids(learners));
+            let mut view = view(&[&ids(from)], &ids(learners));
             let change = Change::Align(ids(to).into_iter().map(node).collect());
             for _ in 0..10 {
-                match next(&roll, &change).unwrap() {
-                    Step::AddLearner(id, peer) => drop(roll.members.insert(id, peer)),
-                    Step::RemoveLearner(id) => drop(roll.members.remove(&id)),
+                match next(&view, &change).unwrap() {
+                    Step::AddLearner(id, peer) => drop(view.members.insert(id, peer)),
+                    Step::RemoveLearner(id) => drop(view.members.remove(&id)),
                     Step::SetVoters { voters, .. } => {
-                        let before = std::mem::replace(&mut roll.configs[0], voters.clone());
+                        let before = std::mem::replace(&mut view.configs[0], voters.clone());
                         assert!(!before.is_disjoint(&voters), "nobody could lead through it");
-                        roll.members
+                        view.members
                             .retain(|id, _| voters.contains(id) || !before.contains(id));
                     }
                     step => assert_eq!(step, Step::Done),
                 }
             }
             assert!(
-                roll.members.keys().eq(&ids(to)) && roll.voters().iter().eq(&ids(to)),
-                "{roll:?}"
+                view.members.keys().eq(&ids(to)) && view.voters().iter().eq(&ids(to)),
+                "{view:?}"
             );
         }
     }
 
     #[test]
     fn an_interrupted_change_resumes_at_any_step() {
-        let three = roll(&[&[1, 2, 3]], &[]);
+        let three = view(&[&[1, 2, 3]], &[]);
         let add = Change::Add(node(4));
-        assert_eq!(next(&three, &add), Ok(Step::AddLearner(4, peer(&node(4)))));
+        assert_eq!(next(&three, &add), Ok(Step::AddLearner(4, Peer::of(&node(4)))));
         assert_eq!(
-            next(&roll(&[&[1, 2, 3]], &[4]), &add),
+            next(&view(&[&[1, 2, 3]], &[4]), &add),
             vote(&[1, 2, 3, 4], Some(4))
         );
-        let half = roll(&[&[1, 2, 3], &[1, 2, 3, 4]], &[]);
+        let half = view(&[&[1, 2, 3], &[1, 2, 3, 4]], &[]);
         assert_eq!(next(&half, &add), Ok(Step::Finish([1, 2, 3, 4].into())));
-        assert_eq!(next(&roll(&[&[1, 2, 3, 4]], &[]), &add), Ok(Step::Done));
+        assert_eq!(next(&view(&[&[1, 2, 3, 4]], &[]), &add), Ok(Step::Done));
 
         let replace = Change::Replace {
             old: "n1".into(),
             new: node(4),
         };
-        assert_eq!(next(&three, &replace), Ok(Step::AddLearner(4, peer(&node(4)))));
         assert_eq!(
-            next(&roll(&[&[1, 2, 3]], &[4]), &replace),
+            next(&three, &replace),
+            Ok(Step::AddLearner(4, Peer::of(&node(4))))
+        );
+        assert_eq!(
+            next(&view(&[&[1, 2, 3]], &[4]), &replace),
             vote(&[2, 3, 4], Some(4))
         );
 
         let remove = Change::Remove("n3".into());
         assert_eq!(next(&three, &remove), vote(&[1, 2], None));
-        assert_eq!(next(&roll(&[&[1, 2]], &[3]), &remove), Ok(Step::RemoveLearner(3)));
+        assert_eq!(next(&view(&[&[1, 2]], &[3]), &remove), Ok(Step::RemoveLearner(3)));
         assert_eq!(
             next(&three, &Change::Remove("n9".into())),
             Ok(Step::Done),
@@ -402,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_change_without_effect_is_not_reported_as_done() {
-        let three = roll(&[&[1, 2, 3]], &[]);
+        let three = view(&[&[1, 2, 3]], &[]);
         let replace = |old: &str, new| Change::Replace { old: old.into(), new };
         let refused = next(&three, &replace("nobody", node(3))).unwrap_err();
         assert!(
@@ -414,18 +398,15 @@ mod tests {
             next(&three, &replace("n9", node(4))).is_err(),
             "it was taken out, and nobody came"
         );
-        assert!(
-            next(&three, &replace("n1", node(2)))
-                .unwrap_err()
-                .contains("is a voter already")
-        );
+        let refused = next(&three, &replace("n1", node(2))).unwrap_err();
+        assert!(refused.contains("is a voter already"));
         assert!(next(&three, &Change::Remove("nobody".into())).is_err());
         // The same node at another address.
         let moved = SeedMember {
             address: "elsewhere:3".into(),
             ..node(3)
         };
-        let step = Ok(Step::SetAddress(3, peer(&moved)));
+        let step = Ok(Step::SetAddress(3, Peer::of(&moved)));
         assert_eq!(next(&three, &replace("n3", moved.clone())), step);
         let change = Change::Move {
             name: "n3".into(),
@@ -437,25 +418,19 @@ mod tests {
             name: "n3".into(),
             at: node(4),
         };
-        assert!(
-            next(&three, &change)
-                .unwrap_err()
-                .contains("another node than n3")
-        );
+        let refused = next(&three, &change).unwrap_err();
+        assert!(refused.contains("another node than n3"));
     }
 
     #[test]
     fn a_node_with_a_members_name_or_address_is_not_added() {
-        let three = roll(&[&[1, 2, 3]], &[]);
+        let three = view(&[&[1, 2, 3]], &[]);
         let wiped = SeedMember {
             node: NodeId::new(7).unwrap(),
             ..node(3)
         };
-        assert!(
-            next(&three, &Change::Add(wiped))
-                .unwrap_err()
-                .contains("replace n3")
-        );
-        assert!(next(&roll(&[&[1]], &[]), &Change::Remove("n1".into())).is_err());
+        let refused = next(&three, &Change::Add(wiped)).unwrap_err();
+        assert!(refused.contains("replace n3"));
+        assert!(next(&view(&[&[1]], &[]), &Change::Remove("n1".into())).is_err());
     }
 }

@@ -30,22 +30,15 @@ impl Transport {
         let request = v1::RaftCurrentVoteRequest {
             envelope: self.envelope_to(id),
         };
-        let response = match self
-            .peers
-            .shared_client(&self.consensus.address_of(id, peer))
-            .current_vote(request)
-            .await
-        {
+        let mut client = self.peers.shared_client(&self.consensus.address_of(id, peer));
+        let response = match client.current_vote(request).await {
             Ok(response) => response.into_inner(),
             Err(status) => return (id, Err(format!("({}: {})", peer.name, describe_status(&status)))),
         };
         let vote = response.vote.as_ref().map(vote_from_wire);
         let refused = || {
-            format!(
-                "({}: {})",
-                peer.name,
-                response.refused.unwrap_or_else(|| "its answer is empty".into())
-            )
+            let why = response.refused.as_deref().unwrap_or("its answer is empty");
+            format!("({}: {why})", peer.name)
         };
         (id, vote.ok_or_else(refused))
     }

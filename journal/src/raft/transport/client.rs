@@ -9,8 +9,7 @@ use crate::raft::checkpoint::Checkpoint;
 use crate::raft::members::address_table::Addresses;
 use crate::raft::state_machine::Progress;
 use crate::raft::types::{
-    LogId, Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire,
-    vote_to_wire,
+    Peer, TypeConfig, Vote, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
 use crate::space::disk_state::{Condition, Conditions};
 use futures_util::stream::{Stream, StreamExt};
@@ -33,6 +32,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tonic::transport::Channel;
+
+type PeerResult<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes connections to peers.
 pub(crate) struct Network {
@@ -78,7 +79,7 @@ const STREAM_PAUSE_MIN: Duration = Duration::from_millis(10);
 const STREAM_PAUSE_MAX: Duration = Duration::from_millis(50);
 /// openraft's own backoff before it opens another stream. It is added to the pause after a failed attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The longest backoff of openraft for a named journal. The backoff ends as soon as the peer responds to a Raft group heartbeat.
+/// The longest backoff of openraft for a named journal. The backoff ends as soon as the peer responds to a shared heartbeat.
 const NAMED_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// How long a peer may take to install a snapshot.
@@ -148,9 +149,7 @@ fn append_to_wire(
     }
 }
 
-fn append_from_wire(
-    r: v1::RaftAppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+fn append_from_wire(r: v1::RaftAppendResponse) -> PeerResult<AppendEntriesResponse<TypeConfig>> {
     use v1::raft_append_response::Kind;
     Ok(match r.kind() {
         Kind::Success => AppendEntriesResponse::Success,
@@ -165,7 +164,7 @@ fn append_from_wire(
     })
 }
 
-fn stream_result(r: v1::RaftAppendResponse) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
+fn stream_result(r: v1::RaftAppendResponse) -> PeerResult<StreamAppendResult<TypeConfig>> {
     use v1::raft_append_response::Kind;
     let matching = r.matching.as_ref().map(log_id_from_wire);
     Ok(match r.kind() {
@@ -189,7 +188,7 @@ impl Connection {
         action: RPCTypes,
         limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Result<T, RPCError<TypeConfig>> {
+    ) -> PeerResult<T> {
         match self.env.timeout(limit, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(unreachable(status)),
@@ -239,16 +238,12 @@ impl Connection {
     }
 }
 
-fn vote_response(r: v1::RaftVoteResponse) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+fn vote_response(r: v1::RaftVoteResponse) -> PeerResult<VoteResponse<TypeConfig>> {
     if let Some(why) = r.refused {
         return Err(refused(why));
     }
-    let vote: Vote = r
-        .vote
-        .as_ref()
-        .map(vote_from_wire)
-        .ok_or_else(|| malformed("a vote is missing"))?;
-    let last: Option<LogId> = r.last.as_ref().map(log_id_from_wire);
+    let vote = vote_from_wire(r.vote.as_ref().ok_or_else(|| malformed("a vote is missing"))?);
+    let last = r.last.as_ref().map(log_id_from_wire);
     Ok(VoteResponse::new(vote, last, r.granted))
 }
 
@@ -259,7 +254,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> PeerResult<AppendEntriesResponse<TypeConfig>> {
         let request = futures_util::stream::iter([append_to_wire(&self.envelope, self.process_nonce, &rpc)]);
         let mut client = self.client();
         let call = async {
@@ -284,13 +279,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, PeerResult<StreamAppendResult<TypeConfig>>>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -343,37 +332,32 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> PeerResult<VoteResponse<TypeConfig>> {
         let mut client = self.client();
         let call = client.vote(self.vote_request(&rpc));
-        vote_response(
-            self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call)
-                .await?,
-        )
+        let response = self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call);
+        vote_response(response.await?)
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> PeerResult<VoteResponse<TypeConfig>> {
         let mut client = self.client();
         let call = client.pre_vote(self.vote_request(&rpc));
-        vote_response(
-            self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call)
-                .await?,
-        )
+        let response = self.call_with_deadline(RPCTypes::Vote, option.hard_ttl(), call);
+        vote_response(response.await?)
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let longest = if self.is_named {
+        let max = if self.is_named {
             NAMED_BACKOFF_MAX
         } else {
             BACKOFF_MIN
         };
-        let pauses_after_failure =
-            std::iter::successors(Some(BACKOFF_MIN), move |pause| Some(longest.min(*pause * 2)));
-        Some(Backoff::new(pauses_after_failure))
+        let pauses = std::iter::successors(Some(BACKOFF_MIN), move |pause| Some(max.min(*pause * 2)));
+        Some(Backoff::new(pauses))
     }
 
     async fn full_snapshot(
@@ -409,7 +393,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> PeerResult<TransferLeaderResponse<TypeConfig>> {
         let request = v1::RaftTransferRequest {
             envelope: Some(self.envelope.clone()),
             from_leader: Some(vote_to_wire(req.from_leader())),
@@ -418,11 +402,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         };
         let mut client = self.client();
         let call = client.transfer_leader(request);
-        match self
-            .call_with_deadline(RPCTypes::TransferLeader, option.hard_ttl(), call)
-            .await?
-            .refused
-        {
+        let response = self.call_with_deadline(RPCTypes::TransferLeader, option.hard_ttl(), call);
+        match response.await?.refused {
             None => Ok(Ok(())),
             Some(why) => Err(refused(why)),
         }

@@ -33,18 +33,13 @@ pub(crate) fn coalesced<S>(env: Env, input: S) -> impl Stream<Item = Request> + 
 where
     S: Stream<Item = Request> + Send + Unpin + 'static,
 {
-    unfold(
-        Coalescer {
-            env,
-            input: input.fuse(),
-            held: None,
-        },
-        |mut state| async move {
-            let request = state.next().await?;
-            Some((request, state))
-        },
-    )
-    .fuse()
+    let coalescer = Coalescer {
+        env,
+        input: input.fuse(),
+        held: None,
+    };
+    let requests = unfold(coalescer, |mut c| async move { Some((c.next().await?, c)) });
+    requests.fuse()
 }
 
 impl<S: Stream<Item = Request> + Unpin> Coalescer<S> {

@@ -1,4 +1,4 @@
-//! Connections to other nodes.
+//! Opens and shares the connections to other nodes.
 
 use super::frames::{self, Messages};
 use futures_util::TryFutureExt;

@@ -10,7 +10,8 @@ use crate::raft::types::{
 };
 use crate::repair::{fetch_refused, fetch_response};
 use crate::space::disk_state::Condition;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use crate::{ResponseStream, RpcResult};
+use futures_util::stream::{self, StreamExt};
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest,
 };
@@ -24,13 +25,13 @@ use tonic::{Request, Response, Status, Streaming};
 
 /// The gRPC service between nodes.
 pub struct RaftService {
-    node: Arc<JournalCopy>,
+    copy: Arc<JournalCopy>,
 }
 
 impl RaftService {
-    /// Returns the service of `node`.
-    pub fn new(node: Arc<JournalCopy>) -> Self {
-        RaftService { node }
+    /// Returns the service of `copy`.
+    pub fn new(copy: Arc<JournalCopy>) -> Self {
+        RaftService { copy }
     }
 }
 
@@ -57,16 +58,8 @@ fn append_response(result: StreamAppendResult<TypeConfig>) -> v1::RaftAppendResp
 }
 
 fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, String> {
-    let vote = request
-        .vote
-        .as_ref()
-        .map(vote_from_wire)
-        .ok_or("field `vote` is missing")?;
-    let entries = request
-        .entries
-        .into_iter()
-        .map(entry_from_wire)
-        .collect::<Result<Vec<_>, _>>();
+    let vote = vote_from_wire(request.vote.as_ref().ok_or("field `vote` is missing")?);
+    let entries: Result<_, _> = request.entries.into_iter().map(entry_from_wire).collect();
     Ok(AppendEntriesRequest {
         vote,
         prev_log_id: request.previous.as_ref().map(log_id_from_wire),
@@ -76,11 +69,7 @@ fn append_request(request: v1::RaftAppendRequest) -> Result<AppendEntriesRequest
 }
 
 fn vote_request(request: &v1::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, String> {
-    let vote = request
-        .vote
-        .as_ref()
-        .map(vote_from_wire)
-        .ok_or("field `vote` is missing")?;
+    let vote = vote_from_wire(request.vote.as_ref().ok_or("field `vote` is missing")?);
     let last = request.last.as_ref().map(log_id_from_wire);
     Ok(VoteRequest {
         leadership_transfer: request.leadership_transfer,
@@ -95,23 +84,23 @@ impl RaftService {
         first: v1::RaftAppendRequest,
         requests: Messages<v1::RaftAppendRequest>,
     ) -> Messages<v1::RaftAppendResponse> {
-        let raft = match self.node.consensus.raft_if_addressed(first.envelope.as_ref()) {
+        let raft = match self.copy.consensus.raft_if_addressed(first.envelope.as_ref()) {
             Ok(raft) => raft,
             Err(why) => return stream::iter([Ok(append_refused(why))]).boxed(),
         };
         let process_nonce = first.life;
         // An unacceptable request ends the input. Its refusal follows the responses to the earlier requests.
         let refusal = Arc::new(Mutex::new(None));
-        let (node, refusal_slot) = (self.node.clone(), refusal.clone());
+        let (copy, refusal_slot) = (self.copy.clone(), refusal.clone());
         let accepted = stream::iter([Ok(first)])
             .chain(requests)
             .map(move |request: Result<_, Status>| {
                 let request = request.map_err(|status| status.to_string())?;
-                node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+                copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
                 // Refuse entries that don't fit. They would block the storage, and every operation after them.
-                if !request.entries.is_empty() && node.condition() == Condition::Full {
+                if !request.entries.is_empty() && copy.condition() == Condition::Full {
                     let bytes = request.entries.iter().map(|e| e.encoded_len() as u64).sum();
-                    if !node.storage.has_emergency_space(bytes) {
+                    if !copy.storage.has_emergency_space(bytes) {
                         return Err("this node's disk is full".to_owned());
                     }
                 }
@@ -132,16 +121,16 @@ impl RaftService {
         });
         let last = stream::once(async move { refusal.lock().unwrap_or_else(PoisonError::into_inner).take() })
             .filter_map(async |why| why.map(|why| Ok(append_refused(why))));
-        let node = self.node.clone();
+        let copy = self.copy.clone();
         let responses = responses.chain(last).map(move |response| {
             response.map(|response: v1::RaftAppendResponse| {
                 if matches!(response.kind(), Kind::Success | Kind::Conflict) {
-                    node.consensus
-                        .book()
-                        .record_leader_contact(node.env().now(), process_nonce);
+                    copy.consensus
+                        .addresses()
+                        .record_leader_contact(copy.env().now(), process_nonce);
                 }
                 v1::RaftAppendResponse {
-                    condition: node.condition().to_wire() as i32,
+                    condition: copy.condition().to_wire() as i32,
                     ..response
                 }
             })
@@ -152,10 +141,10 @@ impl RaftService {
     /// Returns records of `first..end` for a peer that lacks them.
     async fn fetch(&self, first: u64, end: u64) -> Result<v1::RaftFetchResponse, String> {
         // Get the commit before the records, so that the records below it are certainly the committed ones.
-        let committed_end = self.node.progress().borrow().applied_end;
-        let before = first.checked_sub(1).and_then(|i| self.node.storage.log_id_at(i));
-        let records = self.node.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
-        let last = self.node.storage.last_log_id();
+        let committed_end = self.copy.progress().borrow().applied_end;
+        let before = first.checked_sub(1).and_then(|i| self.copy.storage.log_id_at(i));
+        let records = self.copy.records(first, end, RAFT_BATCH_BYTES_MAX as u64).await;
+        let last = self.copy.storage.last_log_id();
         fetch_response(records.map_err(|e| e.to_string())?, before, last, committed_end)
     }
 
@@ -164,10 +153,10 @@ impl RaftService {
         request: v1::RaftVoteRequest,
         is_pre_vote: bool,
     ) -> Result<v1::RaftVoteResponse, String> {
-        let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+        let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
         let rpc = vote_request(&request)?;
         let response = if is_pre_vote {
-            if let Some(denial) = self.node.heartbeats.deny_pre_vote(&raft) {
+            if let Some(denial) = self.copy.heartbeats.deny_pre_vote(&raft) {
                 return Ok(denial);
             }
             raft.pre_vote(rpc).await
@@ -193,12 +182,12 @@ fn or_vote_refused(result: Result<v1::RaftVoteResponse, String>) -> Response<v1:
 
 #[tonic::async_trait]
 impl Raft for RaftService {
-    type AppendEntriesStream = BoxStream<'static, Result<v1::RaftAppendResponse, Status>>;
+    type AppendEntriesStream = ResponseStream<v1::RaftAppendResponse>;
 
     async fn append_entries(
         &self,
         request: Request<Streaming<v1::RaftAppendRequest>>,
-    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+    ) -> RpcResult<Self::AppendEntriesStream> {
         let mut requests = request.into_inner();
         let Some(first) = requests.message().await? else {
             return Ok(Response::new(stream::empty().boxed()));
@@ -206,43 +195,29 @@ impl Raft for RaftService {
         Ok(Response::new(self.replicate(first, requests.boxed())))
     }
 
-    async fn vote(
-        &self,
-        request: Request<v1::RaftVoteRequest>,
-    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        Ok(or_vote_refused(
-            self.handle_vote(request.into_inner(), false).await,
-        ))
+    async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
+        let response = self.handle_vote(request.into_inner(), false).await;
+        Ok(or_vote_refused(response))
     }
 
-    async fn pre_vote(
-        &self,
-        request: Request<v1::RaftVoteRequest>,
-    ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        Ok(or_vote_refused(
-            self.handle_vote(request.into_inner(), true).await,
-        ))
+    async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
+        let response = self.handle_vote(request.into_inner(), true).await;
+        Ok(or_vote_refused(response))
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::RaftTransferRequest>,
-    ) -> Result<Response<v1::RaftTransferResponse>, Status> {
+    ) -> RpcResult<v1::RaftTransferResponse> {
         let request = request.into_inner();
         let result = async {
-            let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
-            let from = request
-                .from_leader
-                .as_ref()
-                .map(vote_from_wire)
-                .ok_or("field `from_leader` is missing")?;
+            let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            let from = request.from_leader.as_ref().map(vote_from_wire);
+            let from = from.ok_or("field `from_leader` is missing")?;
             let last = request.last.as_ref().map(log_id_from_wire);
             let transfer = TransferLeaderRequest::new(from, request.to, last);
-            let response = raft
-                .handle_transfer_leader(transfer)
-                .await
-                .map_err(|e| e.to_string())?;
-            response.map_err(|e| e.to_string())
+            let response = raft.handle_transfer_leader(transfer).await;
+            response.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
         };
         Ok(Response::new(v1::RaftTransferResponse {
             refused: result.await.err(),
@@ -252,14 +227,14 @@ impl Raft for RaftService {
     async fn read_index(
         &self,
         request: Request<v1::RaftReadIndexRequest>,
-    ) -> Result<Response<v1::RaftReadIndexResponse>, Status> {
+    ) -> RpcResult<v1::RaftReadIndexResponse> {
         let result = async {
             let request = request.into_inner();
-            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let read = if request.whole_log {
-                self.node.reads.whole_log_as_leader().await
+                self.copy.reads.whole_log_as_leader().await
             } else {
-                self.node.reads.read_index_as_leader().await
+                self.copy.reads.read_index_as_leader().await
             };
             read.map_err(|e| e.to_string())
         };
@@ -273,10 +248,10 @@ impl Raft for RaftService {
     async fn fetch_entries(
         &self,
         request: Request<v1::RaftFetchRequest>,
-    ) -> Result<Response<v1::RaftFetchResponse>, Status> {
+    ) -> RpcResult<v1::RaftFetchResponse> {
         let request = request.into_inner();
         let result = async {
-            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
             self.fetch(request.first, request.end).await
         };
         Ok(Response::new(result.await.unwrap_or_else(fetch_refused)))
@@ -285,10 +260,10 @@ impl Raft for RaftService {
     async fn current_vote(
         &self,
         request: Request<v1::RaftCurrentVoteRequest>,
-    ) -> Result<Response<v1::RaftCurrentVoteResponse>, Status> {
+    ) -> RpcResult<v1::RaftCurrentVoteResponse> {
         let result = async {
             let envelope = request.into_inner().envelope;
-            let raft = self.node.consensus.raft_if_addressed(envelope.as_ref())?;
+            let raft = self.copy.consensus.raft_if_addressed(envelope.as_ref())?;
             read_raft_state(&raft, |state| *state.vote_ref()).await
         };
         let (vote, refused) = match result.await {
@@ -301,15 +276,15 @@ impl Raft for RaftService {
     async fn holds_base(
         &self,
         request: Request<v1::RaftHoldsBaseRequest>,
-    ) -> Result<Response<v1::RaftHoldsBaseResponse>, Status> {
+    ) -> RpcResult<v1::RaftHoldsBaseResponse> {
         let request = request.into_inner();
         let result = async {
-            self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
             let base = request.base.as_ref().ok_or("field `base` is missing")?;
             let base = redoubt_proto::base_from(base).map_err(|e| e.to_string())?;
             let vouched = match request.adopts {
-                true => self.node.vouch_for_first(&base),
-                false => self.node.vouch_for(&base).await,
+                true => self.copy.vouch_for_first(&base),
+                false => self.copy.vouch_for(&base).await,
             };
             vouched.map_err(|e| e.to_string())
         };
@@ -318,11 +293,8 @@ impl Raft for RaftService {
         }))
     }
 
-    async fn meet(
-        &self,
-        request: Request<v1::RaftMeetRequest>,
-    ) -> Result<Response<v1::RaftMeetResponse>, Status> {
-        let met = self.node.addresses.met(request.into_inner()).await;
+    async fn meet(&self, request: Request<v1::RaftMeetRequest>) -> RpcResult<v1::RaftMeetResponse> {
+        let met = self.copy.addresses.handle_meet(request.into_inner()).await;
         Ok(Response::new(met.unwrap_or_else(|why| v1::RaftMeetResponse {
             refused: Some(why),
             ..Default::default()
@@ -332,15 +304,11 @@ impl Raft for RaftService {
     async fn install_snapshot(
         &self,
         request: Request<v1::RaftSnapshotRequest>,
-    ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
+    ) -> RpcResult<v1::RaftSnapshotResponse> {
         let request = request.into_inner();
         let result = async {
-            let raft = self.node.consensus.raft_if_addressed(request.envelope.as_ref())?;
-            let vote = request
-                .vote
-                .as_ref()
-                .map(vote_from_wire)
-                .ok_or("field `vote` is missing")?;
+            let raft = self.copy.consensus.raft_if_addressed(request.envelope.as_ref())?;
+            let vote = vote_from_wire(request.vote.as_ref().ok_or("field `vote` is missing")?);
             let state = Checkpoint::decode(&request.state).ok_or("the state can't be read here")?;
             let at = state.admission_state.tail;
             let installed = raft

@@ -102,11 +102,8 @@ pub(crate) fn send_as_split_stream(
         remainder,
         responses: None,
     };
-    stream::try_unfold(Box::new(split_stream), |mut split_stream| async move {
-        Ok(split_stream
-            .next_response()
-            .await?
-            .map(|response| (response, split_stream)))
+    stream::try_unfold(Box::new(split_stream), |mut parts| async move {
+        Ok(parts.next_response().await?.map(|response| (response, parts)))
     })
 }
 
@@ -115,13 +112,8 @@ impl<A: Fn() -> String> SplitStream<A> {
         let timeout_status = |elapsed: redoubt_env::Elapsed| Status::unavailable(elapsed.to_string());
         loop {
             if let Some(responses) = &mut self.responses {
-                match self
-                    .env
-                    .timeout(SILENCE_MAX, responses.next())
-                    .await
-                    .map_err(timeout_status)?
-                    .transpose()?
-                {
+                let next = self.env.timeout(SILENCE_MAX, responses.next()).await;
+                match next.map_err(timeout_status)?.transpose()? {
                     Some(response) => return Ok(Some(response)),
                     None => self.responses = None,
                 }
@@ -211,29 +203,17 @@ mod tests {
             since: BootTime::default(),
             bytes: 0,
         };
-        let mut steps = (0..10_000).map(|n| {
-            (
-                meter.count(bytes, BootTime::new(Duration::from_millis(100 * n))),
-                n,
-            )
-        });
+        let at = |n: u64| BootTime::new(Duration::from_millis(100 * n));
+        let mut steps = (0..10_000).map(|n| (meter.count(bytes, at(n)), n));
         steps.find(|(next, _)| *next != PartDecision::SamePart)
     }
 
     #[test]
     fn only_heavy_traffic_gets_and_keeps_a_connection() {
-        assert_eq!(
-            first_part_end(false, 128),
-            Some((PartDecision::NewPart { is_heavy: false }, 256))
-        );
-        assert_eq!(
-            first_part_end(false, 8192),
-            Some((PartDecision::NewPart { is_heavy: true }, 4))
-        );
+        let new_part = |is_heavy, requests| Some((PartDecision::NewPart { is_heavy }, requests));
+        assert_eq!(first_part_end(false, 128), new_part(false, 256));
+        assert_eq!(first_part_end(false, 8192), new_part(true, 4));
         assert_eq!(first_part_end(true, 8192), None);
-        assert_eq!(
-            first_part_end(true, 128),
-            Some((PartDecision::NewPart { is_heavy: false }, 30))
-        );
+        assert_eq!(first_part_end(true, 128), new_part(false, 30));
     }
 }

@@ -25,21 +25,21 @@ enum PeerState {
 }
 
 /// Whether so many nodes are down that none can serve. A node without a cluster knows the others from `--peers`.
-pub(super) async fn are_others_down(node: &JournalCopy) -> bool {
-    let (config, own_id) = (node.config(), node.identity().node);
-    let is_empty = node.identity().cluster.is_none();
+pub(super) async fn are_others_down(copy: &JournalCopy) -> bool {
+    let (config, own_id) = (copy.config(), copy.identity().node);
+    let is_empty = copy.identity().cluster.is_none();
     let others: Vec<String> = if is_empty {
         let peers = config.peers.iter().filter(|peer| **peer != config.address);
         peers.cloned().collect()
     } else {
-        let voters = node.consensus.settled_voters().unwrap_or_default();
+        let voters = copy.consensus.settled_voters().unwrap_or_default();
         if voters.iter().all(|voter| voter.node != own_id) {
             return false;
         }
         let others = voters.into_iter().filter(|voter| voter.node != own_id);
         others.map(|voter| voter.address).collect()
     };
-    let peers = join_all(others.iter().map(|address| probe_peer(node.env(), address))).await;
+    let peers = join_all(others.iter().map(|address| probe_peer(copy.env(), address))).await;
     is_outage(is_empty, &peers)
 }
 

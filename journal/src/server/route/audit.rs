@@ -13,18 +13,17 @@ impl Audit for Router {
         &self,
         request: Request<v1::ListActionsRequest>,
     ) -> RpcResult<v1::ListActionsResponse> {
-        let (copy, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
-        Ok(Response::new(
-            match check(&copy.node, &r.cluster_id, &r.journal) {
-                Ok(()) => v1::ListActionsResponse {
-                    node: self.0.config.name.clone(),
-                    ..self.0.audit.list(r, &Access::from_request(&request)?)
-                },
-                Err(refused) => v1::ListActionsResponse {
-                    refused: Some(refused),
-                    ..Default::default()
-                },
+        let (open, r) = (self.copy_for(&request, |r| &r.journal)?, request.get_ref());
+        let response = match check(&open.copy, &r.cluster_id, &r.journal) {
+            Ok(()) => v1::ListActionsResponse {
+                node: self.0.config.name.clone(),
+                ..self.0.audit.list(r, &Access::from_request(&request)?)
             },
-        ))
+            Err(refused) => v1::ListActionsResponse {
+                refused: Some(refused),
+                ..Default::default()
+            },
+        };
+        Ok(Response::new(response))
     }
 }

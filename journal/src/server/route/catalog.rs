@@ -23,9 +23,9 @@ const QUOTA_EDITLOGS_MIN: u64 = 8;
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Checks a request that only the leader may serve, and returns the journal that it names.
-fn check_leader_request(node: &JournalCopy, cluster: &str, journal: &str) -> Result<JournalName, Refusal> {
-    check(node, cluster, JournalName::DEFAULT)?;
-    node.leads().map_err(proposal_refusal)?;
+fn check_leader_request(copy: &JournalCopy, cluster: &str, journal: &str) -> Result<JournalName, Refusal> {
+    check(copy, cluster, JournalName::DEFAULT)?;
+    copy.leads().map_err(proposal_refusal)?;
     JournalName::parse(meant(journal)).map_err(|e| invalid(InvalidField::new("journal", e.to_string())))
 }
 
@@ -36,13 +36,9 @@ fn unknown_journal(name: &JournalName) -> Refusal {
 /// Formats a quota for the audit log.
 fn format_quota(quota: Option<v1::Quota>) -> String {
     let quota = quota_from(quota);
-    let format_limit =
-        |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |bytes| format!("{bytes} bytes"));
-    format!(
-        "disk {}, rate {}",
-        format_limit(quota.disk_bytes),
-        format_limit(quota.bytes_per_second)
-    )
+    let [disk, rate] = [quota.disk_bytes, quota.bytes_per_second]
+        .map(|limit| limit.map_or("unlimited".to_owned(), |bytes| format!("{bytes} bytes")));
+    format!("disk {disk}, rate {rate}")
 }
 
 impl Router {
@@ -51,18 +47,15 @@ impl Router {
         match self.0.list_journals_at(address).await {
             Ok(_) => Ok(()),
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-                Err(refusal(
-                    Reason::Invalid,
-                    format!("{name} runs a version without named journals and quotas: upgrade it first"),
-                ))
+                let why =
+                    format!("{name} runs a version without named journals and quotas: upgrade it first");
+                Err(refusal(Reason::Invalid, why))
             }
-            Err(status) => Err(refusal(
-                Reason::NotReady,
-                format!(
-                    "{name} must answer, to show that its version has named journals: {}",
-                    describe_status(&status)
-                ),
-            )),
+            Err(status) => {
+                let cause = describe_status(&status);
+                let why = format!("{name} must answer, to show that its version has named journals: {cause}");
+                Err(refusal(Reason::NotReady, why))
+            }
         }
     }
 
@@ -74,19 +67,14 @@ impl Router {
             &self.0.named_storage
         };
         let disk_min = Quota::DISK_BYTES_MIN.max(QUOTA_EDITLOGS_MIN * u64::from(storage.segment_bytes));
+        let rate_min = Quota::BYTES_PER_SECOND_MIN;
         let why = if quota.disk_bytes.is_some_and(|bytes| bytes < disk_min) {
             format!(
                 "the disk quota must be at least {}MiB",
-                disk_min.div_ceil(1024 * 1024)
+                disk_min.div_ceil(1 << 20)
             )
-        } else if quota
-            .bytes_per_second
-            .is_some_and(|rate| rate < Quota::BYTES_PER_SECOND_MIN)
-        {
-            format!(
-                "the rate quota must be at least {}KiB a second",
-                Quota::BYTES_PER_SECOND_MIN / 1024
-            )
+        } else if quota.bytes_per_second.is_some_and(|rate| rate < rate_min) {
+            format!("the rate quota must be at least {}KiB a second", rate_min / 1024)
         } else {
             return Ok(quota);
         };
@@ -94,50 +82,41 @@ impl Router {
     }
 
     /// Commits a change, and returns whether it took effect.
-    async fn commit(&self, node: &JournalCopy, change: CatalogChange) -> Result<bool, Refusal> {
-        if node.state().catalog.is_unused() {
+    async fn commit(&self, copy: &JournalCopy, change: CatalogChange) -> Result<bool, Refusal> {
+        if copy.state().catalog.is_unused() {
             // This is the first catalog entry. A node of an earlier version would exit when it reads the entry, so check all nodes first.
-            let (own_id, members) = (node.identity().node, node.members());
+            let (own_id, members) = (copy.identity().node, copy.members());
             let others = members.iter().filter(|(id, _)| *id != own_id);
             try_join_all(others.map(|(_, peer)| self.check_catalog_support(&peer.name, &peer.address)))
                 .await?;
         }
-        let outcome = node
-            .propose_if(|_| Ok::<_, Refusal>(Command::Catalog(change)))
-            .await;
+        let command = Command::Catalog(change);
+        let outcome = copy.propose_if(|_| Ok::<_, Refusal>(command)).await;
         Ok(outcome.map_err(proposal_refusal)?? == AdmissionOutcome::Done)
     }
 
     /// Creates a journal, and returns whether it already existed.
-    async fn create(&self, node: &JournalCopy, r: v1::CreateJournalRequest) -> Result<bool, Refusal> {
-        let name = check_leader_request(node, &r.cluster_id, &r.journal)?;
+    async fn create(&self, copy: &JournalCopy, r: v1::CreateJournalRequest) -> Result<bool, Refusal> {
+        let name = check_leader_request(copy, &r.cluster_id, &r.journal)?;
         if name.is_default() {
             return Ok(true);
         }
         let quota = self.validate_quota(&name, r.quota)?;
-        if self
-            .commit(node, CatalogChange::Create(name.clone(), quota))
-            .await?
-        {
+        let change = CatalogChange::Create(name.clone(), quota);
+        if self.commit(copy, change).await? {
             tracing::info!(%name, "created a journal");
             return Ok(false);
         }
-        let full = || {
-            refusal(
-                Reason::Invalid,
-                format!("one set of nodes holds {JOURNALS_MAX} named journals at most"),
-            )
-        };
-        node.state()
-            .catalog
-            .number_of(&name)
-            .map(|_| true)
-            .ok_or_else(full)
+        if copy.state().catalog.number_of(&name).is_some() {
+            return Ok(true);
+        }
+        let why = format!("one set of nodes holds {JOURNALS_MAX} named journals at most");
+        Err(refusal(Reason::Invalid, why))
     }
 
-    async fn delete(&self, node: &JournalCopy, r: v1::DeleteJournalRequest) -> Result<(), Refusal> {
-        let name = check_leader_request(node, &r.cluster_id, &r.journal)?;
-        let catalog = node.state().catalog.clone();
+    async fn delete(&self, copy: &JournalCopy, r: v1::DeleteJournalRequest) -> Result<(), Refusal> {
+        let name = check_leader_request(copy, &r.cluster_id, &r.journal)?;
+        let catalog = copy.state().catalog.clone();
         match catalog.number_of(&name) {
             Some(DEFAULT_NUMBER) => Err(refusal(
                 Reason::Invalid,
@@ -145,7 +124,7 @@ impl Router {
             )),
             _ if catalog.is_deleted(r.number) => Ok(()),
             Some(number) if number == r.number => {
-                self.commit(node, CatalogChange::Delete(number)).await.map(drop)
+                self.commit(copy, CatalogChange::Delete(number)).await.map(drop)
             }
             Some(number) => Err(refusal(
                 Reason::Invalid,
@@ -155,18 +134,13 @@ impl Router {
         }
     }
 
-    async fn change_quota(&self, node: &JournalCopy, r: v1::SetQuotaRequest) -> Result<(), Refusal> {
-        let name = check_leader_request(node, &r.cluster_id, &r.journal)?;
-        let number = node
-            .state()
-            .catalog
-            .number_of(&name)
-            .ok_or_else(|| unknown_journal(&name))?;
+    async fn change_quota(&self, copy: &JournalCopy, r: v1::SetQuotaRequest) -> Result<(), Refusal> {
+        let name = check_leader_request(copy, &r.cluster_id, &r.journal)?;
+        let number = copy.state().catalog.number_of(&name);
+        let number = number.ok_or_else(|| unknown_journal(&name))?;
         let change = CatalogChange::SetQuota(number, self.validate_quota(&name, r.quota)?);
-        self.commit(node, change)
-            .await?
-            .then_some(())
-            .ok_or_else(|| unknown_journal(&name))
+        let took_effect = self.commit(copy, change).await?;
+        took_effect.then_some(()).ok_or_else(|| unknown_journal(&name))
     }
 }
 
@@ -178,13 +152,10 @@ impl Catalog for Router {
     ) -> RpcResult<v1::CreateJournalResponse> {
         let default = self.default_copy(&request)?;
         let r = request.get_ref();
-        let action = format!(
-            "create the journal {}: {}",
-            meant(&r.journal),
-            format_quota(r.quota)
-        );
+        let (journal, quota) = (meant(&r.journal), format_quota(r.quota));
+        let action = format!("create the journal {journal}: {quota}");
         let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
-        let created = self.create(&default.node, request.into_inner()).await;
+        let created = self.create(&default.copy, request.into_inner()).await;
         match &created {
             // The operator requests its journals at each start, so don't record a request that changed nothing.
             Ok(true) => action.discard(),
@@ -204,7 +175,7 @@ impl Catalog for Router {
         let journal = meant(&request.get_ref().journal);
         let action = format!("delete the journal {journal}");
         let action = self.0.audit.begin_in_catalog(&request, journal, &action)?;
-        let refused = self.delete(&default.node, request.into_inner()).await.err();
+        let refused = self.delete(&default.copy, request.into_inner()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::DeleteJournalResponse { refused }))
     }
@@ -212,13 +183,10 @@ impl Catalog for Router {
     async fn set_quota(&self, request: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
         let default = self.default_copy(&request)?;
         let r = request.get_ref();
-        let action = format!(
-            "set the quota of {}: {}",
-            meant(&r.journal),
-            format_quota(r.quota)
-        );
+        let (journal, quota) = (meant(&r.journal), format_quota(r.quota));
+        let action = format!("set the quota of {journal}: {quota}");
         let action = self.0.audit.begin_in_catalog(&request, &r.journal, &action)?;
-        let refused = self.change_quota(&default.node, request.into_inner()).await.err();
+        let refused = self.change_quota(&default.copy, request.into_inner()).await.err();
         action.end_with_response(refused.as_ref());
         Ok(Response::new(v1::SetQuotaResponse { refused }))
     }
@@ -228,21 +196,21 @@ impl Catalog for Router {
         request: Request<v1::ListJournalsRequest>,
     ) -> RpcResult<v1::ListJournalsResponse> {
         let (host, access, r) = (&self.0, Access::from_request(&request)?, request.get_ref());
-        let node = &host.default.open_copy()?.node;
-        if let Err(refused) = check(node, &r.cluster_id, JournalName::DEFAULT) {
+        let copy = &host.default.open_copy()?.copy;
+        if let Err(refused) = check(copy, &r.cluster_id, JournalName::DEFAULT) {
             return Ok(Response::new(v1::ListJournalsResponse {
                 refused: Some(refused),
                 ..Default::default()
             }));
         }
-        let confirmed = r.confirm && host.env.timeout(CONFIRM_TIMEOUT, node.confirm()).await == Ok(Ok(()));
+        let confirmed = r.confirm && host.env.timeout(CONFIRM_TIMEOUT, copy.confirm()).await == Ok(Ok(()));
         let mut list = v1::ListJournalsResponse {
             confirmed,
-            ..listing::list_journals(host, node)
+            ..listing::list_journals(host, copy)
         };
         list.journals.retain(|journal| access.covers(&journal.name));
-        if node.leads().is_ok() {
-            let (survey, is_settled) = (host.latest_survey(), node.consensus.settled_voters().is_some());
+        if copy.leads().is_ok() {
+            let (survey, is_settled) = (host.latest_survey(), copy.consensus.settled_voters().is_some());
             for journal in &mut list.journals {
                 let note = match &survey {
                     _ if !is_settled => Some("the voters of default are changing".to_owned()),

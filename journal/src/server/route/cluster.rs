@@ -50,11 +50,9 @@ impl Router {
         change: Result<Change, InvalidField>,
     ) -> Result<Result<ChangeProgress, v1::Refusal>, Status> {
         let default = self.default_copy(request)?;
-        let action = self
-            .0
-            .audit
-            .begin(request, JournalName::DEFAULT, &format_change(change.as_ref()))?;
-        let changing = self.change(&default.node, cluster, change).await;
+        let action = format_change(change.as_ref());
+        let action = self.0.audit.begin(request, JournalName::DEFAULT, &action)?;
+        let changing = self.change(&default.copy, cluster, change).await;
         match &changing {
             Ok(ChangeProgress::GoesOn(_)) => action.end(audit::Outcome::Started),
             changing => action.end_with_response(changing.as_ref().err()),
@@ -72,21 +70,17 @@ impl Cluster for Router {
     }
 
     async fn status(&self, request: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
-        self.copy_for(&request, |r| &r.journal)?
-            .cluster
-            .status(request)
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        open.cluster.status(request).await
     }
 
     async fn check(&self, request: Request<v1::CheckRequest>) -> RpcResult<Self::CheckStream> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        let action = self
-            .0
-            .audit
-            .begin(&request, &request.get_ref().journal, "verify the node's files")?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let (audit, r) = (&self.0.audit, request.get_ref());
+        let action = audit.begin(&request, &r.journal, "verify the node's files")?;
         action.end(audit::Outcome::Started);
-        let response = copy.cluster.check(request).instrument(copy.span.clone()).await?;
-        Ok(response.map(|responses| copy.while_open(responses)))
+        let response = open.cluster.check(request).instrument(open.span.clone()).await?;
+        Ok(response.map(|responses| open.while_open(responses)))
     }
 
     async fn bootstrap(&self, request: Request<v1::BootstrapRequest>) -> RpcResult<v1::BootstrapResponse> {

@@ -1,6 +1,7 @@
 //! Implements the gRPC service `redoubt.v1.Journal`, which writers and readers use.
 
 use super::{ResponseStream, Router, RpcResult};
+use crate::host::OpenCopy;
 use crate::server::authorize::Access;
 use crate::server::{appends, base};
 use futures_util::TryFutureExt;
@@ -9,6 +10,11 @@ use redoubt_proto::v1;
 use redoubt_proto::v1::journal_server::Journal;
 use tonic::{Request, Response, Streaming};
 use tracing::Instrument;
+
+/// Awaits `response` within the journal's tracing span.
+async fn respond<T>(open: &OpenCopy, response: impl Future<Output = T>) -> RpcResult<T> {
+    Ok(Response::new(response.instrument(open.span.clone()).await))
+}
 
 #[tonic::async_trait]
 impl Journal for Router {
@@ -30,9 +36,9 @@ impl Journal for Router {
             let Some(first) = requests.next().await.transpose()? else {
                 return Ok(stream::empty().boxed());
             };
-            let copy = host.slot_by_name(&first.journal).open_copy()?;
+            let open = host.copy_by_name(&first.journal).open_copy()?;
             let requests = stream::iter([Ok(first)]).chain(requests);
-            Ok(copy.while_open(appends::serve_appends(copy.node.clone(), requests)))
+            Ok(open.while_open(appends::serve_appends(open.copy.clone(), requests)))
         };
         Ok(Response::new(responses.try_flatten_stream().boxed()))
     }
@@ -41,11 +47,8 @@ impl Journal for Router {
         &self,
         request: Request<Streaming<v1::PutBaseRequest>>,
     ) -> RpcResult<Self::PutBaseStream> {
-        let (host, access, mut parts) = (
-            self.0.clone(),
-            Access::from_request(&request)?,
-            request.into_inner(),
-        );
+        let (host, access) = (self.0.clone(), Access::from_request(&request)?);
+        let mut parts = request.into_inner();
         let responses = async move {
             let first = base::next_part(&mut parts).await;
             let journal = match &first {
@@ -53,31 +56,25 @@ impl Journal for Router {
                 _ => "",
             };
             access.require_journal(journal)?;
-            let copy = host.slot_by_name(journal).open_copy()?;
-            Ok(copy.while_open(base::put(&copy.node, copy.closed(), first, parts)))
+            let open = host.copy_by_name(journal).open_copy()?;
+            Ok(open.while_open(base::put(&open.copy, open.closed(), first, parts)))
         };
         Ok(Response::new(responses.try_flatten_stream().boxed()))
     }
 
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> RpcResult<v1::DescribeResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal.describe(request).instrument(copy.span.clone()).await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.describe(request.into_inner())).await
     }
 
     async fn acquire_writer(
         &self,
         request: Request<v1::AcquireWriterRequest>,
     ) -> RpcResult<v1::AcquireWriterResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        let action =
-            self.0
-                .audit
-                .begin_if_admin(&request, &request.get_ref().journal, "become the writer")?;
-        let response = copy
-            .journal
-            .acquire_writer(request)
-            .instrument(copy.span.clone())
-            .await?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let (audit, r) = (&self.0.audit, request.get_ref());
+        let action = audit.begin_if_admin(&request, &r.journal, "become the writer")?;
+        let response = respond(&open, open.journal.acquire_writer(request.into_inner())).await?;
         match &response.get_ref().outcome {
             // A standby is refused again and again while another cell serves, so don't record refusals.
             Some(v1::acquire_writer_response::Outcome::Refused(_)) => action.discard(),
@@ -90,98 +87,79 @@ impl Journal for Router {
         &self,
         request: Request<v1::RenewWriterRequest>,
     ) -> RpcResult<v1::RenewWriterResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .renew_writer(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.renew_writer(request.into_inner())).await
     }
 
     async fn release_writer(
         &self,
         request: Request<v1::ReleaseWriterRequest>,
     ) -> RpcResult<v1::ReleaseWriterResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .release_writer(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.release_writer(request.into_inner())).await
     }
 
     async fn record_session(
         &self,
         request: Request<v1::RecordSessionRequest>,
     ) -> RpcResult<v1::RecordSessionResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .record_session(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.record_session(request.into_inner())).await
     }
 
     async fn record_lineage(
         &self,
         request: Request<v1::RecordLineageRequest>,
     ) -> RpcResult<v1::RecordLineageResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .record_lineage(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.record_lineage(request.into_inner())).await
     }
 
     async fn tail(&self, request: Request<v1::TailRequest>) -> RpcResult<Self::TailStream> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
         let r = request.get_ref();
         // Record only valid requests. Otherwise a reader could flood the audit log with invented journal names.
-        if copy.journal.check(&r.cluster_id, &r.journal).is_ok() {
+        if open.journal.check(&r.cluster_id, &r.journal).is_ok() {
             self.0
                 .audit
                 .record_read(&request, &r.journal, "read the stream")?;
         }
-        let response = copy.journal.tail(request).await?;
-        Ok(response.map(|responses| copy.while_open(responses)))
+        let response = open.journal.tail(request).await?;
+        Ok(response.map(|responses| open.while_open(responses)))
     }
 
     async fn watch_writer(
         &self,
         request: Request<v1::WatchWriterRequest>,
     ) -> RpcResult<Self::WatchWriterStream> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        let response = copy.journal.watch_writer(request).await?;
-        Ok(response.map(|responses| copy.while_open(responses)))
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let responses = open.journal.watch_writer(request.into_inner()).await;
+        Ok(Response::new(open.while_open(responses)))
     }
 
     async fn watch_events(
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> RpcResult<Self::WatchEventsStream> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        let response = copy.journal.watch_events(request).await?;
-        Ok(response.map(|responses| copy.while_open(responses)))
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let responses = open.journal.watch_events(request.into_inner()).await;
+        Ok(Response::new(open.while_open(responses)))
     }
 
     async fn report_cell(
         &self,
         request: Request<v1::ReportCellRequest>,
     ) -> RpcResult<v1::ReportCellResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .report_cell(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.report_cell(request.into_inner())).await
     }
 
     async fn hand_over(&self, request: Request<v1::HandOverRequest>) -> RpcResult<v1::HandOverResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
         let r = request.get_ref();
         let action = format!("hand over to {}", r.to.as_deref().unwrap_or("any fit cell"));
         let action = self.0.audit.begin(&request, &r.journal, &action)?;
-        let response = copy
-            .journal
-            .hand_over(request)
-            .instrument(copy.span.clone())
-            .await?;
+        let response = respond(&open, open.journal.hand_over(request.into_inner())).await?;
         action.end_with_response(match &response.get_ref().outcome {
             Some(v1::hand_over_response::Outcome::Refused(refused)) => Some(refused),
             _ => None,
@@ -193,70 +171,51 @@ impl Journal for Router {
         &self,
         request: Request<v1::ReportReplicasRequest>,
     ) -> RpcResult<v1::ReportReplicasResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .report_replicas(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.report_replicas(request.into_inner())).await
     }
 
     async fn get_base(&self, request: Request<v1::GetBaseRequest>) -> RpcResult<Self::GetBaseStream> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
         let r = request.get_ref();
-        if copy.journal.check(&r.cluster_id, &r.journal).is_ok() {
+        if open.journal.check(&r.cluster_id, &r.journal).is_ok() {
             self.0.audit.record_read(&request, &r.journal, "read a base")?;
         }
-        let response = copy.journal.get_base(request).await?;
-        Ok(response.map(|responses| copy.while_open(responses)))
+        let response = open.journal.get_base(request).await?;
+        Ok(response.map(|responses| open.while_open(responses)))
     }
 
     async fn commit_base(
         &self,
         request: Request<v1::CommitBaseRequest>,
     ) -> RpcResult<v1::CommitBaseResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
         let r = request.get_ref();
         let action = match r.adopt_as {
             Some(_) => "adopt a server's dataset",
             None => "commit a base",
         };
         let action = self.0.audit.begin_unless_routine(&request, &r.journal, action)?;
-        let response = copy
-            .journal
-            .commit_base(request)
-            .instrument(copy.span.clone())
-            .await?;
+        let response = respond(&open, open.journal.commit_base(request.into_inner())).await?;
         action.end_with_response(response.get_ref().refused.as_ref());
         Ok(response)
     }
 
     async fn offer_fold(&self, request: Request<v1::OfferFoldRequest>) -> RpcResult<v1::OfferFoldResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .offer_compaction(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.offer_compaction(request.into_inner())).await
     }
 
     async fn list_bases(&self, request: Request<v1::ListBasesRequest>) -> RpcResult<v1::ListBasesResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        copy.journal
-            .list_bases(request)
-            .instrument(copy.span.clone())
-            .await
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        respond(&open, open.journal.list_bases(request.into_inner())).await
     }
 
     async fn compact(&self, request: Request<v1::CompactRequest>) -> RpcResult<v1::CompactResponse> {
-        let copy = self.copy_for(&request, |r| &r.journal)?;
-        let action = self
-            .0
-            .audit
-            .begin(&request, &request.get_ref().journal, "request a compaction")?;
-        let response = copy
-            .journal
-            .compact(request)
-            .instrument(copy.span.clone())
-            .await?;
+        let open = self.copy_for(&request, |r| &r.journal)?;
+        let r = request.get_ref();
+        let action = self.0.audit.begin(&request, &r.journal, "request a compaction")?;
+        let response = respond(&open, open.journal.compact(request.into_inner())).await?;
         action.end_with_response(response.get_ref().refused.as_ref());
         Ok(response)
     }

@@ -17,10 +17,8 @@ impl Router {
     ) -> Result<ChangeProgress, Refusal> {
         let own_cluster = default.identity().cluster.as_ref().map(|c| c.cluster.to_string());
         if own_cluster.is_some_and(|own_cluster| own_cluster != cluster) {
-            return Err(refusal(
-                Reason::WrongCluster,
-                format!("this node is not of cluster {cluster}"),
-            ));
+            let why = format!("this node is not of cluster {cluster}");
+            return Err(refusal(Reason::WrongCluster, why));
         }
         let change = change.map_err(invalid)?;
         default.leads().map_err(proposal_refusal)?;
@@ -53,11 +51,8 @@ impl Router {
         old: &str,
         new: Option<&SeedMember>,
     ) -> Option<String> {
-        let mut voters = default
-            .consensus
-            .settled_voters()?
-            .into_iter()
-            .filter(|voter| new.is_none_or(|new| new.node != voter.node));
+        let voters = default.consensus.settled_voters()?.into_iter();
+        let mut voters = voters.filter(|voter| new.is_none_or(|new| new.node != voter.node));
         let leaving = voters.find(|voter| voter.name == old || voter.node.to_string() == old)?;
         let Some(survey) = self.0.survey().await else {
             return Some("no quorum confirms the list of journals".to_owned());
@@ -81,13 +76,9 @@ impl Router {
         let Some((number, name)) = unfinished.first() else {
             return ChangeProgress::Done;
         };
-        let (all, note) = (
-            survey.catalog.journals().len() + 1,
-            self.0.members_note(&survey, *number).unwrap_or_default(),
-        );
-        ChangeProgress::GoesOn(format!(
-            "{} of {all} journals are done; {name}: {note}",
-            all - unfinished.len()
-        ))
+        let all = survey.catalog.journals().len() + 1;
+        let done = all - unfinished.len();
+        let note = self.0.members_note(&survey, *number).unwrap_or_default();
+        ChangeProgress::GoesOn(format!("{done} of {all} journals are done; {name}: {note}"))
     }
 }

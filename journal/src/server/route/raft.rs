@@ -1,19 +1,24 @@
 //! Implements the gRPC service `redoubt.v1.Raft`. The cluster id in a request's envelope chooses the journal.
 
 use super::{ResponseStream, Router, RpcResult};
-use crate::host::{CopyHandle, CopyState};
+use crate::host::{CopyHandle, CopyState, OpenCopy};
 use crate::raft::transport::frames::Messages;
 use futures_util::stream::{self, StreamExt};
 use redoubt_proto::v1;
 use redoubt_proto::v1::raft_server::Raft;
 use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 impl Router {
     pub(super) fn target_copy(&self, envelope: Option<&v1::RaftEnvelope>) -> Arc<CopyHandle> {
-        self.0
-            .slot_by_cluster(envelope.map_or("", |envelope| &envelope.cluster_id))
+        self.0.copy_by_cluster(envelope.map_or("", |e| &e.cluster_id))
+    }
+
+    /// Returns the open copy that `envelope` names, and its tracing span.
+    fn open_target(&self, envelope: Option<&v1::RaftEnvelope>) -> Result<(Arc<OpenCopy>, Span), Status> {
+        let handle = self.target_copy(envelope);
+        Ok((handle.open_copy()?, handle.span.clone()))
     }
 
     /// Serves a stream of entries, whether gRPC or frames carry it. The first request chooses the journal.
@@ -24,8 +29,8 @@ impl Router {
         let Some(first) = requests.next().await.transpose()? else {
             return Ok(stream::empty().boxed());
         };
-        let copy = self.target_copy(first.envelope.as_ref()).open_copy()?;
-        Ok(copy.while_open(copy.raft.replicate(first, requests)))
+        let open = self.target_copy(first.envelope.as_ref()).open_copy()?;
+        Ok(open.while_open(open.raft.replicate(first, requests)))
     }
 }
 
@@ -42,109 +47,78 @@ impl Raft for Router {
     }
 
     async fn vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .vote(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.vote(request).instrument(span).await
     }
 
     async fn pre_vote(&self, request: Request<v1::RaftVoteRequest>) -> RpcResult<v1::RaftVoteResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .pre_vote(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.pre_vote(request).instrument(span).await
     }
 
     async fn transfer_leader(
         &self,
         request: Request<v1::RaftTransferRequest>,
     ) -> RpcResult<v1::RaftTransferResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .transfer_leader(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.transfer_leader(request).instrument(span).await
     }
 
     async fn read_index(
         &self,
         request: Request<v1::RaftReadIndexRequest>,
     ) -> RpcResult<v1::RaftReadIndexResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .read_index(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.read_index(request).instrument(span).await
     }
 
     async fn current_vote(
         &self,
         request: Request<v1::RaftCurrentVoteRequest>,
     ) -> RpcResult<v1::RaftCurrentVoteResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .current_vote(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.current_vote(request).instrument(span).await
     }
 
     async fn install_snapshot(
         &self,
         request: Request<v1::RaftSnapshotRequest>,
     ) -> RpcResult<v1::RaftSnapshotResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .install_snapshot(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.install_snapshot(request).instrument(span).await
     }
 
     async fn holds_base(
         &self,
         request: Request<v1::RaftHoldsBaseRequest>,
     ) -> RpcResult<v1::RaftHoldsBaseResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        slot.open_copy()?
-            .raft
-            .holds_base(request)
-            .instrument(slot.span.clone())
-            .await
+        let (open, span) = self.open_target(request.get_ref().envelope.as_ref())?;
+        open.raft.holds_base(request).instrument(span).await
     }
 
     async fn fetch_entries(
         &self,
         request: Request<v1::RaftFetchRequest>,
     ) -> RpcResult<v1::RaftFetchResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        let state = slot.state.borrow().clone();
+        let handle = self.target_copy(request.get_ref().envelope.as_ref());
+        let state = handle.state.borrow().clone();
         if let CopyState::Repairing(repair) = state {
             return repair.fetch_entries(request).await;
         }
-        slot.open_copy()?
-            .raft
+        let open = handle.open_copy()?;
+        open.raft
             .fetch_entries(request)
-            .instrument(slot.span.clone())
+            .instrument(handle.span.clone())
             .await
     }
 
     async fn meet(&self, request: Request<v1::RaftMeetRequest>) -> RpcResult<v1::RaftMeetResponse> {
-        let slot = self.target_copy(request.get_ref().envelope.as_ref());
-        let state = slot.state.borrow().clone();
+        let handle = self.target_copy(request.get_ref().envelope.as_ref());
+        let state = handle.state.borrow().clone();
         if let CopyState::Repairing(repair) = state {
             return repair.meet(request).await;
         }
-        slot.open_copy()?
-            .raft
-            .meet(request)
-            .instrument(slot.span.clone())
-            .await
+        let open = handle.open_copy()?;
+        open.raft.meet(request).instrument(handle.span.clone()).await
     }
 }

@@ -15,15 +15,13 @@ impl Router {
     /// disconnecting.
     fn invite(&self, request: v1::JoinGroupRequest) -> Result<(), String> {
         let join = request.join.ok_or("field `join` is missing")?;
-        let slot = self
-            .0
-            .slot_by_number(request.number)
-            .ok_or("this node has no such journal")?;
-        let copy = slot.open_copy().map_err(|status| status.message().to_owned())?;
-        if copy.node.identity().node.get() != join.node_id {
+        let handle = self.0.copy_by_number(request.number);
+        let handle = handle.ok_or("this node has no such journal")?;
+        let open = handle.open_copy().map_err(|status| status.message().to_owned())?;
+        if open.copy.identity().node.get() != join.node_id {
             return Err("another copy is meant".to_owned());
         }
-        slot.invitation.send_replace(Some(ClusterMembershipSeed {
+        handle.invitation.send_replace(Some(ClusterMembershipSeed {
             cluster: cluster_id("cluster_id", &join.cluster_id).map_err(|e| e.to_string())?,
             replid: replid("replid", &join.replid).map_err(|e| e.to_string())?,
             members: Vec::new(),
@@ -50,18 +48,13 @@ impl Groups for Router {
         let v1::AlignGroupRequest { envelope, voters } = request.into_inner();
         let voters = voters.iter().map(member_from_wire).collect::<Result<_, _>>();
         let voters = voters.map_err(|e| Status::invalid_argument(e.to_string()))?;
-        let slot = self.target_copy(envelope.as_ref());
-        if slot.name.is_default() {
+        let handle = self.target_copy(envelope.as_ref());
+        if handle.name.is_default() {
             return Err(Status::not_found("the journal's leader has no copy any more"));
         }
-        let copy = slot.open_copy()?;
-        let (note, done) = match copy
-            .node
-            .member_changes
-            .align(envelope.as_ref(), voters)
-            .instrument(slot.span.clone())
-            .await
-        {
+        let open = handle.open_copy()?;
+        let step = open.copy.member_changes.align(envelope.as_ref(), voters);
+        let (note, done) = match step.instrument(handle.span.clone()).await {
             Ok(ChangeProgress::Done) => (String::new(), true),
             Ok(ChangeProgress::GoesOn(note)) | Err(note) => (note, false),
         };

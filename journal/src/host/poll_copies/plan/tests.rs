@@ -1,6 +1,7 @@
 use super::*;
 use crate::host::catalog::CatalogChange;
 use crate::storage::ClusterMembershipSeed;
+use NodeReport::{Empty, Joined, NoCopy, NoResponse};
 use redoubt_proto::v1::{RaftMembership, raft_membership};
 use redoubt_types::{ClusterId, Quota, ReplId};
 
@@ -10,7 +11,7 @@ enum NodeReport {
     NoResponse,
     NoCopy,
     Empty(u64),
-    Member,
+    Joined,
 }
 
 fn member(node: u64, id: u64) -> SeedMember {
@@ -38,24 +39,22 @@ fn survey(nodes: &[(u64, NodeReport)]) -> Survey {
         ..Default::default()
     };
     let listed = |copy| {
-        BTreeMap::from([(
-            1,
-            ListedJournal {
-                copy: Some(copy),
-                ..Default::default()
-            },
-        )])
+        let journal = ListedJournal {
+            copy: Some(copy),
+            ..Default::default()
+        };
+        BTreeMap::from([(1, journal)])
     };
     let voters = nodes.iter().map(|&(node, report)| Voter {
         member: member(node, node),
         journals: match report {
-            NodeReport::NoResponse => None,
-            NodeReport::NoCopy => Some(BTreeMap::new()),
-            NodeReport::Empty(node_id) => Some(listed(JournalCopy {
+            NoResponse => None,
+            NoCopy => Some(BTreeMap::new()),
+            Empty(node_id) => Some(listed(JournalCopy {
                 node_id,
                 ..Default::default()
             })),
-            NodeReport::Member => Some(listed(joined(node))),
+            Joined => Some(listed(joined(node))),
         },
     });
     let voters = voters.collect();
@@ -65,10 +64,8 @@ fn survey(nodes: &[(u64, NodeReport)]) -> Survey {
         members,
     };
     let mut catalog = Catalog::default();
-    catalog.apply(&CatalogChange::Create(
-        JournalName::parse("a").unwrap(),
-        Quota::default(),
-    ));
+    let name = JournalName::parse("a").unwrap();
+    catalog.apply(&CatalogChange::Create(name, Quota::default()));
     catalog.apply(&CatalogChange::Seed(1, seed));
     Survey {
         catalog: Arc::new(catalog),
@@ -77,27 +74,21 @@ fn survey(nodes: &[(u64, NodeReport)]) -> Survey {
 }
 
 fn plan(third: (u64, NodeReport)) -> Plan {
-    survey(&[(1, NodeReport::Member), (2, NodeReport::Member), third]).plan(1)
+    survey(&[(1, Joined), (2, Joined), third]).plan(1)
 }
 
 #[test]
 fn a_silent_member_stays_and_a_new_node_is_waited_for() {
-    assert_eq!(plan((3, NodeReport::Member)), Plan::Done);
-    assert_eq!(plan((3, NodeReport::NoResponse)), Plan::Done);
-    assert_eq!(
-        plan((4, NodeReport::NoResponse)),
-        Plan::Wait("n4 does not answer".into())
-    );
-    assert_eq!(
-        plan((3, NodeReport::NoCopy)),
-        Plan::Wait("n3 has no copy yet".into())
-    );
+    assert_eq!(plan((3, Joined)), Plan::Done);
+    assert_eq!(plan((3, NoResponse)), Plan::Done);
+    assert_eq!(plan((4, NoResponse)), Plan::Wait("n4 does not answer".into()));
+    assert_eq!(plan((3, NoCopy)), Plan::Wait("n3 has no copy yet".into()));
 }
 
 #[test]
 fn h06_a_copy_that_was_made_again_joins_as_a_new_member() {
     for node in [3, 4] {
-        let Plan::Align(step) = plan((node, NodeReport::Empty(99))) else {
+        let Plan::Align(step) = plan((node, Empty(99))) else {
             panic!("node {node}")
         };
         assert!(step.voters.iter().map(|m| m.node_id).eq([11, 12, 99]));
@@ -111,65 +102,40 @@ fn h06_a_copy_that_was_made_again_joins_as_a_new_member() {
 
 #[test]
 fn a_new_journal_needs_a_majority_and_counts_the_absent() {
-    let first = |second| {
-        survey(&[
-            (1, NodeReport::Empty(9)),
-            (2, second),
-            (3, NodeReport::NoResponse),
-        ])
-        .first_voters(1)
-    };
-    assert_eq!(first(NodeReport::NoCopy), None);
+    let first = |second| survey(&[(1, Empty(9)), (2, second), (3, NoResponse)]).first_voters(1);
+    assert_eq!(first(NoCopy), None);
     assert_eq!(
-        first(NodeReport::Empty(8)),
+        first(Empty(8)),
         Some(vec![member(3, 3), member(2, 8), member(1, 9)])
     );
 }
 
 #[test]
 fn a_journal_with_a_placeholder_is_not_done() {
-    let mut survey = survey(&[
-        (1, NodeReport::Member),
-        (2, NodeReport::Member),
-        (3, NodeReport::NoResponse),
-    ]);
+    let mut survey = survey(&[(1, Joined), (2, Joined), (3, NoResponse)]);
     survey.voters[2].member = member(3, 13);
     assert_eq!(survey.plan(1), Plan::Wait("n3 does not answer".into()));
 }
 
 #[test]
 fn a_silent_new_node_does_not_hold_up_the_repair_of_another() {
-    let plan = |third| {
-        survey(&[
-            (1, NodeReport::Member),
-            (2, NodeReport::Member),
-            (3, third),
-            (4, NodeReport::NoResponse),
-        ])
-        .plan(1)
-    };
-    assert!(matches!(plan(NodeReport::Empty(99)), Plan::Align(step) if step.voters.len() == 3));
-    assert_eq!(plan(NodeReport::Member), Plan::Wait("n4 does not answer".into()));
+    let plan = |third| survey(&[(1, Joined), (2, Joined), (3, third), (4, NoResponse)]).plan(1);
+    assert!(matches!(plan(Empty(99)), Plan::Align(step) if step.voters.len() == 3));
+    assert_eq!(plan(Joined), Plan::Wait("n4 does not answer".into()));
 }
 
 #[test]
 fn former_voters_never_become_the_majority_of_a_journal() {
     let must_wait = |first, second, leaving| {
-        survey(&[(1, first), (2, second), (4, NodeReport::Empty(99))])
+        survey(&[(1, first), (2, second), (4, Empty(99))])
             .journal_depending_on(NodeId::new(leaving).unwrap())
             .is_some()
     };
+    assert!(must_wait(Joined, Joined, 2), "3 has left already");
+    assert!(!must_wait(Joined, Joined, 4));
+    assert!(!must_wait(Joined, NoResponse, 2), "a dead node can be replaced");
     assert!(
-        must_wait(NodeReport::Member, NodeReport::Member, 2),
-        "3 has left already"
-    );
-    assert!(!must_wait(NodeReport::Member, NodeReport::Member, 4));
-    assert!(
-        !must_wait(NodeReport::Member, NodeReport::NoResponse, 2),
-        "a dead node can be replaced"
-    );
-    assert!(
-        must_wait(NodeReport::Empty(98), NodeReport::NoResponse, 2),
+        must_wait(Empty(98), NoResponse, 2),
         "nobody else knows the journal"
     );
 }

@@ -36,13 +36,13 @@ async fn a_pause_ends_as_soon_as_the_follower_is_needed() {
 
 #[tokio::test]
 async fn a_follower_catches_up_without_pauses() {
-    let (_pace, mut batched) = surplus_follower(NEVER, 13);
+    let (_batching, mut batched) = surplus_follower(NEVER, 13);
     assert_eq!(ready_entries(&mut batched), [10, 11, 12, 13]);
 }
 
 #[tokio::test]
 async fn a_surplus_follower_gets_every_entry() {
-    let (_pace, batched) = surplus_follower(PAUSE, 9);
+    let (_batching, batched) = surplus_follower(PAUSE, 9);
     let sent = batched.map(|request| request.entries[0].log_id.index);
     assert_eq!(sent.collect::<Vec<_>>().await, [10, 11, 12, 13, 14]);
 }

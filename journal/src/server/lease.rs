@@ -145,9 +145,8 @@ impl JournalService {
         let state = self.copy.state();
         let writer = state.admission.writer().filter(|w| !w.released);
         let epoch = writer.filter(|w| w.holder.get() == holder).map(|w| w.epoch);
-        Ok(epoch
-            .filter(|e| self.cells.must_hand_over(*e, now))
-            .map(Epoch::get))
+        let ending = epoch.filter(|epoch| self.cells.must_hand_over(*epoch, now));
+        Ok(ending.map(Epoch::get))
     }
 
     pub(crate) fn plan_hand_over(&self, r: &v1::HandOverRequest) -> Result<v1::Cell, v1::Refusal> {

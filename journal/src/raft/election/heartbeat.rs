@@ -219,12 +219,8 @@ impl Heartbeats {
                 id == metrics.id || is_recent(self.space.conditions.disks().last_report(id, now))
             })
         } else {
-            is_recent(
-                self.consensus
-                    .addresses()
-                    .leader_contact_at()
-                    .map(|at| now.since(at)),
-            )
+            let contact = self.consensus.addresses().leader_contact_at();
+            is_recent(contact.map(|at| now.since(at)))
         };
         has_leader.then(|| v1::RaftVoteResponse {
             vote: Some(vote_to_wire(&metrics.vote)),

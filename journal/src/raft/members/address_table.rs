@@ -101,11 +101,8 @@ impl AddressTable {
 
     /// Returns the members whose address differs from the membership's.
     pub(super) fn moved_members(&self) -> BTreeMap<u64, Peer> {
-        let moved = self
-            .discovered
-            .iter()
-            .filter_map(|(id, address)| Some((*id, Peer::new(&self.members.get(id)?.name, address))));
-        moved.collect()
+        let moved = |(id, at): (&u64, &String)| Some((*id, Peer::new(&self.members.get(id)?.name, at)));
+        self.discovered.iter().filter_map(moved).collect()
     }
 
     /// Whether one of the recently removed members had this name.

@@ -71,7 +71,7 @@ impl Router {
         let why = if quota.disk_bytes.is_some_and(|bytes| bytes < disk_min) {
             format!(
                 "the disk quota must be at least {}MiB",
-                disk_min.div_ceil(1 << 20)
+                disk_min.div_ceil(1024 * 1024)
             )
         } else if quota.bytes_per_second.is_some_and(|rate| rate < rate_min) {
             format!("the rate quota must be at least {}KiB a second", rate_min / 1024)
